@@ -15,8 +15,8 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.storage.transfer import Download, Source
 from openmessaging.system.disk import Disk
 
-PIECE_BYTES = 256 << 10
-WINDOW_PIECES = 8
+PIECE_BYTES = 1 << 20
+WINDOW_PIECES = 4
 PATIENCE = 20
 """Election timeouts of silence after which either side gives a transfer up."""
 

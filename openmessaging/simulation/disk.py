@@ -102,8 +102,9 @@ class SimulatedFile:
             if written < len(data):
                 raise self._disk.failure(self._path)
 
-    def evict(self) -> None:
-        """Do nothing: a crash may keep unsynced sectors anyway."""
+    def write_uncached(self, position: int, data: bytes) -> None:
+        """As `write_at`."""
+        self.write_at(position, [data])
 
     def sync(self) -> None:
         """Make the file durable. On an injected failure, part of it never will be."""

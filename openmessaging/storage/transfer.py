@@ -37,7 +37,7 @@ from openmessaging.system.disk import Disk, File
 DIRECTORIES = ("log", "snapshots", "index", "timers", "proofs")
 """What an installation replaces as a whole."""
 SUFFIX = ".incoming"
-SYNC_BYTES = 1 << 20
+SYNC_BYTES = 8 << 20
 """Received bytes after which they are synced, so that other syncs on the disk never wait for more."""
 SMALL_BYTES = 32 << 10
 """Files up to this size are read at once, so that thousands of quiet partitions do not hold a descriptor each."""
@@ -243,8 +243,7 @@ class Download:
         try:
             if self._file is None:
                 self._file = self._disk.open(path, create=True)
-            self._file.write_at(at, [piece.data])
-            self._file.evict()  # the disk works beside the check, and no sync has much to write
+            self._file.write_uncached(at, piece.data)
             if self._check is not None:  # or replacing the nodes one by one would leave only damaged copies
                 self._check.feed(piece.data, last=size == left)
             self._unsynced += size

@@ -32,8 +32,11 @@ class File(Protocol):
         """Write the parts, durable when it returns; what was written before is not made durable with them."""
         ...
 
-    def evict(self) -> None:
-        """Ask the OS to write the file back and drop it from the page cache, without waiting or any guarantee."""
+    def write_uncached(self, position: int, data: bytes) -> None:
+        """As `write_at`, for bulk data that should neither fill the page cache nor pile up for a later sync.
+
+        No other call may overlap with it.
+        """
         ...
 
     def sync(self) -> None:
@@ -106,6 +109,7 @@ _BUFFERS_PER_CALL = 1024
 _DSYNC: int | None = getattr(os, "RWF_DSYNC", None)
 _JOIN_BYTES = 64 * 1024
 """Parts that sum up to less than this, or average less than 4 KiB, are joined: copying beats a long vector."""
+_BLOCK_BYTES = 4096
 _ZEROS = bytes(1024 * 1024)
 _NO_ALLOCATE = (errno.EINVAL, errno.EOPNOTSUPP, errno.ENOSYS)
 _NO_FLAG = (errno.EINVAL, errno.EOPNOTSUPP, errno.ENOSYS)
@@ -117,6 +121,8 @@ class SystemFile:
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         self._lock = threading.Lock()
+        self._aligned: mmap.mmap | None = None
+        """The buffer of direct writes, which must begin at a page."""
 
     def read_at(self, position: int, size: int) -> bytes:
         """At most `size` bytes from `position`; shorter only at the end of the file."""
@@ -173,10 +179,31 @@ class SystemFile:
         while written < len(data):
             written += _pwrite(self, position + written, view[written:])
 
-    def evict(self) -> None:
-        """Have the system begin to write the changed pages, and free the others."""
-        if hasattr(os, "posix_fadvise"):
-            os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+    def write_uncached(self, position: int, data: bytes) -> None:
+        """Write whole blocks past the page cache (O_DIRECT) where the system can. Else have it write back at once."""
+        if position % _BLOCK_BYTES or len(data) % _BLOCK_BYTES or not self._write_direct(position, data):
+            self._write(position, data)
+            if hasattr(os, "posix_fadvise"):
+                os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+
+    def _write_direct(self, position: int, data: bytes) -> bool:
+        if sys.platform != "linux" or not data:
+            return False
+        import fcntl
+
+        if self._aligned is None or len(self._aligned) != len(data):
+            self._aligned = mmap.mmap(-1, len(data))
+        self._aligned[:] = data
+        flags = fcntl.fcntl(self._descriptor, fcntl.F_GETFL)
+        try:
+            fcntl.fcntl(self._descriptor, fcntl.F_SETFL, flags | os.O_DIRECT)
+            return os.pwrite(self._descriptor, self._aligned, position) == len(data)
+        except OSError as error:
+            if error.errno not in _NO_FLAG:
+                raise
+            return False
+        finally:
+            fcntl.fcntl(self._descriptor, fcntl.F_SETFL, flags)
 
     def sync(self) -> None:
         """Make everything written durable."""

@@ -1,4 +1,5 @@
 import errno
+import mmap
 import os
 import subprocess
 import sys
@@ -41,6 +42,26 @@ def test_many_parts(file: SystemFile, count: int, size: int) -> None:
     assert file.read_at(7, count * size + 1) == b"".join(parts)
     file.write_durable(count * size, parts)
     assert file.read_at(count * size, count * size + 1) == b"".join(parts)
+
+
+@pytest.mark.parametrize("direct_io", ["works", "is refused", "is cut short"])
+def test_uncached_writes_of_whole_and_partial_blocks(
+    file: SystemFile, direct_io: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    real = os.pwrite
+
+    def pwrite(descriptor: int, data: bytes, position: int) -> int:
+        if isinstance(data, mmap.mmap) and direct_io == "is refused":
+            raise OSError(errno.EINVAL, "Invalid argument")
+        return 0 if isinstance(data, mmap.mmap) and direct_io == "is cut short" else real(descriptor, data, position)
+
+    monkeypatch.setattr(os, "pwrite", pwrite)
+    written = b""
+    for size in (8192, 8192, 4096, 0, 100, 8192):
+        piece = os.urandom(size)
+        file.write_uncached(len(written), piece)
+        written += piece
+        assert file.read_at(0, 100_000) == written
 
 
 def test_a_write_cut_short_goes_on(file: SystemFile, monkeypatch: pytest.MonkeyPatch) -> None:
