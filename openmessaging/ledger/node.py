@@ -154,9 +154,16 @@ class Node:
             self._work_wanted.wait(0.1)
 
     def _wait(self, done: Callable[[], bool], seconds: float) -> bool:
-        if self.replica.needs_sync:
+        """Wait, and keep the core's deadlines meanwhile: the timer's thread may sleep past a new one."""
+        replica = self.replica
+        if replica.needs_sync:
             self._sync_wanted.set()
-        return self._replies.wait(done, seconds)
+        end = time.monotonic() + seconds
+        while not self._replies.wait(done, min(end, replica.core.next_deadline())):
+            if time.monotonic() >= end:
+                return False
+            self._guarded(replica.tick)
+        return True
 
     # Receiving
 

@@ -18,6 +18,7 @@ from openmessaging.ledger.peers.outgoing import WOULD_BLOCK
 
 _PAUSE = 0.005
 """Seconds that a reply may lie unread after a caller has left, and that a caller may overlook other news."""
+_SHORTEST_PAUSE = 0.0005
 
 
 class Replies:
@@ -42,19 +43,20 @@ class Replies:
         with self._reading:  # the caller closes the socket, which nobody must be reading then
             pass
 
-    def wait(self, done: Callable[[], bool], seconds: float) -> bool:
-        """Read replies until `done()` or a timeout; returns `done()`."""
-        deadline = time.monotonic() + seconds
+    def wait(self, done: Callable[[], bool], deadline: float) -> bool:
+        """Read replies until `done()` or a time of `time.monotonic`; returns `done()`."""
+        self._wanted = True
+        left = deadline - time.monotonic()
         while not done():
             self._wanted = True
-            reads = self._reads
-            if not self._read(_PAUSE, done):
+            reads, pause = self._reads, min(max(left, _SHORTEST_PAUSE), _PAUSE)
+            if not self._read(pause, done):
                 with self._read_done:
                     self._sleepers += 1
                     if reads == self._reads and not done():
-                        self._read_done.wait(_PAUSE)
+                        self._read_done.wait(pause)
                     self._sleepers -= 1
-            if time.monotonic() >= deadline:
+            if (left := deadline - time.monotonic()) <= 0:
                 return done()
         return True
 

@@ -45,6 +45,8 @@ TRANSFER_LIMIT = 2
 TRANSFER_BACKOFF = 10  # after a failed transfer, before the leader starts one by itself
 BAD_DISK_DELAY = 2  # lets every node with a good disk campaign first
 REPLAY_DELAY = 6 * TURN  # lets nodes that could serve at once have their turns first
+BUSY = 1 / 300  # a leader that gets new entries within this time of its last sync is busy
+DEFER_LIMIT = 1 / 60  # between its batches to a follower that it does not need for a majority
 
 REPLAY_ENTRIES = 5_000  # committed and not applied: more than a follower that keeps up has
 MAX_HELD_MESSAGES = 256
@@ -124,6 +126,9 @@ class Core:
         self._transfer_deadline = -inf
         self._transfer_round = -1
         self._commit_at_heartbeat = -1
+        self._busy_until = -inf
+        self._deferred: list[str] = []  # the followers that get the newest entries later
+        self._deferred_until = inf
 
         last_term = log.term_at(log.max_index())
         if last_term > self.term:  # the log was synced before the vote, and nothing was sent in between
@@ -186,6 +191,8 @@ class Core:
     def tick(self, now: float) -> None:
         """Let time pass. It does nothing before `next_deadline`."""
         self._now = now
+        if now >= self._deferred_until:
+            self._replicate_to_all()
         if now < self._deadline:
             return
         self._health.check(now)
@@ -198,11 +205,18 @@ class Core:
 
     def next_deadline(self) -> float:
         """When to call `tick`. Any input can move it."""
-        return self._deadline
+        return min(self._deadline, self._deferred_until)
 
     def appended(self, now: float) -> None:
-        """Send the leader's new entries, while it syncs them itself (thesis 10.2.1)."""
+        """Send the leader's new entries, while it syncs them itself (thesis 10.2.1).
+
+        A busy leader sends them to a majority first. The others get larger batches, which cost both sides less.
+        """
         self._now = now
+        limit = DEFER_LIMIT * self._timeout
+        spare = self._beyond_majority() if now < self._busy_until else ()
+        self._deferred = [peer for peer in spare if now < self.progress[peer].sent_at + limit]
+        self._deferred_until = now + limit if self._deferred else inf
         for peer, progress in self.progress.items():
             self._replicate(peer, progress)
 
@@ -210,6 +224,9 @@ class Core:
         """Act on a finished sync of the log."""
         self._now = now
         if self.role is Role.LEADER:
+            self._busy_until = now + BUSY * self._timeout
+            if self._deferred:  # by then the leader is idle, or one of the majority is late
+                self._deferred_until = min(self._deferred_until, self._busy_until)
             self._advance_commit()
             if self.transferee is not None:
                 self._continue_transfer(self.transferee)
@@ -603,7 +620,21 @@ class Core:
         term = self.log.term_at(index)
         self._send(peer, Append(self.term, self._round, self.commit_index, index, term, index, term))
 
+    def _beyond_majority(self) -> list[str]:
+        """The voters that keep up, except for the most advanced ones that make a majority with the leader."""
+        voters = self.membership.voters
+        fit = [peer for peer in voters if self.caught_up(peer)]
+        fit.sort(key=lambda peer: -self.progress[peer].match)
+        return fit[len(voters) // 2 :]
+
+    def _replicate_to_all(self) -> None:
+        self._deferred, self._deferred_until = [], inf
+        for peer, progress in self.progress.items():
+            self._replicate(peer, progress)
+
     def _replicate(self, peer: str, progress: Progress) -> None:
+        if peer in self._deferred:
+            return
         log = self.log
         end = log.max_index()
         while progress.next <= end and progress.has_room():
@@ -621,7 +652,7 @@ class Core:
             if batch is None:
                 return
             last, payload = batch
-            progress.sent(last, len(payload))
+            progress.sent(last, len(payload), self._now)
             append = Append(self.term, self._round, self.commit_index, first - 1, prev_term, last, term, payload)
             self._send(peer, append)
 
@@ -752,7 +783,7 @@ class Core:
         self.transferee = node
         self._transfer_round = -1
         self._transfer_deadline = self._now + TRANSFER_LIMIT * self._timeout
-        self.appended(self._now)
+        self._replicate_to_all()
         self._continue_transfer(node)
 
     def _continue_transfer(self, node: str) -> None:
@@ -834,7 +865,7 @@ class Core:
         for peer in self.membership.nodes:
             if peer != self.node and (peer not in self.progress or peer not in before):
                 self.progress[peer] = Progress(self.log.max_index(), self._round, self.settings)
-        self.appended(self._now)
+        self._replicate_to_all()
         return True
 
     def _review_members(self) -> None:

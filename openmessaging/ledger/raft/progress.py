@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from enum import StrEnum
+from math import inf
 
 from openmessaging.ledger.raft.messages import UNKNOWN
 from openmessaging.ledger.raft.state import HEARTBEATS_PER_TIMEOUT, Settings
@@ -39,6 +40,8 @@ class Progress:
         """Heartbeats since its last reply. Unlike seconds, they do not pass while the leader itself is paused."""
         self.keeps_up = False
         """At the last heartbeat it had everything that was committed at the one before."""
+        self.sent_at = -inf
+        """When it was sent its last batch."""
         self.disk_ok = True
         self.ready = True
         self.after_snapshot = False
@@ -76,8 +79,9 @@ class Progress:
             and self._inflight_bytes < self._settings.inflight_bytes
         )
 
-    def sent(self, last_index: int, size_bytes: int) -> None:
+    def sent(self, last_index: int, size_bytes: int, now: float) -> None:
         """Count a batch as in flight."""
+        self.sent_at = now
         self.next = last_index + 1
         self._inflight.append((last_index, size_bytes))
         self._inflight_bytes += size_bytes

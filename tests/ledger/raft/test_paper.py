@@ -16,6 +16,7 @@ from openmessaging.ledger.raft import (
     Vote,
     VoteReply,
 )
+from openmessaging.ledger.raft.core import BUSY, DEFER_LIMIT
 from tests.ledger.raft.cluster import Cluster, Entry, decode_message, encode
 
 
@@ -123,7 +124,7 @@ def test_paper_5_3_an_entry_commits_when_a_majority_has_synced_it(cluster, stall
 def test_paper_5_3_the_next_append_carries_the_commit_index(cluster):
     for _ in range(5):
         cluster.write("a")
-        cluster.settle()
+        cluster.run(0.01)
     assert (cluster["b"].commit_index, len(cluster.sent)) == (4, 5 * 4)
 
 
@@ -319,6 +320,56 @@ def test_a_single_voter_leads_and_reads_at_once():
     assert cluster["a"].read_index(0) <= cluster["a"].confirmed_read
     with pytest.raises(Refused, match="no other voter"):
         cluster["a"].transfer(None, 0)
+
+
+def write_without_a_pause(cluster, count):
+    for _ in range(count):
+        cluster.write("a")
+        cluster.run(BUSY / 2)
+
+
+@pytest.mark.parametrize(("names", "spare"), [("ab", ""), ("abc", "c"), ("abcd", "d"), ("abcde", "de")])
+def test_a_busy_leader_commits_with_a_majority_and_sends_the_others_larger_batches(names, spare):
+    cluster = Cluster(names).elect("a")
+    cluster.sent.clear()
+    write_without_a_pause(cluster, 50)
+    assert cluster["a"].commit_index == 50
+    for name in names[1:]:
+        batches = len(cluster.messages(Append, to=name))
+        assert 4 <= batches <= 6 if name in spare else batches == 50
+    cluster.run(BUSY)
+    assert {log.durable for log in cluster.logs.values()} == {50}
+
+
+@pytest.mark.parametrize("slow", ["a", "b"])
+def test_a_slow_disk_in_that_majority_delays_one_commit_briefly(cluster, slow):
+    write_without_a_pause(cluster, 2)
+    cluster.stalled.add(slow)
+    write_without_a_pause(cluster, 1)
+    assert cluster["a"].commit_index == 2
+    cluster.run(BUSY if slow == "b" else DEFER_LIMIT)
+    assert cluster["a"].commit_index == 3
+    write_without_a_pause(cluster, 1)
+    assert cluster["a"].commit_index == 4
+
+
+def test_a_node_that_counts_for_no_majority_is_not_chosen_for_one():
+    cluster = Cluster("abcde").elect("a")
+    cluster.crash("e")
+    cluster.wipe("b")
+    cluster.run(1)
+    assert cluster["b"].recovering
+    for count in range(1, 20):
+        write_without_a_pause(cluster, 1)
+        assert cluster["a"].commit_index == count
+
+
+def test_a_transfer_does_not_wait_for_the_next_large_batch(cluster):
+    write_without_a_pause(cluster, 2)
+    assert cluster.logs["c"].max_index() == 1
+    cluster["a"].transfer("c", cluster.now)
+    cluster.settle()
+    assert cluster.leader == "c"
 
 
 def test_a_heartbeat_that_overtakes_a_batch_causes_no_resend(cluster):
