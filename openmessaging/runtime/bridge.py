@@ -127,6 +127,11 @@ class BridgedDriver(Bridged):
         self.max_body_bytes = inner.max_body_bytes
         self.emulated: frozenset[Capability] = getattr(inner, "emulated", frozenset())
 
+    def partition_count(self, destination: str) -> int:
+        """Number of partitions of a queue. A recent answer saves each send with a key a round trip."""
+        count: int = self.inner.recent_partition_count(destination) or _call(self.inner.partition_count, destination)
+        return count
+
     async def _commit(self, batches: Sequence[OutgoingBatch], settlements: Sequence[Settlement]) -> list[Placement]:
         inner = [
             msgspec.structs.replace(each, subscription=each.subscription.inner)

@@ -1,4 +1,7 @@
-"""Driver wrappers that fail calls with 1410 after OPERATION_TIMEOUT. Sends are exempt: the producer times them."""
+"""Driver wrappers that fail calls with 1410 after OPERATION_TIMEOUT. Sends are exempt: the producer times them.
+
+There is one for each connection, so it also remembers partition counts for that connection's producers.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,7 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from inspect import iscoroutinefunction
+from time import monotonic
 from typing import Any, cast
 
 import msgspec
@@ -31,6 +35,8 @@ MARGIN = 0.25
 """Seconds allowed for closing an unresponsive connection."""
 GRACE = 0.5
 """Extra seconds that a fetch waits for messages already in transit."""
+COUNTS_MAX_AGE = 1.0
+"""Seconds for which fetched partition counts are used. Another client may delete a queue and create it anew."""
 TIMED_BY_CALLER = frozenset({"send", "commit", "prepare"})
 
 
@@ -97,6 +103,8 @@ class BoundedDriver:
         self.inner = inner
         self._limit = limit
         self.timeout = limit.timeout
+        self._counts: dict[str, int] = {}
+        self._counts_until = 0.0
 
     def __getattr__(self, name: str) -> Any:
         found = getattr(self.inner, name)
@@ -110,7 +118,33 @@ class BoundedDriver:
     def partition_count(self, destination: str) -> int | Awaitable[int]:
         """Number of partitions of a queue."""
         count = self.inner.partition_count(destination)
-        return self._limit.call(_same, count) if is_awaitable(count) else count
+        return self._fetch_count(destination, count) if is_awaitable(count) else count
+
+    def recent_partition_count(self, destination: str) -> int | None:
+        """What `partition_count` has fetched lately, if it has. May be called from any thread."""
+        return self._counts.get(destination) if monotonic() < self._counts_until else None
+
+    async def _fetch_count(self, destination: str, counting: Awaitable[int]) -> int:
+        if monotonic() >= self._counts_until:
+            self._counts, self._counts_until = {}, monotonic() + COUNTS_MAX_AGE
+        counts = self._counts  # a deletion meanwhile replaces them
+        count: int = await self._limit.call(_same, counting)
+        counts[destination] = count
+        return count
+
+    async def delete_queue(self, queue: str) -> None:
+        """Delete a queue."""
+        await self._delete(self.inner.delete_queue, queue)
+
+    async def delete_namespace(self, namespace: str) -> None:
+        """Delete a namespace."""
+        await self._delete(self.inner.delete_namespace, namespace)
+
+    async def _delete(self, delete: Callable[[str], Awaitable[None]], name: str) -> None:
+        try:
+            await self._limit.call(delete, name)
+        finally:
+            self._counts = {}
 
     async def read(
         self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0

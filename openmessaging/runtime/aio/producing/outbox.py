@@ -65,9 +65,12 @@ class Outbox:
         self._used = 0
         self._scheduled = False
         self._room: deque[tuple[int, asyncio.Future[None]]] = deque()
-        self._counts: dict[str, int] = {}
-        """Numbers of partitions that had to be waited for."""
+        self._recent_count = getattr(driver, "recent_partition_count", lambda _: None)
         self._waiting: dict[str, list[OpenBatch]] = {}
+        """Batches that wait for their queue's partition count."""
+        self._counting: set[asyncio.Task[None]] = set()
+        """The tasks that fetch those counts."""
+        self._lists_in_order = asyncio.Lock()
         self._in_flight: dict[_Batch, float] = {}
         """Submitted batches, oldest first, with their deadlines in loop time."""
         self._flush_waiters: list[_FlushWaiter] = []
@@ -271,16 +274,18 @@ class Outbox:
 
     def _count_or_hold(self, name: str, batches: list[OpenBatch]) -> int | None:
         """Return a queue's number of partitions. If it must be fetched, return None and hold `batches` until then."""
-        count = self._counts.get(name) or self._driver.partition_count(name)
+        count = self._recent_count(name) or self._driver.partition_count(name)
         if isinstance(count, int):
             return count
         self._waiting[name] = batches
-        self._spawn(self._resolve(name, count))
+        task = self._spawn(self._resolve(name, count))
+        self._counting.add(task)
+        task.add_done_callback(self._counting.discard)
         return None
 
     async def _resolve(self, name: str, counting: Awaitable[int]) -> None:
         try:
-            count = self._counts[name] = await counting
+            count = await counting
         except Exception as failure:
             for batch in self._waiting.pop(name):
                 self._fail(batch, failure)
@@ -364,6 +369,9 @@ class Outbox:
         """Store a list atomically, after earlier sends; with `settlements`, in one commit with those."""
         self._flush_open()
         checked = checked_records(messages, self._max_body, self._packer.once)
+        async with self._lists_in_order:
+            if self._counting:
+                await asyncio.wait(self._counting)
         size = checked.size
         while self._used and self._used + size > self._buffer_bytes:
             await self._wait_for_room(size)
@@ -395,10 +403,11 @@ class Outbox:
         for task in self._tasks:
             task.cancel()
 
-    def _spawn(self, coroutine: Any) -> None:
+    def _spawn(self, coroutine: Any) -> asyncio.Task[None]:
         task = self._loop.create_task(coroutine)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
 
 
 @types.coroutine

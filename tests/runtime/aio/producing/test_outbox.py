@@ -115,8 +115,17 @@ async def test_a_count_of_partitions_that_comes_later_keeps_the_order(memory: st
             assert [result.offset for result in mine] == sorted(result.offset for result in mine)
         with pytest.raises(OMSRuntimeException, match="partition 4"):
             await wrong
-        assert case.driver.counted == 1
         assert len(await case.outbox.put_many([message(messageKey="a"), message(messageKey="b")])) == 2
+
+
+async def test_lists_do_not_overtake_a_message_that_waits_for_the_partition_count(memory: str) -> None:
+    async with Case(memory) as case:
+        first = case.outbox.submit(message(messageKey="k"))
+        lists = []
+        for _ in range(8):
+            lists.append(case.outbox.submit_many([message()]))
+            await asyncio.sleep(0)
+        assert [(await first).offset, *[(await each)[0].offset for each in lists]] == list(range(9))
 
 
 @pytest.mark.parametrize("size", [0, 10])

@@ -9,9 +9,12 @@ from openmessaging.model.errors import (
     OMSTimeOutException,
     OMSUnsupportException,
 )
-from openmessaging.model.message import Message
+from openmessaging.model.message import Message, partition_of_key
+from openmessaging.runtime import timeouts
 from openmessaging.runtime.interceptor import InterceptContext, ProducerInterceptor
 from openmessaging.runtime.state import ServiceState
+from openmessaging.server.requests import Requests
+from tests.servers import serving
 
 
 async def test_a_sent_message_takes_the_providers_values(url: str) -> None:
@@ -302,3 +305,33 @@ async def test_single_sends_are_stored_and_refused_as_lists_of_one_are(url: str)
             with pytest.raises(OMSRuntimeException, match="1411"):
                 await producer.send(large if queue == "single" else [large])
         assert found[0] == found[1]
+
+
+@pytest.mark.parametrize("deleted_by", ["itself", "another client"])
+async def test_keys_follow_the_partitions_of_a_queue_that_was_created_anew(
+    url: str, deleted_by: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now = 0.0
+    monkeypatch.setattr(timeouts, "monotonic", lambda: now)
+    async with connect(url) as mq, connect(url) as other, mq.create_producer() as producer:
+        manager = (mq if deleted_by == "itself" else other).resource_manager()
+        for partitions in (8, 2, 16):
+            await manager.create_queue("q", partitions=partitions)
+            for key in "abcdefghijkl":
+                result = await producer.send(producer.create_message("q", b"x", message_key=key))
+                assert result.partition == partition_of_key(key, partitions)
+            await manager.delete_queue("q")
+            now += 0 if deleted_by == "itself" else timeouts.COUNTS_MAX_AGE
+
+
+async def test_sends_with_a_key_ask_a_server_for_the_partitions_once(
+    memory: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(timeouts, "monotonic", lambda: 0.0)
+    calls, call = [], Requests.call
+    monkeypatch.setattr(Requests, "call", lambda *given: calls.append(given[2].operation) or call(*given))
+    with serving(memory) as server:
+        async with connect(server.url) as mq, mq.create_producer() as producer:
+            for key in "abcdefghijkl":
+                await producer.send(producer.create_message("q", b"x", message_key=key))
+    assert calls.count("partition_count") == 1

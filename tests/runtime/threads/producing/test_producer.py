@@ -10,9 +10,12 @@ from openmessaging.model.errors import (
     OMSTimeOutException,
     OMSUnsupportException,
 )
-from openmessaging.model.message import Message
+from openmessaging.model.message import Message, partition_of_key
+from openmessaging.runtime import timeouts
 from openmessaging.runtime.interceptor import InterceptContext, ProducerInterceptor
 from openmessaging.runtime.state import ServiceState
+from openmessaging.server.requests import Requests
+from tests.servers import serving
 
 
 def test_a_sent_message_takes_the_providers_values(url: str) -> None:
@@ -303,3 +306,30 @@ def test_single_sends_are_stored_and_refused_as_lists_of_one_are(url: str) -> No
             with pytest.raises(OMSRuntimeException, match="1411"):
                 producer.send(large if queue == "single" else [large])
         assert found[0] == found[1]
+
+
+@pytest.mark.parametrize("deleted_by", ["itself", "another client"])
+def test_keys_follow_the_partitions_of_a_queue_that_was_created_anew(
+    url: str, deleted_by: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now = 0.0
+    monkeypatch.setattr(timeouts, "monotonic", lambda: now)
+    with connect(url) as mq, connect(url) as other, mq.create_producer() as producer:
+        manager = (mq if deleted_by == "itself" else other).resource_manager()
+        for partitions in (8, 2, 16):
+            manager.create_queue("q", partitions=partitions)
+            for key in "abcdefghijkl":
+                result = producer.send(producer.create_message("q", b"x", message_key=key))
+                assert result.partition == partition_of_key(key, partitions)
+            manager.delete_queue("q")
+            now += 0 if deleted_by == "itself" else timeouts.COUNTS_MAX_AGE
+
+
+def test_sends_with_a_key_ask_a_server_for_the_partitions_once(memory: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(timeouts, "monotonic", lambda: 0.0)
+    calls, call = [], Requests.call
+    monkeypatch.setattr(Requests, "call", lambda *given: calls.append(given[2].operation) or call(*given))
+    with serving(memory) as server, connect(server.url) as mq, mq.create_producer() as producer:
+        for key in "abcdefghijkl":
+            producer.send(producer.create_message("q", b"x", message_key=key))
+    assert calls.count("partition_count") == 1
