@@ -52,7 +52,7 @@ HOLE = Record(b"")
 PRODUCER_BITS = 40
 SEQUENCE_BITS = 40
 MAX_MESSAGES = 1 << 20
-SMALL_BYTES = 16 << 10
+SINGLE_BYTES = 16 << 10
 """The size up to which `decode_one` is worth its copies."""
 _COPY_BYTES = 64 << 10
 """A larger batch is checked and decoded in place."""

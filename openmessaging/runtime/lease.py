@@ -15,7 +15,7 @@ from typing import Any, Protocol, TypeVar, overload
 
 import msgspec
 
-from openmessaging.model.batch import AT_MOST_ONCE, OWN_IDS, SMALL_BYTES, BatchHeader, damaged, decode_one, opened
+from openmessaging.model.batch import AT_MOST_ONCE, OWN_IDS, SINGLE_BYTES, BatchHeader, damaged, decode_one, opened
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.message import Record
 from openmessaging.model.replay import DecodedDelivery, VerifiedDelivery, contents
@@ -345,7 +345,7 @@ def leased(settler: Settler, deliveries: Sequence[Delivery]) -> list[tuple[Lease
 def leased_one(settler: Settler, delivery: Delivery, kind: Callable[..., M]) -> M | None:
     """The fast path of `leased`, `Lease.begin` and `Lease.decode`, for a fetch of one small message on its first
     delivery. Does nothing and returns None if the message needs more before the application gets it."""
-    if delivery.attempt != 1 or len(delivery.data) >= SMALL_BYTES or (decoded := decode_one(delivery.data)) is None:
+    if delivery.attempt != 1 or len(delivery.data) >= SINGLE_BYTES or (decoded := decode_one(delivery.data)) is None:
         return None
     tracker: InFlightTracker | None = getattr(settler, "in_flight_tracker", None)
     if decoded[0].attributes & AT_MOST_ONCE or (tracker is not None and tracker.reports_each):
@@ -404,7 +404,7 @@ def read(delivery: Delivery) -> Decoded:
     """Header, shared headers and records of a delivery's batch. Raises OMSRuntimeException 1501 for damaged bytes."""
     if isinstance(delivery, DecodedDelivery):
         return contents(delivery)
-    if len(delivery.data) < SMALL_BYTES and (found := decode_one(delivery.data)):
+    if len(delivery.data) < SINGLE_BYTES and (found := decode_one(delivery.data)):
         return found
     batch = opened(delivery.data, check=delivery.__class__ is not VerifiedDelivery)
     if (delivery.last - delivery.first) * _FEW >= batch.header.count:

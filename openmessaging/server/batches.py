@@ -13,7 +13,7 @@ from collections.abc import Sequence
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.model.batch import HEADER, MAX_SHARED_BYTES, SMALL_BYTES, Batch, Parts, decode_one, opened
+from openmessaging.model.batch import HEADER, MAX_SHARED_BYTES, SINGLE_BYTES, Batch, Parts, decode_one, opened
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.key_value import MAX_PROPERTIES_BYTES, check_size
 from openmessaging.model.limits import MAX_BATCH_BYTES
@@ -36,7 +36,7 @@ def validate_send(item: SendItem, max_body_bytes: int) -> OutgoingBatch:
     installed.
     """
     size = len(item.batch)
-    if size < SMALL_BYTES and size < max_body_bytes and (found := decode_one(data := bytes(item.batch))):
+    if size < SINGLE_BYTES and size < max_body_bytes and (found := decode_one(data := bytes(item.batch))):
         at = HEADER.size + found[0].shared_bytes
         batch = Batch(data[:at], data[at:], 1)
     else:

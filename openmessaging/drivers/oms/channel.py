@@ -275,8 +275,7 @@ class Channel:
     def submit(self, outgoing: OutgoingBatch, done: Done, asks: bool = False) -> None:
         """Start to send one batch. A small one is written first and recorded afterwards, while the server works."""
         link = self.link
-        body = small_send(outgoing, asks)
-        if link is None or body is None or len(body) > link.max_send_bytes:
+        if link is None or (body := small_send(outgoing, asks)) is None or len(body) > link.max_send_bytes:
             self.send(PendingSend((outgoing,), partial(_first, done), asks=asks))
             return
         number = self._number = self._number + 1

@@ -86,7 +86,7 @@ class Link(FramedConnection):
 
     def ask(self, kind: int, on_response: OnResponse, *pieces: bytes) -> int:
         """Send a request, with its body in `pieces`, and return its id. `on_response` gets the response."""
-        number = self._last = self._last + 1 if self._last < MAX_REQUEST else 1
+        number = self._last = self._last % MAX_REQUEST + 1
         if self.close_reason is not None:  # lost before the channel started to use it
             self._loop.call_soon(on_response, None, self.close_reason)
             return number
