@@ -45,8 +45,10 @@ TRANSFER_LIMIT = 2
 TRANSFER_BACKOFF = 10  # after a failed transfer, before the leader starts one by itself
 BAD_DISK_DELAY = 2  # lets every node with a good disk campaign first
 REPLAY_DELAY = 6 * TURN  # lets nodes that could serve at once have their turns first
-BUSY = 1 / 300  # a leader that gets new entries within this time of its last sync is busy
-DEFER_LIMIT = 1 / 60  # between its batches to a follower that it does not need for a majority
+
+# In seconds, because a longer election timeout must not slow commits down:
+BUSY = 0.002  # a leader that gets new entries within this time of its last sync is busy
+DEFER_LIMIT = 0.01  # between its batches to a follower that it does not need for a majority
 
 REPLAY_ENTRIES = 5_000  # committed and not applied: more than a follower that keeps up has
 MAX_HELD_MESSAGES = 256
@@ -213,10 +215,9 @@ class Core:
         A busy leader sends them to a majority first. The others get larger batches, which cost both sides less.
         """
         self._now = now
-        limit = DEFER_LIMIT * self._timeout
         spare = self._beyond_majority() if now < self._busy_until else ()
-        self._deferred = [peer for peer in spare if now < self.progress[peer].sent_at + limit]
-        self._deferred_until = now + limit if self._deferred else inf
+        self._deferred = [peer for peer in spare if now < self.progress[peer].sent_at + DEFER_LIMIT]
+        self._deferred_until = now + DEFER_LIMIT if self._deferred else inf
         for peer, progress in self.progress.items():
             self._replicate(peer, progress)
 
@@ -224,7 +225,7 @@ class Core:
         """Act on a finished sync of the log."""
         self._now = now
         if self.role is Role.LEADER:
-            self._busy_until = now + BUSY * self._timeout
+            self._busy_until = now + BUSY
             if self._deferred:  # by then the leader is idle, or one of the majority is late
                 self._deferred_until = min(self._deferred_until, self._busy_until)
             self._advance_commit()
