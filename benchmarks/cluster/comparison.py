@@ -49,10 +49,12 @@ async def sends(options: Namespace) -> None:
             name: await stack.enter_async_context(each.connect(await each.leader())) for name, each in systems.items()
         }
         for size, batch in itertools.product(options.sizes, options.batches):
-            figures = {name: Figures() for name in systems}
+            figures, (stolen, total) = {name: Figures() for name in systems}, _ticks()
             for name in list(systems) * options.turns:
                 await _turn(systems[name], clients[name], os.urandom(size), batch, options.seconds, figures[name])
-            print(f"\n{size} bytes, " + ("lone sends" if batch == 1 else f"batches of {batch}"))
+            stolen_after, total_after = _ticks()
+            what = "lone sends" if batch == 1 else f"batches of {batch}"
+            print(f"\n{size} bytes, {what}; the host withheld {(stolen_after - stolen) / (total_after - total):.0%}")
             _print(figures, batch)
 
 
@@ -80,6 +82,12 @@ def _usage(system: System) -> tuple[float, int]:
     ticks = sum(int(count) for stat in stats for count in stat.rpartition(")")[2].split()[11:13])
     written = 1024 * int(Path("/proc/vmstat").read_text().partition("pgpgout")[2].split()[0])
     return ticks / os.sysconf("SC_CLK_TCK"), written
+
+
+def _ticks() -> tuple[int, int]:
+    """The CPU time that a virtual machine's host has withheld so far (steal), and all CPU time."""
+    ticks = [int(count) for count in Path("/proc/stat").read_text().split()[1:9]]
+    return ticks[7], sum(ticks)
 
 
 def _print(figures: dict[str, Figures], batch: int) -> None:
