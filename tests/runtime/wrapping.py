@@ -19,6 +19,7 @@ class Distant:
         self.gate = asyncio.Event()
         self.gate.set()
         self.fail: Exception | None = None
+        self.counted = 0
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.near, name)
@@ -40,6 +41,7 @@ class Distant:
         return None
 
     async def _count(self, destination: str) -> int:
+        self.counted += 1
         await asyncio.sleep(0)
         if self.fail is not None:
             raise self.fail

@@ -115,6 +115,7 @@ async def test_a_count_of_partitions_that_comes_later_keeps_the_order(memory: st
             assert [result.offset for result in mine] == sorted(result.offset for result in mine)
         with pytest.raises(OMSRuntimeException, match="partition 4"):
             await wrong
+        assert case.driver.counted == 1
         assert len(await case.outbox.put_many([message(messageKey="a"), message(messageKey="b")])) == 2
 
 
