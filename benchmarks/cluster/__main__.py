@@ -31,7 +31,7 @@ def main() -> None:
     parser.add_argument("parts", nargs="*", metavar="PART", help="default: all")
     parser.add_argument("--systems", nargs="+", choices=comparison.SYSTEMS, default=list(comparison.SYSTEMS))
     parser.add_argument("--turns", type=int, default=3, help="repetitions of each measurement")
-    parser.add_argument("--seconds", type=float, default=2.0, help="length of a turn; short ones miss zeroing")
+    parser.add_argument("--seconds", type=float, default=2.0, help="length of a turn of sends")
     parser.add_argument("--sizes", type=int, nargs="+", default=[128, 1024], help="bytes of a body")
     parser.add_argument("--batches", type=int, nargs="+", default=[1, 64, 500], help="messages of a send")
     parser.add_argument("--messages", type=int, default=10_000_000, help="messages of the long log")

@@ -49,7 +49,8 @@ async def sends(options: Namespace) -> None:
             name: await stack.enter_async_context(each.connect(await each.leader())) for name, each in systems.items()
         }
         for size, batch in itertools.product(options.sizes, options.batches):
-            figures, (stolen, total) = {name: Figures() for name in systems}, _ticks()
+            figures = {name: Figures() for name in systems}
+            stolen, total = _ticks()
             for name in list(systems) * options.turns:
                 await _turn(systems[name], clients[name], os.urandom(size), batch, options.seconds, figures[name])
             stolen_after, total_after = _ticks()

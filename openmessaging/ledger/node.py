@@ -154,7 +154,7 @@ class Node:
             self._work_wanted.wait(0.1)
 
     def _wait(self, done: Callable[[], bool], seconds: float) -> bool:
-        """Wait, and keep the core's deadlines meanwhile: the timer's thread may sleep past a new one."""
+        """Wait until `done()` or a timeout. Runs Raft's timers meanwhile, since the timer thread may be asleep."""
         replica = self.replica
         if replica.needs_sync:
             self._sync_wanted.set()

@@ -128,7 +128,7 @@ class BridgedDriver(Bridged):
         self.emulated: frozenset[Capability] = getattr(inner, "emulated", frozenset())
 
     def partition_count(self, destination: str) -> int:
-        """Number of partitions of a queue. A recent answer saves each send with a key a round trip."""
+        """Number of partitions of a queue. It is cached, so that a send with a key needs one round trip."""
         count: int = self.inner.recent_partition_count(destination) or _call(self.inner.partition_count, destination)
         return count
 

@@ -450,7 +450,7 @@ class OpenBatch:
 
 
 class SingleBatch(msgspec.Struct, eq=False):
-    """A message that was sent alone and waits for its response; a lighter `OpenBatch`."""
+    """An in-flight send of a single message, with the future for its result."""
 
     message: Message
     future: Any

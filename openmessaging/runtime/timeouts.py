@@ -1,6 +1,6 @@
-"""Driver wrappers that fail calls with 1410 after OPERATION_TIMEOUT. Sends are exempt: the producer times them.
+"""Driver wrappers that apply OPERATION_TIMEOUT, and cache partition counts for each connection.
 
-There is one for each connection, so it also remembers partition counts for that connection's producers.
+A call that times out fails with 1410. Sends are exempt: the producer times them.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ MARGIN = 0.25
 GRACE = 0.5
 """Extra seconds that a fetch waits for messages already in transit."""
 COUNTS_MAX_AGE = 1.0
-"""Seconds for which fetched partition counts are used. Another client may delete a queue and create it anew."""
+"""Seconds that a partition count is cached. It expires because another client may delete and recreate the queue."""
 TIMED_BY_CALLER = frozenset({"send", "commit", "prepare"})
 
 
@@ -121,7 +121,7 @@ class BoundedDriver:
         return self._fetch_count(destination, count) if is_awaitable(count) else count
 
     def recent_partition_count(self, destination: str) -> int | None:
-        """What `partition_count` has fetched lately, if it has. May be called from any thread."""
+        """Return a queue's cached number of partitions; None if it is unknown or expired. Thread-safe."""
         return self._counts.get(destination) if monotonic() < self._counts_until else None
 
     async def _fetch_count(self, destination: str, counting: Awaitable[int]) -> int:

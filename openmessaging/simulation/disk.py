@@ -103,7 +103,7 @@ class SimulatedFile:
                 raise self._disk.failure(self._path)
 
     def write_uncached(self, position: int, data: bytes) -> None:
-        """As `write_at`."""
+        """Write normally: a crash may lose these bytes too."""
         self.write_at(position, [data])
 
     def sync(self) -> None:

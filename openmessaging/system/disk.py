@@ -33,9 +33,9 @@ class File(Protocol):
         ...
 
     def write_uncached(self, position: int, data: bytes) -> None:
-        """As `write_at`, for bulk data that should neither fill the page cache nor pile up for a later sync.
+        """Write bulk data without filling the page cache.
 
-        No other call may overlap with it.
+        It is not durable before `sync`. No other call may overlap with it.
         """
         ...
 
@@ -122,7 +122,7 @@ class SystemFile:
         self._descriptor = descriptor
         self._lock = threading.Lock()
         self._aligned: mmap.mmap | None = None
-        """The buffer of direct writes, which must begin at a page."""
+        """The page-aligned buffer that direct I/O needs."""
 
     def read_at(self, position: int, size: int) -> bytes:
         """At most `size` bytes from `position`; shorter only at the end of the file."""
@@ -180,7 +180,7 @@ class SystemFile:
             written += _pwrite(self, position + written, view[written:])
 
     def write_uncached(self, position: int, data: bytes) -> None:
-        """Write whole blocks past the page cache (O_DIRECT) where the system can. Else have it write back at once."""
+        """Write with direct I/O (O_DIRECT) if possible; otherwise write normally and drop the file's cached pages."""
         if position % _BLOCK_BYTES or len(data) % _BLOCK_BYTES or not self._write_direct(position, data):
             self._write(position, data)
             if hasattr(os, "posix_fadvise"):

@@ -29,7 +29,7 @@ _LONE_ITERATIONS = 8
 """After this many iterations with one message each, sends stop waiting for others to batch with. An iteration with
 more takes as many back."""
 _MAX_ALONE = 4 * _LONE_ITERATIONS
-"""The limit of that count. It is high enough that one short burst does not end the direct sends of a steady sender."""
+"""The cap on the count of single-message iterations. One short burst then does not switch a sender back to batching."""
 
 
 class LoopSender:

@@ -19,7 +19,7 @@ from openmessaging.ledger.peers.outgoing import WOULD_BLOCK
 _PAUSE = 0.005
 """Seconds that a reply may lie unread after a caller has left, and that a caller may overlook other news."""
 _SHORTEST_PAUSE = 0.0005
-"""So that a caller whose deadline stays in the past does not spin."""
+"""The minimum wait in seconds, which prevents a busy loop once a deadline has passed."""
 
 
 class Replies:
@@ -45,7 +45,7 @@ class Replies:
             pass
 
     def wait(self, done: Callable[[], bool], deadline: float) -> bool:
-        """Read replies until `done()` or a time of `time.monotonic`; returns `done()`."""
+        """Read replies until `done()` or the deadline (monotonic seconds); returns `done()`."""
         self._wanted = True  # also if `read_idle` has delivered the reply, or it would go on doing so
         left = deadline - time.monotonic()
         while not done():

@@ -622,7 +622,7 @@ class Core:
         self._send(peer, Append(self.term, self._round, self.commit_index, index, term, index, term))
 
     def _beyond_majority(self) -> list[str]:
-        """The voters that keep up, except for the most advanced ones that make a majority with the leader."""
+        """Return the in-sync followers that a commit does not need: the leader and those further ahead are a quorum."""
         voters = self.membership.voters
         fit = [peer for peer in voters if self.caught_up(peer)]
         fit.sort(key=lambda peer: -self.progress[peer].match)

@@ -41,7 +41,7 @@ class Progress:
         self.keeps_up = False
         """At the last heartbeat it had everything that was committed at the one before."""
         self.sent_at = -inf
-        """When it was sent its last batch."""
+        """When the leader last sent it a batch."""
         self.disk_ok = True
         self.ready = True
         self.after_snapshot = False
