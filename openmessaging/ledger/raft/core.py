@@ -16,7 +16,7 @@ The steps may overlap, because the core releases a message only when what it pro
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from math import inf
 
 from openmessaging.ledger.raft.health import DiskHealth, DiskState
@@ -41,6 +41,7 @@ from openmessaging.ledger.raft.state import HEARTBEATS_PER_TIMEOUT, Duties, Rand
 
 # In election timeouts:
 TURN = 1 / 30  # between the campaigns of nodes that know that there is no leader
+START_DELAY = 2 / HEARTBEATS_PER_TIMEOUT  # before a node's first campaign, so that a running leader is heard first
 TRANSFER_LIMIT = 2
 TRANSFER_BACKOFF = 10  # after a failed transfer, before the leader starts one by itself
 BAD_DISK_DELAY = 2  # lets every node with a good disk campaign first
@@ -85,7 +86,7 @@ class Core:
         self.settings = settings
         self._initial = initial
         self._random = random
-        self._now = now
+        self._now = self._started_at = now
         self._timeout = settings.election_timeout
         self._health = DiskHealth(log, self._timeout)
 
@@ -135,8 +136,10 @@ class Core:
         last_term = log.term_at(log.max_index())
         if last_term > self.term:  # the log was synced before the vote, and nothing was sent in between
             self._enter_term(last_term)
-        if self.membership.voters != (node,):
+        if node not in self.membership.voters:
             self._reset_election_timer()
+        elif len(self.membership.voters) > 1:  # the others may be waiting for this node to make a majority
+            self._campaign_in_turn(self.membership.voters, START_DELAY)
 
     @property
     def recovering(self) -> bool:
@@ -200,6 +203,8 @@ class Core:
         self._health.check(now)
         if self.role is Role.LEADER:
             self._on_heartbeat_timeout()
+        elif self.replaying and now < self._started_at + self._timeout:  # its early campaign waits for its state
+            self._deadline = now + TURN * self._timeout
         elif self._may_campaign():
             self._become_pre_candidate()
         else:
@@ -251,10 +256,7 @@ class Core:
             self.leader = None
             others = [voter for voter in self.membership.voters if voter != peer]
             if self.node in others and self._health.ok:
-                others.sort(key=self._rank)
-                self._hurry_until = now + self._timeout
-                delay = others.index(self.node) * TURN + (REPLAY_DELAY if self.replaying else 0)
-                self._deadline = now + delay * self._timeout
+                self._campaign_in_turn(others, REPLAY_DELAY if self.replaying else 0)
                 self.tick(now)
         elif peer in self.progress:
             self.progress[peer].keeps_up = False
@@ -450,6 +452,12 @@ class Core:
             timeouts += 1
         self._deadline = self._now + timeouts * self._timeout
 
+    def _campaign_in_turn(self, voters: Iterable[str], delay: float) -> None:
+        """Campaign after `delay` election timeouts and the turns of earlier voters; retry quickly for one timeout."""
+        turn = sorted(voters, key=self._rank).index(self.node)
+        self._deadline = self._now + (delay + turn * TURN) * self._timeout
+        self._hurry_until = self._now + self._timeout
+
     def _rank(self, node: str) -> tuple[bool, str]:
         """The order in which nodes with equal logs campaign."""
         return node not in self.settings.preferred, node
@@ -470,12 +478,15 @@ class Core:
         self.role = Role.PRE_CANDIDATE
         self.leader = None
         self._reset_election_timer()
-        last_term, last_index = self._last_entry()
         for voter in self.membership.voters:
             if voter != self.node:
-                self._send(voter, PreVote(self.term, last_index, last_term, self._campaign))
+                self._request_pre_vote(voter)
         if self._wins(self._pre_votes):
             self._become_candidate()
+
+    def _request_pre_vote(self, voter: str) -> None:
+        last_term, last_index = self._last_entry()
+        self._send(voter, PreVote(self.term, last_index, last_term, self._campaign))
 
     def _supports(self, request: PreVote | RequestVote) -> bool:
         return (
@@ -487,12 +498,14 @@ class Core:
     def _on_pre_vote(self, sender: str, request: PreVote) -> None:
         granted = request.term >= self.term and not self._hears_leader() and self._supports(request)
         self._send(sender, PreVoteReply(self.term, granted, request.campaign, self._recovery))
+        theirs, own = (request.last_term, request.last_index), self._last_entry()
         if granted:
             # Two candidates at once would split the vote, so the worse one gives way.
-            ahead = (request.last_term, request.last_index) > self._last_entry()
-            if self.role is Role.PRE_CANDIDATE and (ahead or self._rank(sender) < self._rank(self.node)):
+            if self.role is Role.PRE_CANDIDATE and (theirs > own or self._rank(sender) < self._rank(self.node)):
                 self._become_follower()
             self._deadline = max(self._deadline, self._now + 3 * TURN * self._timeout)
+        elif self.role is Role.PRE_CANDIDATE and theirs < own and sender not in self._pre_votes:
+            self._request_pre_vote(sender)  # it may have been down when this campaign began
 
     def _on_pre_vote_reply(self, sender: str, reply: PreVoteReply) -> None:
         if self.role is Role.PRE_CANDIDATE and reply.granted and reply.campaign == self._campaign:

@@ -215,7 +215,7 @@ class Cluster:
 
     def elect(self, name):
         self.campaign(name)
-        self.run(0.5)
+        self.run(0.51)  # just past the third heartbeat
         assert self.leader == name
         return self
 
