@@ -104,6 +104,8 @@ class BrokerNode(ReplicaNode):
         """The batch of every message that can still be read, through this node's index, by partition id and offset."""
         if self.state.store is None:
             self.state._applier.repair()  # as a promotion would
+        else:  # as its next round would: after a full disk, the index may be from before the last compaction
+            self.state.store.maintenance.compactor.repair_indexes()
         engine = self.state.engine
         found = {}
         for partition in engine.partitions.values():
