@@ -23,7 +23,7 @@ from openmessaging.drivers.nats.connection import (
     parse_response,
 )
 from openmessaging.drivers.nats.streams import NAMES, Stream, Streams
-from openmessaging.drivers.partial import Outcome
+from openmessaging.drivers.partial import Outcome, check_partition
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.message import Record, body_too_large
 from openmessaging.model.spi import Durability, OutgoingBatch, Placement
@@ -104,6 +104,7 @@ class Sender:
 
     def _partition(self, stream: Stream, chosen: int | None) -> int:
         if chosen is not None:
+            check_partition(stream.queue, chosen, stream.partitions)
             return chosen
         self._round_robin += 1
         return self._round_robin % stream.partitions
@@ -170,7 +171,11 @@ class Sender:
                     raise refusal.translate_error(stream.queue) from refusal
             except NoResponders:
                 self._streams.forget(stream.queue)
+                partitions = stream.partitions
                 stream = await self._streams.get(stream.queue)  # deleted: raises 1404 or recreates it
+                if stream.partitions < partitions:
+                    reason = f"{stream.queue} was recreated with {stream.partitions} partition(s), not {partitions}"
+                    raise error(1503, reason, next_step="Try again") from None
                 if self._loop.time() >= deadline:
                     raise error(1404, f"{stream.queue} takes no messages", next_step="Check its stream") from None
             except ConnectionLost as cause:

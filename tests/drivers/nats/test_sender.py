@@ -2,6 +2,8 @@
 
 import asyncio
 
+from msgspec.structs import replace
+
 from openmessaging.drivers.nats.sender import Sender
 from openmessaging.model.batch import encode_own
 from openmessaging.model.message import Record
@@ -70,3 +72,23 @@ async def deleted_behind_its_back(server: Nats, queue: str) -> None:
 
 def test_a_queue_that_another_deleted_is_made_again(server: Nats, queue: str) -> None:
     asyncio.run(deleted_behind_its_back(server, queue))
+
+
+async def recreated_smaller(server: Nats, queue: str) -> None:
+    async with connect(server) as access_point, connect(server) as other:
+        driver, manager = await access_point.get_driver(), other.resource_manager()
+        await manager.create_queue(queue, 8)
+        last = replace(batch(queue, 1), partition=7)
+        await driver.put([last])
+        await manager.delete_queue(queue)
+        await manager.create_queue(queue, 2)
+        (refused,) = await driver.put([last])
+        assert (refused.code, "recreated with 2 partition(s)" in refused.reason) == (1503, True)
+        (refused,) = await driver.put([last])
+        assert (refused.code, "no partition 7" in refused.reason) == (1418, True)
+        (placed,) = await driver.put([batch(queue, 1)])
+        assert placed.base_offset == 1
+
+
+def test_a_partition_that_is_gone_is_refused_without_retries(server: Nats, queue: str) -> None:
+    asyncio.run(recreated_smaller(server, queue))
