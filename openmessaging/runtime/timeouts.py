@@ -1,4 +1,4 @@
-"""Driver wrappers that apply OPERATION_TIMEOUT, and cache partition counts for each connection.
+"""Driver wrappers that apply OPERATION_TIMEOUT.
 
 A call that times out fails with 1410. Sends are exempt: the producer times them.
 """
@@ -10,7 +10,6 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from inspect import iscoroutinefunction
-from time import monotonic
 from typing import Any, cast
 
 import msgspec
@@ -28,6 +27,7 @@ from openmessaging.model.spi import (
     SubscriptionSpec,
 )
 from openmessaging.model.transaction import Settlement
+from openmessaging.runtime.partition_counts import PartitionCounts
 from openmessaging.system.loops import is_awaitable
 
 logger = logging.getLogger("openmessaging.driver")
@@ -35,8 +35,6 @@ MARGIN = 0.25
 """Seconds allowed for closing an unresponsive connection."""
 GRACE = 0.5
 """Extra seconds that a fetch waits for messages already in transit."""
-COUNTS_MAX_AGE = 1.0
-"""Seconds that a partition count is cached. It expires because another client may delete and recreate the queue."""
 TIMED_BY_CALLER = frozenset({"send", "commit", "prepare"})
 
 
@@ -103,8 +101,8 @@ class BoundedDriver:
         self.inner = inner
         self._limit = limit
         self.timeout = limit.timeout
-        self._counts: dict[str, int] = {}
-        self._counts_until = 0.0
+        self._counts = PartitionCounts()
+        self.recent_partition_count = self._counts.get
 
     def __getattr__(self, name: str) -> Any:
         found = getattr(self.inner, name)
@@ -118,19 +116,7 @@ class BoundedDriver:
     def partition_count(self, destination: str) -> int | Awaitable[int]:
         """Number of partitions of a queue."""
         count = self.inner.partition_count(destination)
-        return self._fetch_count(destination, count) if is_awaitable(count) else count
-
-    def recent_partition_count(self, destination: str) -> int | None:
-        """Return a queue's cached number of partitions; None if it is unknown or expired. Thread-safe."""
-        return self._counts.get(destination) if monotonic() < self._counts_until else None
-
-    async def _fetch_count(self, destination: str, counting: Awaitable[int]) -> int:
-        if monotonic() >= self._counts_until:
-            self._counts, self._counts_until = {}, monotonic() + COUNTS_MAX_AGE
-        counts = self._counts  # a deletion meanwhile replaces them
-        count: int = await self._limit.call(_same, counting)
-        counts[destination] = count
-        return count
+        return self._counts.fetch(destination, self._limit.call(_same, count)) if is_awaitable(count) else count
 
     async def delete_queue(self, queue: str) -> None:
         """Delete a queue."""
@@ -144,7 +130,7 @@ class BoundedDriver:
         try:
             await self._limit.call(delete, name)
         finally:
-            self._counts = {}
+            self._counts.clear()
 
     async def read(
         self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0

@@ -10,7 +10,7 @@ from openmessaging.model.errors import (
     OMSUnsupportException,
 )
 from openmessaging.model.message import Message, partition_of_key
-from openmessaging.runtime import timeouts
+from openmessaging.runtime import partition_counts
 from openmessaging.runtime.interceptor import InterceptContext, ProducerInterceptor
 from openmessaging.runtime.state import ServiceState
 from openmessaging.server.requests import Requests
@@ -312,7 +312,7 @@ async def test_keys_follow_the_partitions_of_a_queue_that_was_created_anew(
     url: str, deleted_by: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = 0.0
-    monkeypatch.setattr(timeouts, "monotonic", lambda: now)
+    monkeypatch.setattr(partition_counts, "monotonic", lambda: now)
     async with connect(url) as mq, connect(url) as other, mq.create_producer() as producer:
         manager = (mq if deleted_by == "itself" else other).resource_manager()
         for partitions in (8, 2, 16):
@@ -321,13 +321,13 @@ async def test_keys_follow_the_partitions_of_a_queue_that_was_created_anew(
                 result = await producer.send(producer.create_message("q", b"x", message_key=key))
                 assert result.partition == partition_of_key(key, partitions)
             await manager.delete_queue("q")
-            now += 0 if deleted_by == "itself" else timeouts.COUNTS_MAX_AGE
+            now += 0 if deleted_by == "itself" else partition_counts.MAX_AGE
 
 
 async def test_sends_with_a_key_ask_a_server_for_the_partitions_once(
     memory: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(timeouts, "monotonic", lambda: 0.0)
+    monkeypatch.setattr(partition_counts, "monotonic", lambda: 0.0)
     calls, call = [], Requests.call
     monkeypatch.setattr(Requests, "call", lambda *given: calls.append(given[2].operation) or call(*given))
     with serving(memory) as server:

@@ -1,0 +1,33 @@
+"""A connection's cache of partition counts, so that a send with a key needs one round trip."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from time import monotonic
+
+MAX_AGE = 1.0
+"""Seconds that a count is cached. It expires because another client may delete and recreate the queue."""
+
+
+class PartitionCounts:
+    """The partition counts that were fetched lately, by queue."""
+
+    def __init__(self) -> None:
+        self._counts: dict[str, int] = {}
+        self._until = 0.0
+
+    def get(self, queue: str) -> int | None:
+        """Return a queue's number of partitions; None if it is unknown or expired. Thread-safe."""
+        return self._counts.get(queue) if monotonic() < self._until else None
+
+    async def fetch(self, queue: str, counting: Awaitable[int]) -> int:
+        """Await a queue's number of partitions, and cache it unless `clear` was called meanwhile."""
+        if monotonic() >= self._until:
+            self._counts, self._until = {}, monotonic() + MAX_AGE
+        counts = self._counts
+        count = counts[queue] = await counting
+        return count
+
+    def clear(self) -> None:
+        """Forget all counts."""
+        self._counts = {}
