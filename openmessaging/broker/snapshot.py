@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from typing import Any
 
 import msgspec
@@ -228,7 +229,7 @@ def load(state: State, data: bytes) -> None:
             state.create_prepared_partition(*stored.transactions.prepared_partition)
         state.prepared.load(stored.transactions.waiting, stored.transactions.decided)
         state.once.producers.update(stored.transactions.producers)
-        state.once.keys.update((queue, dict(keys)) for queue, keys in stored.transactions.keys)
+        state.once.keys.update((queue, OrderedDict(keys)) for queue, keys in stored.transactions.keys)
 
 
 def _load_queue(state: State, stored: _Queue) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 
 from openmessaging.model.errors import OMSRuntimeException, error
@@ -21,13 +22,13 @@ class ReleasedLeases:
     must not mistake the error for "already settled"."""
 
     def __init__(self) -> None:
-        self._leases: dict[int, None] = {}
+        self._leases: OrderedDict[int, None] = OrderedDict()
 
     def add(self, lease_id: int) -> None:
         """Record a lease, evicting the oldest if there are too many."""
         self._leases[lease_id] = None
         if len(self._leases) > _MAX_ENTRIES:
-            del self._leases[next(iter(self._leases))]
+            self._leases.popitem(last=False)
 
     def __contains__(self, lease_id: int) -> bool:
         return lease_id in self._leases

@@ -6,7 +6,7 @@ State in memory, in the log and in snapshots, bounded: per producer and queue th
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections import OrderedDict
 
 import msgspec
 
@@ -19,11 +19,11 @@ MAX_PRODUCERS = 1_000
 MAX_RECENT = 256
 """Batches per producer and queue whose place is remembered."""
 MAX_KEYS = 100_000
-"""Maximum keys per queue, about 25 MB; the oldest is evicted early."""
+"""Maximum keys per queue, about 30 MB; the oldest is evicted early."""
 
 
-class Place(NamedTuple):
-    """The location of a stored batch."""
+class Place(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The location of a stored batch. There can be many, so the garbage collector does not track them."""
 
     partition: int
     offset: int
@@ -84,8 +84,8 @@ class Deduplication:
     def __init__(self) -> None:
         self.producers: dict[str, Named] = {}
         """Maximum recently opened last."""
-        self.keys: dict[str, dict[str, Place]] = {}
-        """By queue; the oldest comes first."""
+        self.keys: dict[str, OrderedDict[str, Place]] = {}
+        """By queue; the oldest comes first. A plain dict would scan past all deleted keys to find its first."""
 
     def find(self, queue: str, unique: Unique, count: int, oldest_ms: int) -> Place | None:
         """The location of an earlier duplicate, or None. Keys older than `oldest_ms` are ignored.
@@ -102,7 +102,8 @@ class Deduplication:
             if place is not None:
                 return place
         if unique.key is not None:
-            place = self.keys.get(queue, {}).get(unique.key)
+            keys = self.keys.get(queue)
+            place = keys.get(unique.key) if keys else None
             if place is not None and place.store_ms >= oldest_ms:
                 return place
         return None
@@ -128,7 +129,7 @@ class Deduplication:
                 recent = named.queues[o.queue] = Recent(batches={})
             recent.add(o.sequence, o.count, place)
         if o.key is not None:
-            keys = self.keys.setdefault(o.queue, {})
+            keys = self.keys.setdefault(o.queue, OrderedDict())
             keys.pop(o.key, None)
             keys[o.key] = place
             for key in _outdated(keys, now_ms - o.window_ms):
