@@ -26,7 +26,13 @@ from openmessaging.broker.receiving import in_flight
 from openmessaging.broker.runner import SET_BACK_MS
 from openmessaging.broker.store import StoreOptions, check_begin, load_state, open_signer, take_over
 from openmessaging.broker.timers import delays
-from openmessaging.broker.upkeep.maintenance import ROUND, Maintenance, merge_timers, snapshot_is_due
+from openmessaging.broker.upkeep.maintenance import (
+    FAILOVER_SNAPSHOT_ENTRIES,
+    ROUND,
+    Maintenance,
+    merge_timers,
+    snapshot_is_due,
+)
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.storage.interface import EntryKind, Storage
 from openmessaging.storage.snapshot import SnapshotStore
@@ -209,7 +215,8 @@ class ReplicatedStore:
             self.signer.begin(applier.applied, engine.partition_ids())
             keep_from = self.signer.keep_from(keep_from)
         end = max((each.base_index for each in log.segments()[1:] if each.base_index <= keep_from), default=0)
-        due = snapshot_is_due(self._bytes_since_snapshot, applier.applied - self._snapshot_index)
+        entries = applier.applied - self._snapshot_index
+        due = snapshot_is_due(self._bytes_since_snapshot, entries, FAILOVER_SNAPSHOT_ENTRIES)
         try:
             if due or end > self._snapshots.covered_index() + 1:
                 self.snapshot()
@@ -257,6 +264,7 @@ class ReplicatedStore:
             self.load(applier.storage)
             raise
         store.maintenance.signer = self.signer
+        store.maintenance.snapshot_entries = FAILOVER_SNAPSHOT_ENTRIES
         if self._upkeep:
             store.maintenance.start()
         self.store = store

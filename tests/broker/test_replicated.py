@@ -371,13 +371,22 @@ def test_a_follower_applies_only_what_is_committed(cluster, old, monkeypatch):
 
 def test_a_follower_that_stays_behind_still_writes_snapshots(cluster, old, monkeypatch):
     monkeypatch.setattr(replicated, "APPLY_ENTRIES", 1)
-    monkeypatch.setattr("openmessaging.broker.upkeep.maintenance.SNAPSHOT_ENTRIES", 1)
+    monkeypatch.setattr(replicated, "FAILOVER_SNAPSHOT_ENTRIES", 1)
     for body in "abc":
         old.send(body)
     cluster.wait(lambda: False, 2)
     node = cluster.nodes["b"]
     assert node.state.step(node.replica)
     assert node.disk.list(f"{DIRECTORY}/snapshots")
+
+
+def test_a_leader_writes_snapshots_as_often_as_its_followers(cluster, old, monkeypatch):
+    monkeypatch.setattr(replicated, "FAILOVER_SNAPSHOT_ENTRIES", 3)
+    new = cluster.lead("b")
+    for body in "abc":
+        new.send(body)
+    new.store.maintenance.work(full_round=True)
+    assert new.store.maintenance.snapshots.newest()[0] == cluster.nodes["b"].replica.commit_index
 
 
 def test_compaction_reaches_followers_without_a_rebuild(cluster, old, monkeypatch):

@@ -39,6 +39,8 @@ _NEVER = float("inf")
 _AT_ONCE = float("-inf")
 SNAPSHOT_BYTES = 64 << 20
 SNAPSHOT_ENTRIES = 100_000
+FAILOVER_SNAPSHOT_ENTRIES = 20_000
+"""The same where clients wait while the log is replayed: a third of a second's work."""
 _SORTED_RUNS = 4
 """Maximum raw runs of timers that a round sorts."""
 

@@ -14,6 +14,7 @@ import time
 from typing import TYPE_CHECKING
 
 from openmessaging.broker.store import Store
+from openmessaging.broker.upkeep.maintenance import FAILOVER_SNAPSHOT_ENTRIES
 from openmessaging.drivers.embedded.aio import EmbeddedDriver
 from openmessaging.drivers.embedded.endpoint import Endpoint, client_name
 from openmessaging.drivers.embedded.handshake import authenticate_as_owner
@@ -24,8 +25,6 @@ if TYPE_CHECKING:
     from openmessaging.server.server import Server
 
 logger = logging.getLogger("openmessaging.store")
-SNAPSHOT_ENTRIES = 20_000
-"""Roughly the most log entries that the next owner must replay: a third of a second's work."""
 GRACE = 0.5
 """Seconds for pending requests to finish on close. Clients retry the rest with the next owner."""
 HANDSHAKE_TIMEOUT = 5.0
@@ -89,7 +88,7 @@ class SharingServer:
             from openmessaging.server.server import Server
             from openmessaging.server.settings import Limits
 
-            self._store.maintenance.snapshot_entries = SNAPSHOT_ENTRIES
+            self._store.maintenance.snapshot_entries = FAILOVER_SNAPSHOT_ENTRIES
             driver = EmbeddedDriver(BlockingEmbeddedDriver(self._store, _keep_open))
             limits = Limits(busy_poll=0)  # polling would take the GIL from the program that owns the store
             self._server = Server(driver, lambda: time.time_ns() // 1_000_000, limits, own=client_name())
