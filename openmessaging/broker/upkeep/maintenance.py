@@ -40,7 +40,7 @@ _AT_ONCE = float("-inf")
 SNAPSHOT_BYTES = 64 << 20
 SNAPSHOT_ENTRIES = 100_000
 FAILOVER_SNAPSHOT_ENTRIES = 20_000
-"""The same where clients wait while the log is replayed: a third of a second's work."""
+"""Entries between snapshots in a shared store or a cluster, where clients wait for the replay: about 0.3 s of it."""
 _SORTED_RUNS = 4
 """Maximum raw runs of timers that a round sorts."""
 
