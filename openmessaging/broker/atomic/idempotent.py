@@ -7,6 +7,7 @@ State in memory, in the log and in snapshots, bounded: per producer and queue th
 from __future__ import annotations
 
 from collections import OrderedDict
+from typing import NamedTuple
 
 import msgspec
 
@@ -22,8 +23,8 @@ MAX_KEYS = 100_000
 """Maximum keys per queue, about 30 MB; the oldest is evicted early."""
 
 
-class Place(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The location of a stored batch. There can be many, so the garbage collector does not track them."""
+class Place(NamedTuple):
+    """The location of a stored batch."""
 
     partition: int
     offset: int

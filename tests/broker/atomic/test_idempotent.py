@@ -135,7 +135,7 @@ def test_twice_in_one_commit_is_once(broker: Broker) -> None:
         OutgoingBatch("default://new", 0, broker.batch("b"), unique=Unique("p", epoch, 1)),
     ]
     decision = broker.engine.decide_commit(broker.now, batches, [])
-    assert [place and (place.partition, place.offset) for place in decision.known] == [None, (0, 0), None, (0, 0)]
+    assert [None if place is None else place[:2] for place in decision.known] == [None, (0, 0), None, (0, 0)]
     broker.do(decision.entry)
     assert (stored(broker), stored(broker, "default://new")) == (1, 1)
 
