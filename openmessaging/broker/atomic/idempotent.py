@@ -130,7 +130,9 @@ class Deduplication:
                 recent = named.queues[o.queue] = Recent(batches={})
             recent.add(o.sequence, o.count, place)
         if o.key is not None:
-            keys = self.keys.setdefault(o.queue, OrderedDict())
+            keys = self.keys.get(o.queue)
+            if keys is None:
+                keys = self.keys[o.queue] = OrderedDict()
             keys.pop(o.key, None)
             keys[o.key] = place
             for key in _outdated(keys, now_ms - o.window_ms):
