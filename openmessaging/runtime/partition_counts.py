@@ -6,11 +6,11 @@ from collections.abc import Awaitable
 from time import monotonic
 
 MAX_AGE = 1.0
-"""Seconds that a count is cached. It expires because another client may delete and recreate the queue."""
+"""Maximum age of a cached partition count, in seconds. Another client may delete and recreate the queue."""
 
 
 class PartitionCounts:
-    """The partition counts that were fetched lately, by queue."""
+    """A short-lived cache of the number of partitions of each queue."""
 
     def __init__(self) -> None:
         self._counts: dict[str, int] = {}

@@ -103,7 +103,7 @@ class SimulatedFile:
                 raise self._disk.failure(self._path)
 
     def write_uncached(self, position: int, data: bytes) -> None:
-        """Write normally: a crash may lose these bytes too."""
+        """Write bytes that are not durable until `sync`, as `write_at` does."""
         self.write_at(position, [data])
 
     def sync(self) -> None:

@@ -20,7 +20,7 @@ MAX_PRODUCERS = 1_000
 MAX_RECENT = 256
 """Batches per producer and queue whose place is remembered."""
 MAX_KEYS = 100_000
-"""Maximum keys per queue, about 30 MB; the oldest is evicted early."""
+"""Maximum deduplication keys per queue (about 30 MB). Beyond it, the oldest is dropped before its window ends."""
 
 
 class Place(NamedTuple):

@@ -40,7 +40,7 @@ _AT_ONCE = float("-inf")
 SNAPSHOT_BYTES = 64 << 20
 SNAPSHOT_ENTRIES = 100_000
 FAILOVER_SNAPSHOT_ENTRIES = 20_000
-"""Entries between snapshots in a shared store or a cluster, where clients wait for the replay: about 0.3 s of it."""
+"""Log entries between snapshots in a cluster or a shared store. Replaying them blocks clients for about 0.3 s."""
 _SORTED_RUNS = 4
 """Maximum raw runs of timers that a round sorts."""
 

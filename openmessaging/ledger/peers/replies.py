@@ -45,7 +45,7 @@ class Replies:
             pass
 
     def wait(self, done: Callable[[], bool], deadline: float) -> bool:
-        """Read replies until `done()` or the deadline (monotonic seconds); returns `done()`."""
+        """Process followers' replies until `done()` is true or the deadline (monotonic) passes; returns `done()`."""
         self._wanted = True  # also if `read_idle` has delivered the reply, or it would go on doing so
         left = deadline - time.monotonic()
         while not done():

@@ -453,7 +453,10 @@ class Core:
         self._deadline = self._now + timeouts * self._timeout
 
     def _campaign_in_turn(self, voters: Iterable[str], delay: float) -> None:
-        """Campaign after `delay` election timeouts and the turns of earlier voters; retry quickly for one timeout."""
+        """Schedule an early election, `delay` election timeouts from now.
+
+        Each voter that ranks before this node adds a `TURN`. For one election timeout, failed attempts repeat quickly.
+        """
         turn = sorted(voters, key=self._rank).index(self.node)
         self._deadline = self._now + (delay + turn * TURN) * self._timeout
         self._hurry_until = self._now + self._timeout
