@@ -60,7 +60,7 @@ demo: $(STAMP) ## the main job: 20,000 real flights through a queue, the process
 
 simulate: $(STAMP) ## seeded fault simulations: SEEDS=1000, or SEED=n to replay one; SIMULATIONS="storage sizes" for some
 	@for name in $(SIMULATIONS); do printf '%s: ' $$name; \
-		$(PY) -m openmessaging.simulation.$$name $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) || exit; done
+		$(PY) -m tests.simulation.$$name $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) || exit; done
 
 conformance: $(STAMP) ## the kit against each system, its real server started for it; writes docs/reference/conformance.md: SYSTEMS="embedded redis"
 	$(PY) scripts/conformance.py $(SYSTEMS)
@@ -77,7 +77,7 @@ soak: $(STAMP) ## what takes hours: brokers on Java and Erlang, kill -9, 10,000 
 	unshare --map-root-user --net $(PY) -m tests.durability.cuts
 	$(PY) -m tests.filters.agreement
 	$(PY) -m pytest -m "soak or heavy_broker"
-	$(PY) -m openmessaging.simulation.cluster --seeds 10000
+	$(PY) -m tests.simulation.cluster --seeds 10000
 	.venv/bin/oms chaos --rounds 100 --interval 0 --rate 1000 --max-rto 2s
 	for fault in $(FAULTS); do \
 		.venv/bin/oms chaos --nodes 5 --clients 4 --interval 100s --rounds 12 --max-rto 2s --fault $$fault || exit; done

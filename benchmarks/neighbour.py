@@ -20,9 +20,9 @@ from pathlib import Path
 import openmessaging as oms
 from benchmarks.connections import sent
 from benchmarks.http_front import cpu_seconds
-from openmessaging.server.security.passwords import generate_token
-from openmessaging.server.security.quotas import Quota
-from openmessaging.server.security.users import Token, User, changing
+from openmessaging.serving.security.passwords import generate_token
+from openmessaging.serving.security.quotas import Quota
+from openmessaging.serving.security.users import Token, User, changing
 
 
 def user(path: str, name: str, quota: Quota) -> str:

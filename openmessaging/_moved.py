@@ -1,4 +1,4 @@
-"""Import paths of 0.1.0 that keep working: modules that define public classes and have another name today."""
+"""Import paths of releases that keep working: modules that define public classes and have another name today."""
 
 from __future__ import annotations
 
@@ -31,6 +31,8 @@ MOVED = {
     "runtime.prepared": "runtime.transaction_check",
     "runtime.receipt": "runtime.lease",
     "runtime.verdict": "runtime.listener",
+    "server.server": "serving.native.server",
+    "server.settings": "serving.native.settings",
 }
 MOVED |= {old.replace(".aio.", ".threads."): new.replace(".aio.", ".threads.") for old, new in MOVED.items()}
 _PACKAGE = "openmessaging."

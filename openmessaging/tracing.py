@@ -24,7 +24,7 @@ from openmessaging.runtime.interceptor import (
     ConsumerInterceptor,
     InterceptContext,
     ProducerInterceptor,
-    Reception,
+    ReceiveInfo,
     Server,
     for_consumers,
     for_producers,
@@ -95,7 +95,7 @@ class ConsumerTracing(ConsumerInterceptor):
         self._tracer = _tracer(tracer_provider)
         self._server = server
 
-    def around(self, reception: Reception) -> AbstractContextManager[object]:
+    def around(self, reception: ReceiveInfo) -> AbstractContextManager[object]:
         """Run the call in a span. A listener's span ignores the span that was current when its consumer was created."""
         called = reception.operation == "receive"
         return _handling(

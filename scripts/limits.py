@@ -12,7 +12,7 @@ from openmessaging.model import batch, destination, headers, key_value, limits, 
 from openmessaging.routing.validation import MAX_OPERATORS, MAX_TARGETS
 from openmessaging.server.http import messages, sends
 from openmessaging.server.http.settings import HttpLimits
-from openmessaging.server.settings import Limits as ServerLimits
+from openmessaging.serving.native.settings import Limits as ServerLimits
 
 _BROKER, _SERVER, _HTTP = Limits(), ServerLimits(), HttpLimits()
 

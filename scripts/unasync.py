@@ -26,7 +26,7 @@ BY_HAND |= {
     "test_driver.py",
     "test_cancellation.py",
     "test_loops.py",
-    "test_standing.py",
+    "test_stalling.py",
     "test_waits.py",
 }
 """Files that are written separately for each API."""

@@ -322,7 +322,7 @@ def conversation() -> Iterable[dict[str, Any]]:
         ("server", 11, 6, [1404, "OMSDestinationException", "no such queue", "Create it", None]),
         ("client", 13, 0, None),
         ("server", 14, 0, None),
-        # A service opens its mailbox, is handed a request, and answers it; MAIL is how that reaches the requester.
+        # A service opens its mailbox, is handed a request, and answers it; RPC is how that reaches the requester.
         ("client", 9, 8, ["open_mailbox", ["5" * 32, ["default://echo", "default"], 10]]),
         ("server", 10, 8, [None]),
         ("server", 18, 0, ["5" * 32, handed]),

@@ -12,7 +12,7 @@ import msgspec
 
 from openmessaging.server.config import Config
 from openmessaging.server.node import Node, node_for
-from openmessaging.server.settings import Limits
+from openmessaging.serving.native.settings import Limits
 from openmessaging.testing.servers import free_port
 
 

@@ -31,14 +31,14 @@ locks of its own, and joins paths."""
 SHELLS = {
     "broker/runner.py",  # the lock around the engine
     "broker/committer.py",  # the thread that syncs
-    "broker/upkeep/maintenance.py",  # the thread of upkeep
-    "broker/upkeep/gil_yield.py",  # its pauses
-    "broker/upkeep/disk_log.py",  # the thread that looks whether the disk is well
-    "broker/upkeep/writeback.py",  # the thread that brings to the disk what nobody waits for
+    "broker/maintenance/maintenance.py",  # the thread of maintenance
+    "broker/maintenance/gil_yield.py",  # its pauses
+    "broker/maintenance/disk_log.py",  # the thread that looks whether the disk is well
+    "broker/maintenance/writeback.py",  # the thread that brings to the disk what nobody waits for
     "broker/store.py",  # puts the parts together
     "broker/replicated.py",  # likewise, for a node of a cluster
     "storage/lock.py",  # processes and their ids
-    "broker/upkeep/restore.py",  # puts the parts together, to read them
+    "broker/maintenance/restore.py",  # puts the parts together, to read them
 }
 """Files in these folders that do what the others decide."""
 

@@ -11,13 +11,13 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, overload
 
+from openmessaging.app.injection import Call
 from openmessaging.app.listener import Callee, Listener, Middleware, Rule, Rules, Watch, queues_of
 from openmessaging.app.listener import listener as make_listener
 from openmessaging.app.outbox.relay import Outbox, Relay
-from openmessaging.app.plan import Call
 from openmessaging.app.route import AppRoute
 from openmessaging.app.route import route as make_route
-from openmessaging.app.runner import Health, Running, check
+from openmessaging.app.runner import AppResources, Health, check
 from openmessaging.app.sender import Publisher, Sender, StandaloneSender
 from openmessaging.app.service import Service
 from openmessaging.app.service import service as make_service
@@ -126,7 +126,7 @@ class App(Sender):
         """A dict for your own values, such as resources that the lifespan opens."""
         self._started_in: int | None = None
         self._standalone: dict[int, StandaloneSender] = {}
-        self._running: Running | None = None
+        self._running: AppResources | None = None
 
     def listener(
         self,
@@ -391,7 +391,7 @@ class App(Sender):
 
     async def _launch(self, access_point: AccessPoint, watch: Watch, schemas: bool | str | Registry) -> None:
         if self._running is None:
-            self._running = Running(self, access_point, watch)
+            self._running = AppResources(self, access_point, watch)
             self._started_in = os.getpid()
             try:
                 await self._running.open(schemas)
@@ -462,7 +462,7 @@ class App(Sender):
         return asgi(self)
 
     @property
-    def running(self) -> Running:
+    def running(self) -> AppResources:
         """The state of the running app. Raises OMSRuntimeException 1503 unless started."""
         if self._running is None:
             raise not_started("app", ServiceState.INITIALIZED)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Literal, get_args, get_origin
 
 import msgspec
 
-from openmessaging.app.plan import APP, BODY, CONTEXT, MESSAGE, Call, Overrides, Planner
+from openmessaging.app.injection import APP, BODY, CONTEXT, MESSAGE, Call, Overrides, Planner
 from openmessaging.app.signature import Parameter, Signature, bad, name_of, signature, without_none
 from openmessaging.filters import compile_condition
 from openmessaging.model.codec import Codec, Decode, decoder

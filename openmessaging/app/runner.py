@@ -32,7 +32,7 @@ POLL_INTERVAL = 0.1
 """Seconds between checks of the backlog."""
 
 
-class Running:
+class AppResources:
     """The resources of an app between start and stop."""
 
     def __init__(self, app: App, access_point: AccessPoint, watch: Watch) -> None:
@@ -102,7 +102,7 @@ class Running:
         before: object = None
         while not stop.is_set():
             groups = await self._groups()
-            done = [group.floors for group in groups]
+            done = [group.committed_offsets for group in groups]
             if done == before and not any(group.in_flight or group.lag > group.retrying for group in groups):
                 return
             before = done
@@ -204,7 +204,7 @@ class Health(msgspec.Struct, frozen=True):
     """The current problems; empty when healthy."""
 
 
-def check(running: Running | None) -> Health:
+def check(running: AppResources | None) -> Health:
     """Check an app's health; `running` is None if it is not started."""
     if running is None or not running.ready:
         return Health(live=True, ready=False, reasons=["the app is starting, stopping or stopped"])
@@ -212,7 +212,7 @@ def check(running: Running | None) -> Health:
         *running.consumers.items(),
         *running.endpoints.items(),
     ]
-    reasons = [f"{what.name}, {trouble}" for what, at_work in parts for trouble in at_work.troubles()]
+    reasons = [f"{what.name}, {problem}" for what, at_work in parts for problem in at_work.problems()]
     if running.router is not None:
-        reasons += running.router.troubles()
+        reasons += running.router.problems()
     return Health(live=not reasons, ready=not reasons, reasons=reasons)

@@ -10,11 +10,11 @@ import msgspec
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry, Trim
 from openmessaging.broker.group import Cursor, Group
+from openmessaging.broker.maintenance.statistics import QueueTotals, totals
 from openmessaging.broker.queue import Queue
 from openmessaging.broker.routes.admin import RouteAdmin
 from openmessaging.broker.state import Contents
 from openmessaging.broker.timers import delays, schedules
-from openmessaging.broker.upkeep.statistics import QueueTotals, totals
 from openmessaging.filters import compile_condition
 from openmessaging.model.errors import error
 from openmessaging.model.schedule import ScheduleInfo, ScheduleSpec

@@ -239,7 +239,7 @@ class Committer:
     def wait_locked(self, index: int, release: Release, *, sync: bool = False) -> None:
         """Register a callback for an index and ensure there is a leader; `sync` forces a sync in every flush mode."""
         if self.leader is None:
-            self._hand_over()
+            self._wake_writer()
         (self._waiting_for_sync if sync else self._waiting).append((index, release))
 
     def _wait(self, waiter: Waiter, timeout: float) -> None:
@@ -282,7 +282,7 @@ class Committer:
                 self.leader = None
                 return
             if threading.get_ident() != self._thread_id:  # release waiters only where no signal can interrupt
-                self._hand_over()
+                self._wake_writer()
                 return
             ready: list[Release] = []
             while enough and waiting and waiting[0][0] <= index:
@@ -290,7 +290,7 @@ class Committer:
             while sync and for_sync and for_sync[0][0] <= index:
                 ready.append(for_sync.popleft()[1])
             if waiting or for_sync:
-                self._hand_over()
+                self._wake_writer()
             else:
                 self.leader = None
         self._release_waiters(ready)
@@ -343,7 +343,7 @@ class Committer:
             self._turn.put(None)
             thread.join()
 
-    def _hand_over(self) -> None:
+    def _wake_writer(self) -> None:
         """Make the committer's thread the leader. Called under the lock; idempotent."""
         if self._thread is None:
             run_uninterrupted(self._start)

@@ -46,7 +46,7 @@ Damaged = dict[int, list[tuple[int, int]]]
 """Offsets that cannot be read, by lease."""
 
 
-OUTSIDE_BATCHES = 100
+REMOTE_BATCHES = 100
 """Maximum batches per receive of a remote client: each takes time that the server needs for other clients."""
 
 
@@ -111,10 +111,10 @@ class StoredContents:
         self.damaged: dict[int, tuple[int, IndexEntry]] = {}
         """Unreadable batches that were already logged, by position, with their partition ids."""
 
-    def budget(self, max_bytes: int, *, outside: bool = False) -> ByteBudget:
-        """A budget of `max_bytes` for all leases of one receive. It admits at least one batch, and with `outside` at
-        most `OUTSIDE_BATCHES`."""
-        return ByteBudget(self._entry, max_bytes, OUTSIDE_BATCHES if outside else sys.maxsize)
+    def budget(self, max_bytes: int, *, remote: bool = False) -> ByteBudget:
+        """A budget of `max_bytes` for all leases of one receive. It admits at least one batch, and with `remote` at
+        most `REMOTE_BATCHES`."""
+        return ByteBudget(self._entry, max_bytes, REMOTE_BATCHES if remote else sys.maxsize)
 
     def spans(self, lease: Lease, budget: ByteBudget | None = None) -> list[IndexEntry]:
         """Index entries of the batches that a lease covers, reusing those cached by `budget`."""

@@ -21,7 +21,7 @@ from openmessaging.broker.entry import (
     Entry,
     Expiring,
     Placed,
-    Remember,
+    RecordDeduplication,
     Routed,
 )
 from openmessaging.broker.queue import Partition, Queue, check_config
@@ -31,7 +31,7 @@ from openmessaging.model.batch import (
     EXPIRES,
     MAX_MESSAGES,
     Batch,
-    Further,
+    BatchContinuation,
     divided,
     encode_own,
     size_of,
@@ -246,7 +246,7 @@ class Draft:
     def last_place(self) -> tuple[int, int]:
         """Partition number and offset of the last batch added; -1 for an auxiliary partition created here."""
         at = -1
-        while self._batches[at].__class__ is Further:
+        while self._batches[at].__class__ is BatchContinuation:
             at -= 1
         placed = self._placed[at]
         partition = self._state.partitions.get(placed.partition_id)
@@ -261,7 +261,7 @@ class Draft:
         """The location of a duplicate within this draft, if any."""
         for operation in self.operations:
             if (
-                isinstance(operation, Remember)
+                isinstance(operation, RecordDeduplication)
                 and operation.queue == queue
                 and (
                     (operation.key is not None and operation.key == unique.key)

@@ -157,25 +157,23 @@ class Engine(State):
         """Create a schedule: see `schedules.decide_create`."""
         return schedules.decide_create(self, now_ms, spec, replace, self._random())
 
-    def decide_receive(
-        self, now_ms: int, group: Group, max_messages: int, bound: Bound, outside: bool = False
-    ) -> Entry:
+    def decide_receive(self, now_ms: int, group: Group, max_messages: int, bound: Bound, remote: bool = False) -> Entry:
         """Lease up to `max_messages`: due retries first, then new messages. Partitions are served round robin,
         priorities as in `openmessaging.broker.receiving.priority`.
 
         The entry has no operations if nothing is available. Raises 1404 if the group was deleted.
         """
-        plan = self.receive(now_ms, group, max_messages, bound, outside)
+        plan = self.receive(now_ms, group, max_messages, bound, remote)
         if not plan.expired_runs:
             return Entry(now_ms, plan.operations)
         draft = Draft(self, self.limits, now_ms)
         draft.operations += expiry.add_copies(self, draft, plan.operations, plan.group)
         return draft.entry()
 
-    def receive(self, now_ms: int, group: Group, max_messages: int, bound: Bound, outside: bool = False) -> FetchPlan:
+    def receive(self, now_ms: int, group: Group, max_messages: int, bound: Bound, remote: bool = False) -> FetchPlan:
         """Plan a receive, without copying expired messages. Raises 1404 if the group was deleted."""
         group = self.groups.get(group.id) or self._current(group)
-        plan = FetchPlan(self.next_lease_id, group, now_ms, max_messages, bound, self.contents, outside)
+        plan = FetchPlan(self.next_lease_id, group, now_ms, max_messages, bound, self.contents, remote)
         condition = group.condition()
         if condition is not None:
             plan.scan = FilterScan(self.contents, condition)
@@ -586,7 +584,7 @@ class Engine(State):
         Messages become visible at once, with the attempt counted. Those on their last attempt are dead-lettered first,
         which may take several entries: call again until this returns None.
         """
-        over = [lease for lease in self.leases.values() if not lease.outside]
+        over = [lease for lease in self.leases.values() if not lease.remote]
         if not over:
             return None
         draft = Draft(self, self.limits, now_ms)
@@ -633,7 +631,7 @@ class FetchPlan:
         "now_ms",
         "open",
         "operations",
-        "outside",
+        "remote",
         "scan",
     )
 
@@ -645,7 +643,7 @@ class FetchPlan:
         messages: int,
         bound: Bound,
         contents: Contents,
-        outside: bool = False,
+        remote: bool = False,
     ) -> None:
         self.operations: list[AnyOperation] = []
         self.messages = messages  # how many are still wanted
@@ -653,7 +651,7 @@ class FetchPlan:
         self.open = messages > 0
         self._lease_id = lease_id
         self.group = group
-        self.outside = outside
+        self.remote = remote
         """Whether the consumer is in another process than the store."""
         self.scan: FilterScan | None = None
         """The scan for the group's filter, if any."""
@@ -685,7 +683,7 @@ class FetchPlan:
                     self.open = self.expired_runs < expiry.AT_ONCE
                     continue
             operation = Lease(
-                self._lease_id, self.group.id, partition_id, start, stop, deliveries + 1, deadline_ms, self.outside
+                self._lease_id, self.group.id, partition_id, start, stop, deliveries + 1, deadline_ms, self.remote
             )
             self.operations.append(operation)
             if holes:  # offsets removed by compaction are settled at once
@@ -714,7 +712,7 @@ class FetchPlan:
         lease_id = self._lease_id if kept else 0
         deadline_ms = self.now_ms + self._lifetime_ms
         partition_id = cursor.partition.id
-        select = Select(lease_id, self.group.id, partition_id, reached, kept, deadline_ms, self.outside)
+        select = Select(lease_id, self.group.id, partition_id, reached, kept, deadline_ms, self.remote)
         self.operations.append(select)
         if kept:
             self._lease_id += 1

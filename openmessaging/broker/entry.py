@@ -111,7 +111,7 @@ class Lease(Operation, tag=9, frozen=True):
     end: int
     attempt: int
     deadline_ms: int
-    outside: bool = False
+    remote: bool = False
     """Whether the consumer is in another process, which may outlive the store's owner."""
 
 
@@ -141,7 +141,7 @@ class Extend(Operation, tag=12, frozen=True):
 class ReleaseAll(Operation, tag=13, frozen=True):
     """End all leases and make their messages visible: the consumers died with the store's process."""
 
-    keep_outside: bool = False
+    keep_remote: bool = False
     """Keep the leases of other processes."""
 
 
@@ -197,7 +197,7 @@ class PutSchedule(Operation, tag=24, frozen=True):
     schedule: Schedule
 
 
-class Occur(Operation, tag=25, frozen=True):
+class AdvanceSchedule(Operation, tag=25, frozen=True):
     """Advance a schedule past the messages in this entry; `next_ms` is 0 if it has finished."""
 
     name: str
@@ -264,7 +264,7 @@ class OpenProducer(Operation, tag=34, frozen=True):
     epoch: int
 
 
-class Remember(Operation, tag=35, frozen=True):
+class RecordDeduplication(Operation, tag=35, frozen=True):
     """Record a batch of this entry for deduplication by sequence number, key, or both."""
 
     queue: str
@@ -291,7 +291,7 @@ class Select(Operation, tag=40, frozen=True):
     end: int
     found: list[int]
     deadline_ms: int
-    outside: bool = False
+    remote: bool = False
     """As in `Lease`."""
 
 
@@ -388,7 +388,7 @@ class PauseRoute(Operation, tag=63, frozen=True):
     paused: bool
 
 
-class HandOver(Operation, tag=70, frozen=True):
+class DeliverDirect(Operation, tag=70, frozen=True):
     """Settle this entry's messages `[start, end)` for a group that already got them by direct delivery."""
 
     group_id: int
@@ -439,7 +439,7 @@ AnyOperation = (
     | Expiring
     | Expire
     | PutSchedule
-    | Occur
+    | AdvanceSchedule
     | DropSchedule
     | CreatePreparedPartition
     | Prepare
@@ -448,13 +448,13 @@ AnyOperation = (
     | Generation
     | Compact
     | OpenProducer
-    | Remember
+    | RecordDeduplication
     | CreateCopy
     | AdvanceCopy
     | EndCopy
     | Select
     | Skip
-    | HandOver
+    | DeliverDirect
     | CreateRoute
     | DeleteRoute
     | PauseRoute

@@ -145,7 +145,7 @@ class FastPath:
                     del engine._pending[0]
                     engine.durable = index
                 if committer._waiting or committer._waiting_for_sync or committer._nested:
-                    committer._hand_over()
+                    committer._wake_writer()
                 else:
                     committer.leader = None
         except OMSRuntimeException:

@@ -189,7 +189,7 @@ class HeldLease:
     """An active lease: messages of one partition, delivered together and invisible until a deadline. `left` holds the
     offsets still in flight, as bounds (see `ranges`)."""
 
-    __slots__ = ("attempt", "cursor", "deadline_ms", "group", "id", "left", "outside")
+    __slots__ = ("attempt", "cursor", "deadline_ms", "group", "id", "left", "remote")
 
     def __init__(
         self,
@@ -199,7 +199,7 @@ class HeldLease:
         left: list[int],
         attempt: int,
         deadline_ms: int,
-        outside: bool = False,
+        remote: bool = False,
     ) -> None:
         self.id = lease_id
         self.group = group
@@ -207,7 +207,7 @@ class HeldLease:
         self.left = left
         self.attempt = attempt
         self.deadline_ms = deadline_ms
-        self.outside = outside
+        self.remote = remote
         """Whether the consumer is in another process than the store."""
 
     def take(self, wanted: list[tuple[int, int]] | None) -> list[tuple[int, int]]:

@@ -21,18 +21,18 @@ from openmessaging.broker.applier import Applier
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import HEAD, Entry, Reclaim, SetBack, SkipLeases, decode
 from openmessaging.broker.leader import LeaderRunner, LeaderStore
-from openmessaging.broker.rebuild import rebuild_state
-from openmessaging.broker.receiving import in_flight
-from openmessaging.broker.runner import SET_BACK_MS
-from openmessaging.broker.store import StoreOptions, check_begin, load_state, open_signer, take_over
-from openmessaging.broker.timers import delays
-from openmessaging.broker.upkeep.maintenance import (
+from openmessaging.broker.maintenance.maintenance import (
     FAILOVER_SNAPSHOT_ENTRIES,
     ROUND,
     Maintenance,
     merge_timers,
     snapshot_is_due,
 )
+from openmessaging.broker.rebuild import rebuild_state
+from openmessaging.broker.receiving import in_flight
+from openmessaging.broker.runner import SET_BACK_MS
+from openmessaging.broker.store import StoreOptions, check_begin, load_state, open_signer, take_over
+from openmessaging.broker.timers import delays
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.storage.interface import EntryKind, Storage
 from openmessaging.storage.snapshot import SnapshotStore
@@ -62,14 +62,14 @@ class ReplicatedStore:
         disk: Disk | None = None,
         clock: Clock | None = None,
         chance: random.Random | None = None,
-        upkeep: bool = True,
+        background: bool = True,
     ) -> None:
         self._directory = directory
         self._options = options
         self._disk = disk or SystemDisk()
         self._clock = clock or SystemClock()
         self._chance = chance or random.SystemRandom()
-        self._upkeep = upkeep
+        self._background = background
         self._snapshots = SnapshotStore(self._disk, os.path.join(directory, "snapshots"))
         self.signer = open_signer(self._disk, directory, options, self._clock)
         self._loaded: Applier | None = None
@@ -265,7 +265,7 @@ class ReplicatedStore:
             raise
         store.maintenance.signer = self.signer
         store.maintenance.snapshot_entries = FAILOVER_SNAPSHOT_ENTRIES
-        if self._upkeep:
+        if self._background:
             store.maintenance.start()
         self.store = store
         return store

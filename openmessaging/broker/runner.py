@@ -37,13 +37,13 @@ from openmessaging.broker.entry import (
 )
 from openmessaging.broker.fast_path import Attach, FastPath
 from openmessaging.broker.group import Group
+from openmessaging.broker.maintenance.counters import GroupCounters
+from openmessaging.broker.maintenance.pins import BackupPins, Views
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.reindex import rebuild_indexes
 from openmessaging.broker.stored import UNREADABLE_MS
-from openmessaging.broker.upkeep.counters import GroupCounters
-from openmessaging.broker.upkeep.pins import BackupPins, Views
 from openmessaging.broker.wakeups import ReceiverWakeups, Wake, Wakeups
-from openmessaging.model.batch import Batch, Further
+from openmessaging.model.batch import Batch, BatchContinuation
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Delivery, Durability, OutgoingBatch, Placement
 from openmessaging.storage.interface import Storage
@@ -283,7 +283,7 @@ class Runner:
         return [
             Placement(partitions[placed.partition_id].number, placed.base_offset, placed.store_ms, self.durability)
             for at, placed in enumerate(entry.placed)
-            if entry.batches[at].__class__ is not Further
+            if entry.batches[at].__class__ is not BatchContinuation
         ]
 
     def _append_batch_locked(
@@ -382,11 +382,11 @@ class Runner:
     # ---- receiving -----------------------------------------------------------------------------------------------
 
     def receive(
-        self, group: Group, max_messages: int, max_bytes: int, wake: Wake | None, outside: bool = False
+        self, group: Group, max_messages: int, max_bytes: int, wake: Wake | None, remote: bool = False
     ) -> list[Delivery] | None:
         """Lease and read messages. If there are none, register `wake` to be called once when there may be some.
 
-        None means that messages were only skipped: call again at once. `outside` marks a consumer in another process.
+        None means that messages were only skipped: call again at once. `remote` marks a consumer in another process.
 
         Raises OMSRuntimeException 1404 when the group was deleted, 1501 for damage in the log (with its position).
         """
@@ -394,7 +394,7 @@ class Runner:
         try:
             while True:
                 with self.lock:
-                    found = self._lease_locked(group, max_messages, max_bytes, wake, outside, leases)
+                    found = self._lease_locked(group, max_messages, max_bytes, wake, remote, leases)
                 if not found:
                     return None if found is None else []
                 damaged: Damaged = {}
@@ -418,7 +418,7 @@ class Runner:
             raise
 
     def _lease_locked(
-        self, group: Group, max_messages: int, max_bytes: int, wake: Wake | None, outside: bool, leases: list[Lease]
+        self, group: Group, max_messages: int, max_bytes: int, wake: Wake | None, remote: bool, leases: list[Lease]
     ) -> list[Found] | None:
         """Lease messages into `leases` and look up their batches; otherwise as `receive`."""
         leases.clear()
@@ -426,8 +426,8 @@ class Runner:
             if self.receivers.notified:
                 self.receivers.fetched(group.id)
             now_ms = self.tick_locked()
-            budget = self.contents.budget(max_bytes, outside=outside)
-            entry = self.engine.decide_receive(now_ms, group, max_messages, budget, outside)
+            budget = self.contents.budget(max_bytes, remote=remote)
+            entry = self.engine.decide_receive(now_ms, group, max_messages, budget, remote)
             if entry.operations:
                 leases[:] = entry.leases()
                 self.stage_locked(entry)

@@ -52,7 +52,7 @@ class _Lease(msgspec.Struct, array_like=True, gc=False):
     attempt: int
     deadline_ms: int
     left: list[int]
-    outside: bool = False
+    remote: bool = False
 
 
 class _DelayedPartition(msgspec.Struct, array_like=True, gc=False):
@@ -117,7 +117,7 @@ def dump(state: State) -> bytes:
             sorted(state.namespaces),
             [_dump_queue(queue) for queue in queues],
             [
-                _Lease(x.id, x.group.id, x.cursor.partition.id, x.attempt, x.deadline_ms, x.left, x.outside)
+                _Lease(x.id, x.group.id, x.cursor.partition.id, x.attempt, x.deadline_ms, x.left, x.remote)
                 for x in leases
             ],
             _dump_time(state, queues),
@@ -223,7 +223,7 @@ def load(state: State, data: bytes) -> None:
     for x in stored.leases:
         group = state.groups[x.group_id]
         cursor = group.by_partition[x.partition_id]
-        state.add_lease(HeldLease(x.id, group, cursor, x.left, x.attempt, x.deadline_ms, x.outside))
+        state.add_lease(HeldLease(x.id, group, cursor, x.left, x.attempt, x.deadline_ms, x.remote))
     if stored.transactions is not None:
         if stored.transactions.prepared_partition is not None:
             state.create_prepared_partition(*stored.transactions.prepared_partition)

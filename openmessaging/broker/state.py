@@ -235,9 +235,9 @@ class State:
         if cursor.keys is not None:
             cursor.keys.delivered(start, end)
         attempt, deadline_ms = operation.attempt, operation.deadline_ms
-        self.add_lease(HeldLease(lease_id, group, cursor, [start, end], attempt, deadline_ms, operation.outside))
+        self.add_lease(HeldLease(lease_id, group, cursor, [start, end], attempt, deadline_ms, operation.remote))
 
-    def _hand_over(self, operation: ops.HandOver, _: int) -> None:
+    def _deliver_direct(self, operation: ops.DeliverDirect, _: int) -> None:
         group = self.groups.get(operation.group_id)
         cursor = group.by_partition.get(operation.partition_id) if group is not None else None
         if cursor is not None:
@@ -316,7 +316,7 @@ class State:
 
     def _release_all(self, operation: ops.ReleaseAll, _: int) -> None:
         for lease in list(self.leases.values()):
-            if not (lease.outside and operation.keep_outside):
+            if not (lease.remote and operation.keep_remote):
                 self._requeue(lease, None, lease.attempt, 0)
                 self.woken.add(lease.group.id)
 
@@ -388,7 +388,7 @@ class State:
     def _put_schedule(self, operation: ops.PutSchedule, _: int) -> None:
         self.timetable.put(operation.schedule)
 
-    def _occur(self, operation: ops.Occur, _: int) -> None:
+    def _occur(self, operation: ops.AdvanceSchedule, _: int) -> None:
         found = self.timetable.by_name.get(operation.name)
         if found is not None:
             next_ms, sent, left_out_ms = operation.next_ms, operation.sent, operation.left_out_ms
@@ -437,11 +437,11 @@ _APPLY: dict[type[ops.Operation], Any] = {
     ops.CreateDelayedPartition: State._create_delayed_partition,
     ops.Leave: State._leave,
     ops.OpenProducer: lambda state, operation, _: state.once.open(operation),
-    ops.Remember: lambda state, operation, now_ms: state.once.remember(operation, now_ms),
+    ops.RecordDeduplication: lambda state, operation, now_ms: state.once.remember(operation, now_ms),
     ops.Expiring: State._expiring,
     ops.Expire: State._expire,
     ops.PutSchedule: State._put_schedule,
-    ops.Occur: State._occur,
+    ops.AdvanceSchedule: State._occur,
     ops.DropSchedule: State._drop_schedule,
     ops.CreatePreparedPartition: lambda state, operation, _: state.create_prepared_partition(operation.partition_id),
     ops.Prepare: lambda state, operation, now_ms: state.prepared.prepare(operation, now_ms),
@@ -454,7 +454,7 @@ _APPLY: dict[type[ops.Operation], Any] = {
     ops.EndCopy: copy_state.apply_end,
     ops.Select: filter_scan.apply_select,
     ops.Skip: filter_scan.apply_skip,
-    ops.HandOver: State._hand_over,
+    ops.DeliverDirect: State._deliver_direct,
     ops.CreateRoute: route.apply_create,
     ops.DeleteRoute: route.apply_delete,
     ops.PauseRoute: route.apply_pause,

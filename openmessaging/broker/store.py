@@ -23,12 +23,12 @@ from openmessaging.broker.draft import Limits
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry
 from openmessaging.broker.group import Group
+from openmessaging.broker.maintenance.disk_log import DiskLog
+from openmessaging.broker.maintenance.maintenance import Maintenance
 from openmessaging.broker.rebuild import rebuild_state
 from openmessaging.broker.receiving import in_flight
 from openmessaging.broker.receiving.in_flight import InFlightTracker
 from openmessaging.broker.runner import Runner
-from openmessaging.broker.upkeep.disk_log import DiskLog
-from openmessaging.broker.upkeep.maintenance import Maintenance
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.storage.index import PartitionIndexes
 from openmessaging.storage.interface import Storage
@@ -135,7 +135,7 @@ def open_store(
     disk: Disk | None = None,
     clock: Clock | None = None,
     chance: random.Random | None = None,
-    upkeep: bool = True,
+    background: bool = True,
 ) -> Store:
     """Open or create the store in a directory.
 
@@ -145,7 +145,7 @@ def open_store(
         disk: the system's when None; a store on another disk takes no lock.
         clock: the system's when None.
         chance: where salts and the jitter of back-offs come from.
-        upkeep: False leaves `Store.maintenance` to be driven by the caller, on one thread: for simulations.
+        background: False leaves `Store.maintenance` to be driven by the caller, on one thread: for simulations.
 
     Raises OMSRuntimeException: 1503 when another process (named) has it, 1501 for damage in the log (with its
     position) or a directory that cannot be written, 1101 for a store of a newer format, 1418 for that of a cluster.
@@ -187,14 +187,14 @@ def open_store(
     disk_log = DiskLog(directory, partial(disk.free_bytes, directory), runner, clock)
     maintenance = Maintenance(runner, snapshots, snapshot_index, options.flush, options.flush_interval, disk_log)
     maintenance.signer = signer
-    if upkeep:
+    if background:
         maintenance.start()
     memory = f"{disk.memory}{chance.getrandbits(64):016x}" if lasts and disk.memory is not None else None
     return Store(runner, maintenance, lock, lambda: InFlightTracker(disk, directory, runner.engine, memory))
 
 
 def open_memory(
-    options: StoreOptions, *, clock: Clock | None = None, chance: random.Random | None = None, upkeep: bool = True
+    options: StoreOptions, *, clock: Clock | None = None, chance: random.Random | None = None, background: bool = True
 ) -> Store:
     """A store in memory, for tests: the same engine, nothing on disk. Arguments as `open_store`."""
     if options.proof_key:
@@ -206,7 +206,7 @@ def open_memory(
     snapshots = MemorySnapshots()
     runner.rebuild_state = partial(rebuild_state, snapshots)
     maintenance = Maintenance(runner, snapshots, -1, "never", options.flush_interval)
-    if upkeep:
+    if background:
         maintenance.start()
     return Store(runner, maintenance, None)
 
@@ -265,7 +265,7 @@ def take_over(runner: Runner, left: bytes) -> None:
     engine = runner.engine
     if left:
         runner.change(lambda engine, now_ms: in_flight.decide_counted(engine, now_ms, left))
-    while not all(lease.outside for lease in engine.leases.values()):
+    while not all(lease.remote for lease in engine.leases.values()):
         runner.change(lambda engine, now_ms: engine.decide_release_all(now_ms))
     for group in [group for group in engine.groups.values() if group.config.broadcast]:
         runner.change(partial(_delete_group, group))  # its only consumer died with its process

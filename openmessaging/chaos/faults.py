@@ -19,7 +19,7 @@ KINDS = {f"{target}-{kind}": kind for kind in PROCESS_KINDS + NETWORK_KINDS for 
 KINDS |= {"bridge": "partition", RING: "partition", "noop": "noop"}
 REFUSED = {
     ("-cpu-high", "-mem-high"): ("it would hit all nodes of this machine alike", "Use a suspend fault"),
-    ("-disk-error", "-io-hang"): ("it needs root", "Simulate it: python -m openmessaging.simulation.cluster"),
+    ("-disk-error", "-io-hang"): ("it needs root", "Simulate it in a checkout: make simulate"),
 }
 """The endings of OpenChaos's other names, why they are not supported, and what to do instead."""
 

@@ -48,7 +48,7 @@ def describe(queue: str, group: str, url: str | None, as_json: bool) -> None:
         "in flight": info.in_flight,
         "retrying": info.retrying,
         "oldest": as_time(info.oldest_ms),
-        "settled below": ", ".join(map(str, info.floors)),
+        "settled below": ", ".join(map(str, info.committed_offsets)),
         "dead letters": info.dead_letter_queue,
         "order": config.order,
         "filter": config.filter or "",

@@ -137,7 +137,7 @@ def describe(queue: str, url: str | None, as_json: bool) -> None:
     for at, (first, end) in enumerate(info.offsets):
         fields[f"partition {at}"] = f"offsets {first} to {end}"
         if at >= info.partitions:
-            base, priority = info.lanes[at - info.partitions]
+            base, priority = info.priority_partitions[at - info.partitions]
             fields[f"partition {at}"] = f"offsets {first} to {end}, priority {priority} of partition {base}"
     print_fields(fields)
 

@@ -27,7 +27,7 @@ def command(backup: str, store: str, to: str | None, as_json: bool) -> None:
     delivered again. Users and their rights are always those of the last backup. All data is checked, and nothing is
     left behind when it fails.
     """
-    from openmessaging.broker.upkeep.restore import after_index, after_time, digest_of, is_backed_up_state
+    from openmessaging.broker.maintenance.restore import after_index, after_time, digest_of, is_backed_up_state
     from openmessaging.storage.files import failed
     from openmessaging.storage.restore import manifest_of, restore_backup
     from openmessaging.system import SystemDisk

@@ -130,7 +130,7 @@ async def _serve(config: Config, as_json: bool) -> None:
     from openmessaging.app.signals import StopSignals
     from openmessaging.server.logs import configure
     from openmessaging.server.node import node_for
-    from openmessaging.server.process_limits import RESERVE, allow_files, check_memory
+    from openmessaging.serving.process_limits import RESERVE, allow_files, check_memory
 
     configure(config.log)
     check_memory()

@@ -225,11 +225,21 @@ def _text(message: dict[str, Any]) -> str:
     return escape_controls(message["body"]) if "body" in message else as_text(b64decode(message["body_base64"]))
 
 
+_DUMPED = {
+    "advance-schedule": "occur",
+    "deliver-direct": "hand-over",
+    "keep_remote": "keep_outside",
+    "record-deduplication": "remember",
+    "remote": "outside",
+}
+"""Names that scripts read from `oms store dump`, where the code has another."""
+
+
 def _operation(operation: log_entry.Operation) -> dict[str, Any]:
     """Its name and fields, those that are unset left out."""
     name = re.sub(r"(?<=[a-z])(?=[A-Z])", "-", type(operation).__name__).lower()
-    fields = {field: getattr(operation, field) for field in operation.__struct_fields__}
-    return {"op": name, **{field: value for field, value in fields.items() if value is not None}}
+    fields = {_DUMPED.get(field, field): getattr(operation, field) for field in operation.__struct_fields__}
+    return {"op": _DUMPED.get(name, name), **{field: value for field, value in fields.items() if value is not None}}
 
 
 def _messages(placed: log_entry.Placed, data: bytes, names: dict[int, tuple[str, int]]) -> Iterator[dict[str, Any]]:

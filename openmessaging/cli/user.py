@@ -17,7 +17,7 @@ from openmessaging.model.destination import check_name
 from openmessaging.model.errors import error
 
 if TYPE_CHECKING:
-    from openmessaging.server.security.users import Role, Token, User, Users
+    from openmessaging.serving.security.users import Role, Token, User, Users
 
 
 @click.group("user")
@@ -50,7 +50,7 @@ def _path(store: str | None, users: str | None) -> str:
 
 @contextmanager
 def _changed(store: str | None, users: str | None) -> Iterator[Users]:
-    from openmessaging.server.security.users import changing
+    from openmessaging.serving.security.users import changing
 
     with changing(_path(store, users)) as read:
         yield read
@@ -93,8 +93,8 @@ def add(
     Programs use it as the attribute ACCOUNT_KEY, commands of oms as the environment variable OMS_ACCOUNT_KEY, and
     HTTP clients as `Authorization: Bearer TOKEN`.
     """
-    from openmessaging.server.security.passwords import hash_password
-    from openmessaging.server.security.users import User
+    from openmessaging.serving.security.passwords import hash_password
+    from openmessaging.serving.security.users import User
 
     check_name(name, "user")
     if name.startswith("@"):
@@ -112,7 +112,7 @@ def add(
 @_where
 def list_users(store: str | None, users: str | None, as_json: bool) -> None:
     """List users and roles with their rights and tokens."""
-    from openmessaging.server.security.users import Users, read_users
+    from openmessaging.serving.security.users import Users, read_users
 
     read = read_users(_path(store, users)) or Users()
     if as_json:
@@ -203,7 +203,7 @@ def rotate(name: str, keep: float, store: str | None, users: str | None, as_json
 @_where
 def password(name: str, none: bool, store: str | None, users: str | None, as_json: bool) -> None:
     """Change the password of the user NAME, and close connections that used the old one."""
-    from openmessaging.server.security.passwords import hash_password
+    from openmessaging.serving.security.passwords import hash_password
 
     hashed = "" if none else hash_password(_ask_password())
     with _changed(store, users) as read:
@@ -217,7 +217,7 @@ def password(name: str, none: bool, store: str | None, users: str | None, as_jso
 @_where
 def grant(name: str, grants: tuple[str, ...], store: str | None, users: str | None, as_json: bool) -> None:
     """Give the user or @ROLE NAME more rights: grants, or for users a @ROLE. A role is created by its first grant."""
-    from openmessaging.server.security.users import ADMIN, Role
+    from openmessaging.serving.security.users import ADMIN, Role
 
     with _changed(store, users) as read:
         if name == f"@{ADMIN}":
@@ -263,7 +263,7 @@ def limit(name: str, none: bool, store: str | None, users: str | None, as_json: 
     """Limit rates, connections and stored bytes of the user NAME, over all its connections."""
     import msgspec
 
-    from openmessaging.server.security.quotas import Quota
+    from openmessaging.serving.security.quotas import Quota
 
     given = {field: value for field, value in limits.items() if value is not None}
     with _changed(store, users) as read:
@@ -297,8 +297,8 @@ def _each(grantee: User | Role, texts: tuple[str, ...], change: Callable[[list[s
 
 
 def _new_token(user: User, expires: float | None, grants: tuple[str, ...], note: str) -> str:
-    from openmessaging.server.security.passwords import generate_token
-    from openmessaging.server.security.users import Token
+    from openmessaging.serving.security.passwords import generate_token
+    from openmessaging.serving.security.users import Token
 
     number, made, kept = generate_token()
     now_ms = _now_ms()
@@ -308,7 +308,7 @@ def _new_token(user: User, expires: float | None, grants: tuple[str, ...], note:
 
 
 def _ask_password() -> str:
-    from openmessaging.server.security.passwords import MIN_PASSWORD
+    from openmessaging.serving.security.passwords import MIN_PASSWORD
 
     if sys.stdin.isatty():
         typed: str = click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True)

@@ -4,7 +4,6 @@ This module has what a connector and a pipeline are made of. `connectors.worker`
 `connectors.testing` tests them without a broker.
 """
 
-from openmessaging.connectors.faults import Fault, InvalidPipeline
 from openmessaging.connectors.interface import (
     BadRecord,
     Checkpoint,
@@ -15,6 +14,7 @@ from openmessaging.connectors.interface import (
 )
 from openmessaging.connectors.pipeline import Pipeline
 from openmessaging.connectors.record import Field, FieldType, Record, Schema
+from openmessaging.connectors.validation import Fault, InvalidPipeline
 
 __all__ = [
     "BadRecord",

@@ -11,10 +11,10 @@ from contextlib import suppress
 from typing import Any
 
 from openmessaging.connectors import plugins, secrets
-from openmessaging.connectors.faults import Fault, InvalidPipeline
 from openmessaging.connectors.pipeline import Kind, Pipeline, Step, parse
 from openmessaging.connectors.pipeline.cases import parse_cases
 from openmessaging.connectors.pipeline.document import Document
+from openmessaging.connectors.validation import Fault, InvalidPipeline
 
 Definition = Pipeline | Mapping[str, Any] | str | os.PathLike[str]
 """A pipeline, the content of a pipeline file, or the file's path."""

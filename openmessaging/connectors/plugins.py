@@ -25,9 +25,9 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_typ
 import msgspec
 
 from openmessaging.connectors import secrets
-from openmessaging.connectors.faults import Fault, InvalidPipeline, typed, unknown
 from openmessaging.connectors.interface import ConnectException, Secret
 from openmessaging.connectors.pipeline import Kind, Step
+from openmessaging.connectors.validation import Fault, InvalidPipeline, typed, unknown
 
 KINDS: tuple[Kind, ...] = get_args(Kind)
 _PACKAGE = "openmessaging.connectors"

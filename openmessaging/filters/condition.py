@@ -20,7 +20,7 @@ Decode = Callable[[bytes | memoryview], list[Any]]
 _CACHED = 1_024
 
 
-class Slim(msgspec.Struct, array_like=True, gc=False):
+class FilterView(msgspec.Struct, array_like=True, gc=False):
     """A stored message decoded only as far as a condition needs. Each condition defines its own type."""
 
     data: msgspec.Raw
@@ -134,7 +134,7 @@ def _record(code: Code) -> Any:
     wanted: list[tuple[str, Any, Any]] = [("properties", kind | None if names else Any, None)]
     if code.headers:
         wanted.append(("headers", dict[str, Any] | None, None))
-    return msgspec.defstruct("Wanted", wanted, bases=(Slim,), array_like=True, gc=False)
+    return msgspec.defstruct("Wanted", wanted, bases=(FilterView,), array_like=True, gc=False)
 
 
 def _needles(node: tree.Predicate) -> tuple[tuple[bytes, ...], ...]:

@@ -70,7 +70,7 @@ async def step_of(source: Driver, target: Driver, queue: str) -> Step:
         losses.append(
             f"it has {partitions} partitions there, {info.partitions} here: keys keep their order, partitions change"
         )
-    if info.lanes and Capability.PRIORITY not in target.capabilities:
+    if info.priority_partitions and Capability.PRIORITY not in target.capabilities:
         losses.append("messages keep their priority as a header, and none overtakes another there")
     if info.delayed:
         losses.append(f"{info.delayed:,} messages are not due yet: they are copied once they are, with --follow")

@@ -57,7 +57,7 @@ def after(deliveries: Sequence[Delivery], messages: Sequence[Taken]) -> int:
 
 def base_of(info: QueueInfo, number: int) -> int:
     """The base partition of a partition or priority partition."""
-    return number if number < info.partitions else info.lanes[number - info.partitions][0]
+    return number if number < info.partitions else info.priority_partitions[number - info.partitions][0]
 
 
 async def begin_at(driver: Driver, info: QueueInfo, number: int, start: str) -> int:

@@ -92,7 +92,7 @@ class Batch(msgspec.Struct, gc=False, eq=False):
         return DecodedBatch(header, self.head, self.payload, payload).decoded()
 
 
-class Further(Batch, gc=False, eq=False):
+class BatchContinuation(Batch, gc=False, eq=False):
     """A continuation of a batch that was too large to store in one piece."""
 
 
@@ -429,7 +429,7 @@ def divided(batch: Batch) -> list[Batch]:
     if batch.count == 1 or batch.size <= MAX_BATCH_BYTES:
         return [batch]
     parts = Parts(batch.head + batch.payload).cut(0, batch.count, BATCH_BYTES)
-    return [Further(each.head, each.payload, each.count) if place else each for place, each in parts]
+    return [BatchContinuation(each.head, each.payload, each.count) if place else each for place, each in parts]
 
 
 def damaged(what: str) -> OMSRuntimeException:

@@ -183,6 +183,11 @@ class QueueInfo(msgspec.Struct, frozen=True):
     expired: int = 0
     """Messages that expired before delivery, over all groups."""
 
+    @property
+    def priority_partitions(self) -> list[tuple[int, int]]:
+        """(partition, priority) of each priority partition: the field `lanes`."""
+        return self.lanes
+
 
 class GroupInfo(msgspec.Struct, frozen=True):
     """State of a consumer group: what `describe_group` returns."""
@@ -203,6 +208,11 @@ class GroupInfo(msgspec.Struct, frozen=True):
     config: GroupConfig
     expired: int = 0
     """Messages that expired before delivery."""
+
+    @property
+    def committed_offsets(self) -> list[int]:
+        """For each partition, the offset below which all messages are acknowledged: the field `floors`."""
+        return self.committed_offsets
 
 
 class CoreDriver(Protocol):

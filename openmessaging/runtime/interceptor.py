@@ -51,7 +51,7 @@ class ProducerInterceptor:
         """Called after a failed send."""
 
 
-class Reception(msgspec.Struct, frozen=True):
+class ReceiveInfo(msgspec.Struct, frozen=True):
     """Describes a receive or a listener call for `ConsumerInterceptor.around`."""
 
     operation: Literal["receive", "process"]
@@ -61,11 +61,14 @@ class Reception(msgspec.Struct, frozen=True):
     """The consumer group."""
 
 
+Reception = ReceiveInfo  # its name in 0.1.0
+
+
 class ConsumerInterceptor:
     """Code that runs around every message of a consumer. Override the hooks that you need, and add an instance with
     `consumer.add_interceptor`."""
 
-    def around(self, reception: Reception) -> AbstractContextManager[object]:  # noqa: ARG002
+    def around(self, reception: ReceiveInfo) -> AbstractContextManager[object]:  # noqa: ARG002
         """Return a context manager that wraps one call and its other hooks, in the listener's task or thread."""
         return NOTHING
 
@@ -88,7 +91,7 @@ def around(
     """Enter the `around` context managers of all interceptors."""
     if not interceptors:
         return NOTHING
-    reception = Reception(operation, messages, group)
+    reception = ReceiveInfo(operation, messages, group)
     stack = ExitStack()
     try:
         for interceptor in interceptors:

@@ -56,7 +56,7 @@ def placed_by_key(offset: int | None, partition: int, info: QueueInfo) -> list[i
 def partitions_of(key: str, info: QueueInfo) -> list[int]:
     """All partitions, starting with the one that the key hashes to and its priority partitions."""
     base = partition_of_key(key, info.partitions)
-    first = [base, *(number for number, (of, _) in enumerate(info.lanes, info.partitions) if of == base)]
+    first = [base, *(number for number, (of, _) in enumerate(info.priority_partitions, info.partitions) if of == base)]
     return first + [number for number in range(len(info.offsets)) if number not in first]
 
 

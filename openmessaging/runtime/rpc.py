@@ -410,7 +410,7 @@ class Arrived:
         self.offset = delivery.base_offset + place
 
 
-class Running:
+class ActiveRequest:
     """The state of a request being handled; `interrupt` cancels a coroutine handler."""
 
     __slots__ = ("_interrupt", "arrived", "cancelled", "credit", "progress", "sent", "settled")

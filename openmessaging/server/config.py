@@ -20,9 +20,9 @@ from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.server.health import HealthSection
 from openmessaging.server.http.settings import HttpLimits
 from openmessaging.server.logs import LogSection
-from openmessaging.server.security import SecurityConfig, TlsConfig
-from openmessaging.server.settings import Limits
 from openmessaging.server.tracing import TracingSection
+from openmessaging.serving.native.settings import Limits
+from openmessaging.serving.security import SecurityConfig, TlsConfig
 
 PREFIX = "OMS_SERVE_"
 _MANUAL = "docs/reference/configuration.md"

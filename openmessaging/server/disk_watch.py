@@ -88,14 +88,14 @@ class DiskWatch:
     """A watchdog thread that detects a stalled disk and logs why the node is not ready.
 
     Args:
-        troubles: returns the reasons, as `health.troubles`; called in this thread.
+        problems: returns the reasons, as `health.problems`; called in this thread.
         alive: called on behalf of the event loop while it is blocked on the disk.
     """
 
-    def __init__(self, troubles: Callable[[], dict[str, str]], alive: Callable[[], object]) -> None:
+    def __init__(self, problems: Callable[[], dict[str, str]], alive: Callable[[], object]) -> None:
         self.calls = DiskCalls()
         self.responder: ProbeResponder | None = None
-        self._troubles = troubles
+        self._problems = problems
         self._alive = alive
         self._logged: dict[str, str] = {}
         self._loop_thread = 0
@@ -136,7 +136,7 @@ class DiskWatch:
 
     def _log_changes(self) -> None:
         """Log problems that have appeared or been resolved."""
-        found = {name: text for name, text in self._troubles().items() if name not in _SILENT}
+        found = {name: text for name, text in self._problems().items() if name not in _SILENT}
         for name in found.keys() - self._logged.keys():
             logger.log(logging.ERROR if name in _SEVERE else logging.WARNING, "not ready: %s", found[name])
         for name in self._logged.keys() - found.keys():
@@ -164,8 +164,8 @@ class ProbeResponder:
         for each in self._listening:
             each.close()
 
-    def answer(self, seconds: float, troubles: Mapping[str, str]) -> None:
-        """Serve clients that connect within `seconds`. `troubles` are the reasons for not being ready."""
+    def answer(self, seconds: float, problems: Mapping[str, str]) -> None:
+        """Serve clients that connect within `seconds`. `problems` are the reasons for not being ready."""
         ready, _, _ = select.select(self._listening, [], [], seconds)
         for listening in ready:
             if self._slots.acquire(timeout=seconds):
@@ -174,9 +174,9 @@ class ProbeResponder:
                 except OSError:  # the event loop accepted it first
                     self._slots.release()
                 else:
-                    threading.Thread(target=self._serve, args=(client, dict(troubles)), daemon=True).start()
+                    threading.Thread(target=self._serve, args=(client, dict(problems)), daemon=True).start()
 
-    def _serve(self, client: socket.socket, troubles: Mapping[str, str]) -> None:
+    def _serve(self, client: socket.socket, problems: Mapping[str, str]) -> None:
         try:
             with suppress(OSError):  # includes TimeoutError and TLS errors
                 client.settimeout(TIMEOUT)
@@ -190,18 +190,18 @@ class ProbeResponder:
                     if not data:
                         return
                     head += data
-                client.sendall(_response(head, troubles))
+                client.sendall(_response(head, problems))
         finally:
             client.close()
             self._slots.release()
 
 
-def _response(head: bytes, troubles: Mapping[str, str]) -> bytes:
+def _response(head: bytes, problems: Mapping[str, str]) -> bytes:
     content: dict[str, object]
     path = head.split(b" ", 2)[1:2]
     if path == [b"/healthz"]:
         status, content = "200 OK", {"live": True}
     else:
-        status, content = "503 Service Unavailable", {"ready": False, "reasons": list(troubles.values())}
+        status, content = "503 Service Unavailable", {"ready": False, "reasons": list(problems.values())}
     body = msgspec.json.encode(content)
     return f"HTTP/1.1 {status}\r\ncontent-length: {len(body)}\r\n{_FIELDS}\r\n".encode() + body

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from openmessaging.broker.upkeep.disk_log import FULL_BYTES
+from openmessaging.broker.maintenance.disk_log import FULL_BYTES
 
 BEAT = 0.5
 """Seconds between lag samples."""
@@ -66,7 +66,7 @@ class Health(msgspec.Struct, frozen=True):
     """Why the node is not ready; empty if it is."""
 
 
-def troubles(
+def problems(
     section: HealthSection, *, draining: bool, runner: Any, path: str, lag: float, stalled: float = 0.0
 ) -> dict[str, str]:
     """Return the reasons why a node is not ready, keyed by short name.

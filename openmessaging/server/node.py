@@ -14,18 +14,18 @@ from openmessaging.broker.runner import Runner
 from openmessaging.model.access_point import parse
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.server import tracing
-from openmessaging.server.broker import Broker
 from openmessaging.server.config import Config, address
-from openmessaging.server.connection import Connection
 from openmessaging.server.disk_watch import DiskWatch, ProbeResponder
-from openmessaging.server.exposition import Family, single
-from openmessaging.server.health import Health, LagMonitor, troubles
-from openmessaging.server.metrics import Metrics
+from openmessaging.server.health import Health, LagMonitor, problems
 from openmessaging.server.notify import Notifier
-from openmessaging.server.security import Security
-from openmessaging.server.server import Server
-from openmessaging.server.spi import Driver
 from openmessaging.server.tracing import TracedDriver, Tracing
+from openmessaging.serving.exposition import Family, single
+from openmessaging.serving.metrics import Metrics
+from openmessaging.serving.native.connection import Connection
+from openmessaging.serving.native.server import Server
+from openmessaging.serving.native.state import ConnectionState
+from openmessaging.serving.security import Security
+from openmessaging.serving.spi import Driver
 
 if TYPE_CHECKING:
     from openmessaging.ledger.proofs.signer import Signer
@@ -67,7 +67,7 @@ class Node:
         self.port: int | None = None
         """The bound TCP port."""
         self.draining = False
-        self._disk_watch = DiskWatch(self._troubles, self.notifier.alive)
+        self._disk_watch = DiskWatch(self._problems, self.notifier.alive)
         self._watching: asyncio.Task[None] | None = None
         self._tracing: Tracing | None = None
         self.started_ms = now_ms()
@@ -133,7 +133,7 @@ class Node:
         self.security.stored_bytes = getattr(self.driver, "stored_bytes", None)
         self.security.drop_guards()
 
-    def _connection(self, broker: Broker) -> Connection:
+    def _connection(self, broker: ConnectionState) -> Connection:
         return Connection(broker)
 
     async def _listen(self) -> None:
@@ -151,11 +151,11 @@ class Node:
 
     def health(self) -> Health:
         """Return the node's readiness."""
-        reasons = list(self._troubles().values())
+        reasons = list(self._problems().values())
         return Health(not reasons, reasons)
 
-    def _troubles(self) -> dict[str, str]:
-        return troubles(
+    def _problems(self) -> dict[str, str]:
+        return problems(
             self.config.health,
             draining=self.draining,
             runner=self._runner,

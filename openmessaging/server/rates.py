@@ -15,10 +15,10 @@ from typing import Protocol
 
 import msgspec
 
-from openmessaging.broker.upkeep.statistics import QueueTotals
-from openmessaging.server.metrics import Metrics
-from openmessaging.server.server import Server
-from openmessaging.server.spi import Driver
+from openmessaging.broker.maintenance.statistics import QueueTotals
+from openmessaging.serving.metrics import Metrics
+from openmessaging.serving.native.server import Server
+from openmessaging.serving.spi import Driver
 
 KEPT = 300
 """Samples in a ring: five minutes when they are a second apart."""

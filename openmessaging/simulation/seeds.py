@@ -1,7 +1,7 @@
 """The seed runner and command line shared by all simulations.
 
-    python -m openmessaging.simulation.NAME --seeds 1000
-    python -m openmessaging.simulation.NAME --seed 17
+    python -m PACKAGE.MODULE --seeds 1000
+    python -m PACKAGE.MODULE --seed 17
 
 The second form replays one seed. If it fails, the last disk calls and the traceback are shown.
 """

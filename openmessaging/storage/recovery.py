@@ -49,7 +49,7 @@ _CRC = struct.Struct(">I")
 _ZEROS = bytes(CHUNK_BYTES)
 
 
-class Cut(msgspec.Struct, frozen=True):
+class TornTail(msgspec.Struct, frozen=True):
     """A torn tail: never acknowledged as synced, cut off."""
 
     path: str
@@ -66,7 +66,7 @@ class Recovery(msgspec.Struct, frozen=True):
     """Whether the log was closed cleanly and needed no scan."""
     entries: int
     """Entries that were read and checked."""
-    cut: Cut | None
+    cut: TornTail | None
 
 
 class CleanMark(msgspec.Struct, frozen=True):
@@ -126,8 +126,8 @@ def scan(read: SegmentRead, segment: Segment) -> Scan:
     return Scan(index, position, last, proven, index - segment.base_index)
 
 
-def judge(read: SegmentRead, segment: Segment, found: Scan) -> Cut | None:
-    """Classify the bytes after the last valid entry: None if there are none, a `Cut` for a torn tail.
+def judge(read: SegmentRead, segment: Segment, found: Scan) -> TornTail | None:
+    """Classify the bytes after the last valid entry: None if there are none, a `TornTail` for a torn tail.
 
     Raises OMSRuntimeException 1501 when they are damage.
     """
@@ -140,7 +140,7 @@ def judge(read: SegmentRead, segment: Segment, found: Scan) -> Cut | None:
             raise _damage(*place, f"a later entry (index {index}, position {found.position + at}) proves it was synced")
     if not _has_gap(rest, found.position - segment.base_position, found.next_index):
         raise _damage(*place, "all of its sectors were written, but its CRC does not match")
-    return Cut(*place, len(rest))
+    return TornTail(*place, len(rest))
 
 
 def _rest(read: SegmentRead, position: int) -> bytes:
@@ -425,7 +425,7 @@ def _scan_sealed(disk: Disk, segments: list[Segment], from_index: int) -> int:
     return entries
 
 
-def _cut(file: File, segment: Segment, cut: Cut) -> None:
+def _cut(file: File, segment: Segment, cut: TornTail) -> None:
     """Truncate the torn bytes durably, so that they can never be read as valid later."""
     file.truncate(cut.position - segment.base_position + SEGMENT_HEADER_BYTES)
     file.sync()

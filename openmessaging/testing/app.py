@@ -12,9 +12,9 @@ from typing import Any, Self
 import msgspec
 
 from openmessaging.app.application import App
+from openmessaging.app.injection import Call as Planned
+from openmessaging.app.injection import waits
 from openmessaging.app.listener import Callee
-from openmessaging.app.plan import Call as Planned
-from openmessaging.app.plan import waits
 from openmessaging.broker.store import Store, StoreOptions, open_memory
 from openmessaging.drivers.embedded import driver
 from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
@@ -76,7 +76,7 @@ class TestApp:
         attributes = resolve(self.app.url).attributes(self.app.attributes)
         known = {name: value for name, value in attributes.items() if name in StoreOptions.__struct_fields__}
         options = msgspec.convert({**known, "flush": "never"}, StoreOptions)
-        self._store = open_memory(options, clock=self._time.clock, upkeep=False)
+        self._store = open_memory(options, clock=self._time.clock, background=False)
         name = f"test-{uuid.uuid4().hex}"
         self._driver = driver.lend(f"memory:{name}", self._store, options)
         namespace = resolve(self.app.url).namespace or self.app.namespace

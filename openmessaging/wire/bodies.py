@@ -146,7 +146,7 @@ class Send(Body):
     """Whether these are RPC requests, which are refused with 1503 if no service serves the queue."""
 
 
-class Placed(Body):
+class Stored(Body):
     """The response to SEND: where each batch was stored."""
 
     placements: list[Placement]
@@ -169,7 +169,7 @@ class Delivered(Body):
 
     deliveries: list[Delivery]
     begun: int = NEVER
-    """When the client should send BEGUN for them: `NEVER` (also for servers without BEGUN), `SOON` or `AT_ONCE`."""
+    """When the client should send STARTED for them: `NEVER` (also for servers without STARTED), `SOON` or `AT_ONCE`."""
 
 
 RETURNED = "returned"
@@ -211,7 +211,7 @@ class Settled(Body):
     failures: list[tuple[int, Refusal]] = []
 
 
-class Begun(Body):
+class Started(Body):
     """The messages the application is processing. Their delivery attempts count if the client dies."""
 
     leases: list[tuple[int, int, int]]
@@ -288,7 +288,7 @@ BODIES: dict[int, type[Body]] = {
     Kind.HELLO: Hello,
     Kind.WELCOME: Welcome,
     Kind.SEND: Send,
-    Kind.PLACED: Placed,
+    Kind.STORED: Stored,
     Kind.FETCH: Fetch,
     Kind.DELIVERED: Delivered,
     Kind.SETTLE: Settle,
@@ -297,10 +297,10 @@ BODIES: dict[int, type[Body]] = {
     Kind.RESULT: Result,
     Kind.ERROR: Refusal,
     Kind.GOAWAY: Goaway,
-    Kind.MAIL: ReplyFrame,
-    Kind.HANDED: RequestFrame,
+    Kind.RPC: ReplyFrame,
+    Kind.RPC_REQUEST: RequestFrame,
     Kind.DONE: Done,
-    Kind.BEGUN: Begun,
+    Kind.STARTED: Started,
 }
 _DECODERS: dict[int, msgspec.msgpack.Decoder[Any]] = {
     kind: msgspec.msgpack.Decoder(body) for kind, body in BODIES.items()

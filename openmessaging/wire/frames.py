@@ -33,7 +33,7 @@ class Kind:
     HELLO: Final = 1
     WELCOME: Final = 2
     SEND: Final = 3
-    PLACED: Final = 4
+    STORED: Final = 4
     FETCH: Final = 5
     DELIVERED: Final = 6
     SETTLE: Final = 7
@@ -45,11 +45,11 @@ class Kind:
     PING: Final = 13
     PONG: Final = 14
     GOAWAY: Final = 15
-    MAIL: Final = 16
-    GOT: Final = 17
-    HANDED: Final = 18
+    RPC: Final = 16
+    RECEIVED: Final = 17
+    RPC_REQUEST: Final = 18
     DONE: Final = 19
-    BEGUN: Final = 20
+    STARTED: Final = 20
 
 
 KIND_NAMES = {number: name for name, number in vars(Kind).items() if name.isupper()}

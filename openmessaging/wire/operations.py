@@ -2,7 +2,7 @@
 
 The network driver sends them as CALL frames and the embedded driver forwards them to the store. Their types are read
 from the driver interface's annotations, so client, server and interface cannot disagree. Permissions depend on server
-state, and are in `openmessaging/server/security/operations.py` under the same names.
+state, and are in `openmessaging/serving/security/operations.py` under the same names.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ import pytest
 import openmessaging as oms
 from openmessaging.model.spi import Capability
 from openmessaging.testing import TestApp
-from tests.runtime.hiding import hide
+from tests.runtime.limited_driver import hide
 
 
 class Order(msgspec.Struct):

@@ -36,7 +36,7 @@ class Node:
             segment_bytes=self.segment_bytes,
         )
         self.state = ReplicatedStore(
-            DIRECTORY, StoreOptions(), disk=self.disk, clock=self.clock, chance=self.random, upkeep=False
+            DIRECTORY, StoreOptions(), disk=self.disk, clock=self.clock, chance=self.random, background=False
         )
 
     def lose_power(self, *lost_directories: str) -> None:

@@ -115,7 +115,7 @@ class Client:
     def browse(self, queue: str = QUEUE, partition: int = 0, offset: int = 0, count: int = 10_000) -> list[str]:
         return bodies(self.admin.browse(queue, partition, offset, count, None))
 
-    def upkeep(self) -> None:
+    def maintain(self) -> None:
         """As many rounds as it takes to have two snapshots and to drop what they cover."""
         for _ in range(3):
             self.store.maintenance.work(full_round=True)
@@ -134,12 +134,14 @@ def open_client(
     *,
     clock: SimulatedClock | None = None,
     disk: Disk | None = None,
-    upkeep: bool = False,
+    background: bool = False,
     **options: Any,
 ) -> Client:
-    """A store with small segments; upkeep is driven by the test unless asked for."""
+    """A store with small segments; maintenance is driven by the test unless asked for."""
     made = StoreOptions(**{"segment_bytes": SMALL, **options})
-    return Client(open_store(str(directory), made, disk=disk, clock=clock, chance=random.Random(5), upkeep=upkeep))
+    return Client(
+        open_store(str(directory), made, disk=disk, clock=clock, chance=random.Random(5), background=background)
+    )
 
 
 def simulated(capacity_bytes: int = 1 << 30) -> SimulatedDisk:

@@ -19,7 +19,7 @@ def alarmed(due_ms: int) -> tuple[Broker, Alarm, list[str]]:
     return broker, alarm, told
 
 
-def test_it_tells_upkeep_of_what_is_soon() -> None:
+def test_it_tells_maintenance_of_what_is_soon() -> None:
     assert alarmed(1500)[2] == ["soon"]
     assert alarmed(10_000)[2] == []
 

@@ -8,7 +8,7 @@ import pytest
 from openmessaging.broker.stored import UNREADABLE_MS
 from openmessaging.model.message import Record
 from openmessaging.simulation.clock import SimulatedClock
-from tests.broker.routes.made import add, route, work
+from tests.broker.routes.harness import add, route, work
 from tests.broker.stores import QUEUE, Client, open_client, records
 
 WHOLE = ["0", "1", "3", "4"]

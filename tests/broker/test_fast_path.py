@@ -11,16 +11,16 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from openmessaging.broker.fast_path import MAX_ATTACHED
+from openmessaging.broker.maintenance.counters import GroupCounters
 from openmessaging.broker.receiving import direct
 from openmessaging.broker.receiving.direct import WaitingFetch
-from openmessaging.broker.upkeep.counters import GroupCounters
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Delivery, OutgoingBatch
 from openmessaging.simulation.clock import SimulatedClock
-from openmessaging.simulation.interrupts import Interrupter
 from openmessaging.storage.log import JOIN_BYTES
 from tests.broker.stores import QUEUE, CountingDisk, eventually, finish, in_thread, open_client, simulated
+from tests.simulation.interrupts import Interrupter
 
 WIDE, MISSING = "default://wide", "default://missing"
 GROUPS = [(QUEUE, "plain", {}), (QUEUE, "keyed", {"order": "key"}), (WIDE, "plain", {})]
@@ -98,7 +98,7 @@ class Twin:
     def flush(self) -> None:
         self.runner.flush()
 
-    def upkeep(self) -> None:
+    def maintain(self) -> None:
         self.client.store.maintenance.work(full_round=True)
 
     def fail_disk(self, what: str) -> None:
@@ -143,7 +143,7 @@ sends = st.tuples(
 receives = st.tuples(st.just("receive"), st.integers(0, len(GROUPS) - 1), st.booleans())
 settlements = st.tuples(st.just("settle"), st.sampled_from(["ack", "ack", "nack"]))
 rare = st.sampled_from(
-    [("wait", 0.001), ("wait", 60.0), ("read_on",), ("write_through",), ("flush",), ("upkeep",)] * 4
+    [("wait", 0.001), ("wait", 60.0), ("read_on",), ("write_through",), ("flush",), ("maintain",)] * 4
     + [("fail_disk", "fail_write_in"), ("fail_disk", "fail_sync_in")]
 )
 SEND = ("send", QUEUE, None, 1, None, 1)
@@ -220,7 +220,7 @@ def test_others_stage_and_read_while_it_waits_for_the_disk(tmp_path) -> None:
 
 
 def test_threads_on_both_paths_lose_nothing(tmp_path) -> None:
-    client = open_client(tmp_path, flush="interval", upkeep=True, segment_bytes=256 << 10)
+    client = open_client(tmp_path, flush="interval", background=True, segment_bytes=256 << 10)
     group, runner, making = client.join(), client.runner, threading.Lock()
     client.join("idle")  # keeps the messages in the store
 

@@ -12,8 +12,8 @@ from openmessaging.model.message import Record
 from openmessaging.model.spi import OutgoingBatch, SubscriptionSpec, Timing
 from openmessaging.model.timing import pack_times
 from openmessaging.simulation.clock import SimulatedClock
-from openmessaging.simulation.sizes import scaled
 from tests.broker.stores import QUEUE, Client, config, killed, open_client, simulated
+from tests.simulation.sizes import scaled
 
 SHARED = encode_shared({"bornHost": "here"})
 DEAD = f"{QUEUE}.g.dead-letter"

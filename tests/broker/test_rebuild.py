@@ -11,7 +11,7 @@ def test_it_is_the_state_that_was():
     group = client.join()
     client.send("a", "b", "c")
     client.receive(group, 1)
-    client.upkeep()  # with snapshots, after which there is more
+    client.maintain()  # with snapshots, after which there is more
     held = client.fetch(group, 1)
     client.send("d")
     runner = client.runner
@@ -27,12 +27,12 @@ def test_it_is_the_state_that_was():
 
 def test_a_store_in_memory_has_it_though_its_log_was_cut(monkeypatch):
     monkeypatch.setattr(memory, "_CHUNK_ENTRIES", 4)
-    client = Client(open_memory(StoreOptions(), clock=SimulatedClock(), upkeep=False))
+    client = Client(open_memory(StoreOptions(), clock=SimulatedClock(), background=False))
     group = client.join()
     client.send(*map(str, range(20)))
     for _ in range(20):
         client.receive(group, 1)
-    client.upkeep()
+    client.maintain()
     client.send("last")
     held = client.fetch(group)
     runner = client.runner

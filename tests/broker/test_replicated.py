@@ -12,7 +12,7 @@ import pytest
 from openmessaging.broker import applier, replicated
 from openmessaging.broker.atomic.resends import ResendSearch
 from openmessaging.broker.atomic.transactions import Settled
-from openmessaging.broker.upkeep.restore import after_time, digest_of
+from openmessaging.broker.maintenance.restore import after_time, digest_of
 from openmessaging.drivers.embedded.aio import EmbeddedDriver
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Record
@@ -23,9 +23,9 @@ from openmessaging.model.transaction import Preparation, TransactionCheck
 from openmessaging.storage.backup import write_backup, write_whole
 from openmessaging.storage.restore import restore_backup
 from tests.broker.cluster import DIRECTORY, Cluster
+from tests.broker.maintenance.test_compaction import TABLE, compact, put, stored, table
 from tests.broker.stores import QUEUE, bodies, code_of, config, content, failure_of, open_client, simulated
 from tests.broker.timers.test_delays import send_delayed
-from tests.broker.upkeep.test_compaction import TABLE, compact, put, stored, table
 from tests.released import ROOT, released, run
 
 OTHER = "default://other"
@@ -71,7 +71,7 @@ def fill_and_reclaim(cluster, client):
         client.send("x" * 8_000, queue=FILLER)
         client.receive(group)
     cluster.wait(lambda: False, 1)
-    client.upkeep()
+    client.maintain()
     cluster.settle()
 
 
@@ -223,11 +223,11 @@ def test_a_resend_is_found_if_it_was_replicated(cluster, old, arrives):
 def test_a_route_forwards_each_message_once(cluster, old, arrives):
     old.admin.create_route(Route("default://r", QUEUE, [OTHER]), "earliest")
     old.send("a")
-    old.upkeep()
+    old.maintain()
     old.send("b")
-    new = in_doubt(cluster, arrives, old.upkeep)
+    new = in_doubt(cluster, arrives, old.maintain)
     new.send("c")
-    new.upkeep()
+    new.maintain()
     assert new.browse(OTHER) == ["a", "b", "c"]
 
 
@@ -449,14 +449,14 @@ def test_segments_wait_for_a_follower_that_is_behind(cluster, old):
     fill_and_reclaim(cluster, old)
     assert old.runner.storage.min_index() == 0
     cluster.check_agreement()
-    old.upkeep()
+    old.maintain()
     assert len(old.runner.storage.segments()) == 1
 
 
 def test_a_follower_keeps_nothing_of_finished_work(cluster, old):
     send_delayed(old, ("a", 1))
     cluster.jump(1)
-    old.upkeep()
+    old.maintain()
     old.nack(old.join(), lease(old)[0], delay=1)
     old.runner.flush()
     cluster.settle(3)

@@ -203,7 +203,7 @@ def test_a_retry_that_becomes_due_wakes_a_receiver(client, clock):
     woken = threading.Event()
     assert client.runner.receive(group, 1, 1 << 20, woken.set) == []
     clock.advance(3)
-    client.upkeep()
+    client.maintain()
     assert woken.is_set()
     assert client.receive(group) == ["a"]
 

@@ -58,7 +58,7 @@ def test_after_a_failed_sync_sends_are_refused_and_reads_and_acks_go_on():
     (third,) = client.fetch(group)
     client.ack(group, third)
     assert client.admin.describe_group(QUEUE, "g").lag == 0
-    client.upkeep()
+    client.maintain()
     client.runner.commit_dirty()
     assert code_of(client.close) == 1501  # those acknowledgements are in memory only
     client.close()
@@ -92,7 +92,7 @@ def test_what_would_need_the_disk_stays_as_it_is():
     assert failure.code == 1501  # a dead letter cannot be stored
     clock.advance(11)
     assert client.fetch(group) == []
-    client.upkeep()
+    client.maintain()
     assert code_of(client.close) == 1501
 
 
@@ -183,7 +183,7 @@ def test_a_segment_that_goes_while_its_messages_are_read(client):
 
     def late(position, size):
         client.runner.storage.read = read
-        client.upkeep()
+        client.maintain()
         assert client.runner.storage.min_position() > position
         return read(position, size)
 
@@ -260,7 +260,7 @@ def test_after_close_every_call_gets_1503(tmp_path):
 def test_close_during_sends_loses_none_that_returned_and_hangs_none(tmp_path):
     for round_number in range(5):
         directory = tmp_path / str(round_number)
-        client = open_client(directory, upkeep=True)
+        client = open_client(directory, background=True)
         sent: list[str] = []
         started = threading.Barrier(9)
 

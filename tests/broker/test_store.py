@@ -223,7 +223,7 @@ def test_nothing_stays_open(tmp_path):
     gc.collect()  # what other tests left open
     before = len(os.listdir("/proc/self/fd"))
     for _ in range(3):
-        client = open_client(tmp_path, upkeep=True)
+        client = open_client(tmp_path, background=True)
         client.send("a")
         client.receive(client.join())
         client.close()

@@ -31,7 +31,7 @@ def filled(directory: Path) -> dict[tuple[str, int], list[tuple[int, bytes]]]:
         if number % 50 == 25:
             client.send(f"kept {number}", queue="default://slow")
             client.store.maintenance.snapshot()
-            client.upkeep()
+            client.maintain()
     for number in range(5):
         client.send(f"after {number}")
     assert client.runner.storage.min_index() > 0
@@ -106,7 +106,7 @@ def test_indexes_are_rebuilt_when_copies_lie_after_the_snapshot(tmp_path):
         client.send(bytes(800))
         client.receive(group)
     client.store.maintenance.snapshot()
-    client.upkeep()
+    client.maintain()
     client.send("last", queue="default://slow")
     assert client.runner.storage.min_index() > 0
     target = killed(client, tmp_path / "a", tmp_path / "b")

@@ -27,7 +27,7 @@ def test_a_lease_is_written_and_not_synced(tmp_path):
     assert (disk.syncs, released) == (syncs, [])
     again = crashed_copy(client, tmp_path)
     lease = again.runner.engine.leases[delivery.lease_id]
-    assert lease.outside
+    assert lease.remote
     again.runner.ack(lease.group.id, lease.id, [delivery.base_offset])
     again.close()
     client.close()
@@ -43,11 +43,11 @@ def test_leases_of_the_holder_itself_end_with_it(tmp_path):
     client.runner.receive(group, 1, 1 << 20, None, True)
     assert client.runner.write_through(lambda _: None)
     again = crashed_copy(client, tmp_path)
-    assert [lease.outside for lease in again.runner.engine.leases.values()] == [True]
+    assert [lease.remote for lease in again.runner.engine.leases.values()] == [True]
     again.runner.flush()
     again.close()
     third = open_client(tmp_path / "copy")
-    assert [lease.outside for lease in third.runner.engine.leases.values()] == [True], "in the snapshot too"
+    assert [lease.remote for lease in third.runner.engine.leases.values()] == [True], "in the snapshot too"
     third.close()
     client.close()
 

@@ -75,7 +75,7 @@ def test_nothing_is_left_behind_when_it_fails(oms_cli: Oms, backup: Path, tmp_pa
 def test_a_state_that_is_not_the_one_that_was_backed_up(
     oms_cli: Oms, backup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("openmessaging.broker.upkeep.restore.digest_of", lambda disk, directory: "another")
+    monkeypatch.setattr("openmessaging.broker.maintenance.restore.digest_of", lambda disk, directory: "another")
     found = oms_cli.error("restore", str(backup), "--store", str(tmp_path / "restored"))
     assert "is not what was backed up" in found["reason"]
     assert not (tmp_path / "restored").exists()

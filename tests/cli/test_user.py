@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from openmessaging.cli.root import main, run
-from openmessaging.server.security import Action, Credentials, Quota, Security, passwords
-from openmessaging.server.security.users import read_users
+from openmessaging.serving.security import Action, Credentials, Quota, Security, passwords
+from openmessaging.serving.security.users import read_users
 
 
 @pytest.fixture(autouse=True)

@@ -7,11 +7,11 @@ from pathlib import Path
 import httpx
 import pytest
 
-from openmessaging.server.security.passwords import hash_password
+from openmessaging.serving.security.passwords import hash_password
 from tests.dashboard.conftest import PICTURES, ROOT, missing
 from tests.dashboard.test_pages import FLIGHTS, expect, found
-from tests.server.security.helpers import add_user
 from tests.servers import Serving, serving
+from tests.serving.security.helpers import add_user
 
 AXE = ROOT / "dashboard" / "node_modules" / "axe-core" / "axe.min.js"
 PLACES = {

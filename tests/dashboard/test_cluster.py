@@ -8,7 +8,7 @@ from tests.dashboard.conftest import PICTURES
 from tests.dashboard.test_access import PHONE, sign_in, violations
 from tests.dashboard.test_pages import expect
 from tests.server.cluster.nodes import Nodes
-from tests.server.security.helpers import add_user
+from tests.serving.security.helpers import add_user
 
 
 def look(page, name):

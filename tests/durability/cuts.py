@@ -16,7 +16,7 @@ import sys
 import tempfile
 import time
 
-from openmessaging.server.settings import Limits
+from openmessaging.serving.native.settings import Limits
 from tests.durability.broker_kills import Fleet
 from tests.durability.handover import Verdict
 

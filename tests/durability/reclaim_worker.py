@@ -10,7 +10,7 @@ import os
 import sys
 import threading
 
-from openmessaging.broker.upkeep import maintenance
+from openmessaging.broker.maintenance import maintenance
 from tests.broker.stores import Client, open_client
 
 BUSY, KEPT = "default://busy", "default://kept"
@@ -32,7 +32,7 @@ def main() -> None:
     directory, name = sys.argv[1:]
     maintenance.ROUND = 0.01
     maintenance.SNAPSHOT_ENTRIES = 100
-    client = open_client(directory, upkeep=True)
+    client = open_client(directory, background=True)
     client.join(queue=KEPT)
     threading.Thread(target=consume, args=(client,), daemon=True).start()
     for number in range(1_000_000):

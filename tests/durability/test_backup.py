@@ -9,7 +9,7 @@ import threading
 from pathlib import Path
 
 from openmessaging import blocking
-from openmessaging.broker.upkeep.restore import after_index, digest_of
+from openmessaging.broker.maintenance.restore import after_index, digest_of
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.storage.restore import manifest_of, restore_backup
 from openmessaging.system import SystemDisk

@@ -70,7 +70,7 @@ def test_sending_works_again_when_consumers_have_caught_up():
         assert stored > 100
         total += stored
         drain(client, group, stored)
-        client.upkeep()
+        client.maintain()
         client.send(b"again")
         client.receive(group)
         total += 1
@@ -85,17 +85,17 @@ def test_purging_makes_space():
     client = open_client("/store", disk=disk, clock=SimulatedClock())
     fill_up(client)
     client.admin.purge_queue(QUEUE)
-    client.upkeep()
+    client.maintain()
     client.send(b"again")
 
 
-def test_the_whole_way_with_upkeep_by_itself():
-    from openmessaging.broker.upkeep import maintenance
+def test_the_whole_way_with_maintenance_by_itself():
+    from openmessaging.broker.maintenance import maintenance
 
     disk = simulated(capacity_bytes=2 << 20)
     before, maintenance.ROUND = maintenance.ROUND, 0.02
     try:
-        client = open_client("/store", disk=disk, upkeep=True)
+        client = open_client("/store", disk=disk, background=True)
         group = client.join()
         drain(client, group, fill_up(client))
         from tests.broker.stores import eventually
@@ -124,13 +124,13 @@ def test_a_real_file_system_that_is_full(tmp_path):
     if made.returncode != 0:
         pytest.skip(f"a small tmpfs cannot be mounted here: {made.stderr.strip()}")
     try:
-        client = open_client(mount / "store", segment_bytes=1 << 20, upkeep=False)
+        client = open_client(mount / "store", segment_bytes=1 << 20, background=False)
         group = client.join()
         for _ in range(2):
             stored = fill_up(client)
             assert stored > 1000
             drain(client, group, stored)
-            client.upkeep()
+            client.maintain()
             assert client.send(b"again").base_offset > 0
             client.receive(group)
         client.close()

@@ -11,7 +11,7 @@ from tests.broker.stores import failure_of, open_client
 HOLDER = """
 import sys
 from tests.broker.stores import open_client
-client = open_client(sys.argv[1], upkeep=True)
+client = open_client(sys.argv[1], background=True)
 group = client.join()
 for number in range(100):
     client.send(f"{number}")

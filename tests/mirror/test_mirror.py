@@ -21,7 +21,7 @@ from openmessaging.model.errors import (
 )
 from openmessaging.model.spi import Capability
 from tests.mirror.flights import COUNT, access_point, fill, mirror
-from tests.runtime.hiding import hide
+from tests.runtime.limited_driver import hide
 from tests.servers import serving
 
 ROOT = Path(__file__).parents[2]

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.firewall import without_websockets
-from tests.runtime.standing import Still, still_driver, still_server
+from tests.runtime.stalling import Still, still_driver, still_server
 from tests.servers import serving
 
 

@@ -10,7 +10,7 @@ from openmessaging.runtime.interceptor import (
     ConsumerInterceptor,
     InterceptContext,
     ProducerInterceptor,
-    Reception,
+    ReceiveInfo,
     around,
     run_post,
     run_pre,
@@ -57,7 +57,7 @@ class Surrounding(ConsumerInterceptor):
         self.fails = fails
 
     @contextmanager
-    def around(self, reception: Reception) -> Iterator[None]:
+    def around(self, reception: ReceiveInfo) -> Iterator[None]:
         if self.fails:
             raise ValueError("no")
         self.seen.append(f"{self.name} {reception.operation} {len(reception.messages)} {reception.group}")

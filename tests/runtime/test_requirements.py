@@ -9,7 +9,7 @@ import openmessaging.blocking as blocking
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.requirements import require, requirements_of
-from tests.drivers.emulation.taking import ATTRIBUTES
+from tests.drivers.emulation.reduced_driver import ATTRIBUTES
 
 
 def test_what_is_there_may_be_required() -> None:
@@ -35,7 +35,7 @@ def test_an_emulation_is_enough() -> None:
 
 
 def test_a_driver_that_is_called_straight_is_asked_too() -> None:
-    attributes = {"DRIVER_IMPL": "tests.drivers.emulation.taking:straight"}
+    attributes = {"DRIVER_IMPL": "tests.drivers.emulation.reduced_driver:straight"}
     with pytest.raises(OMSUnsupportException, match="delay: required"):
         blocking.connect("oms:memory:", attributes, requires={"delay"}).startup()
     with blocking.connect("oms:memory:", attributes) as access_point:

@@ -10,6 +10,7 @@ from openmessaging.model.spi import Delivery
 from openmessaging.runtime import rpc
 from openmessaging.runtime.rpc import (
     MAX_ERROR_BYTES,
+    ActiveRequest,
     Arrived,
     Calls,
     Cancelled,
@@ -17,7 +18,6 @@ from openmessaging.runtime.rpc import (
     OMSRemoteException,
     Replies,
     ReplyCollector,
-    Running,
     answer_record,
     check_timeout,
     checked_request,
@@ -242,7 +242,7 @@ def test_a_running_request_is_interrupted_once_cancelled_and_credit_only_grows()
     calls = []
     arrived = Arrived(Record(b""), Delivery("q", 0, 5, 0, b"", 0, 2, 7), None, 1)
     assert arrived.offset == 6
-    running = Running(arrived, lambda: calls.append("interrupt"))
+    running = ActiveRequest(arrived, lambda: calls.append("interrupt"))
     running.progress = lambda: calls.append("progress")
     running.advance(3)
     running.advance(2)

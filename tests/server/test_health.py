@@ -4,7 +4,7 @@ import asyncio
 import time
 from pathlib import Path
 
-from openmessaging.server.health import BEAT, HealthSection, LagMonitor, troubles
+from openmessaging.server.health import BEAT, HealthSection, LagMonitor, problems
 from tests.broker.stores import code_of, open_client, simulated
 
 BOUNDS = HealthSection()
@@ -12,7 +12,7 @@ BOUNDS = HealthSection()
 
 def test_a_store_that_works_is_ready(tmp_path: Path) -> None:
     client = open_client(tmp_path, disk=simulated())
-    assert troubles(BOUNDS, draining=False, runner=client.runner, path=str(tmp_path), lag=0.1) == {}
+    assert problems(BOUNDS, draining=False, runner=client.runner, path=str(tmp_path), lag=0.1) == {}
 
 
 def test_errors_are_reported(tmp_path: Path) -> None:
@@ -21,23 +21,23 @@ def test_errors_are_reported(tmp_path: Path) -> None:
     bounds = HealthSection(disk_free_bytes=1 << 60, loop_lag=0.5)
     disk.fail_sync_in = 1
     assert code_of(client.send, "x") == 1501
-    found = troubles(bounds, draining=True, runner=client.runner, path=str(tmp_path), lag=0.75)
+    found = problems(bounds, draining=True, runner=client.runner, path=str(tmp_path), lag=0.75)
     assert {name: reason.partition(":")[0] for name, reason in found.items()} == {
         "stopping": "it is stopping",
         "failed": "the store is read-only until it is opened again",
         "low": f"the disk has {found['low'].split()[3]} bytes left, the minimum is {1 << 60:,}",
         "late": "the event loop was late by 0.8 s",
     }
-    gone = troubles(BOUNDS, draining=False, runner=None, path=str(tmp_path / "gone"), lag=0.0)
+    gone = problems(BOUNDS, draining=False, runner=None, path=str(tmp_path / "gone"), lag=0.0)
     assert gone == {"gone": "the directory of the store cannot be read: No such file or directory"}
-    stalled = troubles(BOUNDS, draining=False, runner=None, path=str(tmp_path / "gone"), lag=0.0, stalled=3.2)
+    stalled = problems(BOUNDS, draining=False, runner=None, path=str(tmp_path / "gone"), lag=0.0, stalled=3.2)
     assert stalled == {"stalled": "the disk has not answered for 3 s"}, "it is not asked again"
 
 
 def test_a_closed_store_is_not_ready(tmp_path: Path) -> None:
     client = open_client(tmp_path, disk=simulated())
     client.close()
-    found = troubles(BOUNDS, draining=False, runner=client.runner, path="", lag=0.0)
+    found = problems(BOUNDS, draining=False, runner=client.runner, path="", lag=0.0)
     assert found == {"closed": "the store is closed"}
 
 

@@ -14,8 +14,8 @@ import pytest
 from openmessaging import blocking
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.server.logs import LogSection, configure
-from tests.server.security.helpers import add_user
 from tests.servers import serving
+from tests.serving.security.helpers import add_user
 
 LOGGER = logging.getLogger("openmessaging.server")
 

@@ -4,10 +4,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from openmessaging.broker.upkeep.statistics import QueueTotals
+from openmessaging.broker.maintenance.statistics import QueueTotals
 from openmessaging.server import rates as module
-from openmessaging.server.metrics import Metrics
 from openmessaging.server.rates import KEPT, Latency, LatencyWindow, QueueRate, Rates, RateSampler
+from openmessaging.serving.metrics import Metrics
 
 
 def totals(name, stored, settled, in_flight=0):

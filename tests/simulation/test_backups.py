@@ -3,9 +3,9 @@
 import pytest
 
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.simulation.backups import BackupRun
 from openmessaging.simulation.seeds import main
 from openmessaging.storage import backup
+from tests.simulation.backups import BackupRun
 
 
 def runs(seeds: range) -> list[BackupRun]:

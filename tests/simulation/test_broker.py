@@ -1,8 +1,8 @@
 import pytest
 
-from openmessaging.simulation.broker import BrokerRun
 from openmessaging.simulation.disk import SimulatedFile
 from openmessaging.simulation.seeds import run_seed
+from tests.simulation.broker import BrokerRun
 
 SEEDS = range(50)
 

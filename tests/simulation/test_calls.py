@@ -7,9 +7,9 @@ from openmessaging.broker.entry import Expiring
 from openmessaging.drivers.embedded.threads import BlockingSubscription
 from openmessaging.runtime.rpc import Calls
 from openmessaging.runtime.threads.requesting.service import ServiceEndpoint
-from openmessaging.simulation import calls
-from openmessaging.simulation.calls import CallsRun
 from openmessaging.simulation.seeds import main, run_seed
+from tests.simulation import calls
+from tests.simulation.calls import CallsRun
 
 SEEDS = range(50)
 
@@ -61,7 +61,7 @@ def test_handling_abandoned_requests_is_detected(monkeypatch):
 
 def test_an_unsettled_direct_delivery_is_detected(monkeypatch):
     monkeypatch.setattr(
-        direct_requests, "HandOver", lambda group_id, partition_id, start, end: Expiring(partition_id, 0)
+        direct_requests, "DeliverDirect", lambda group_id, partition_id, start, end: Expiring(partition_id, 0)
     )
     assert detected()
 

@@ -1,8 +1,8 @@
 import pytest
 
 from openmessaging.broker.alarm import Alarm
-from openmessaging.simulation.clock_jumps import ClockJumpsRun
 from openmessaging.simulation.seeds import run_seed
+from tests.simulation.clock_jumps import ClockJumpsRun
 
 
 def test_a_clock_that_is_set_holds_up_nothing() -> None:

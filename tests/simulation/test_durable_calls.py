@@ -4,8 +4,8 @@ import pytest
 
 from openmessaging.drivers.embedded.threads import BlockingSubscription
 from openmessaging.runtime.threads.requesting import durable_calls, service
-from openmessaging.simulation.durable_calls import DurableCallsRun
 from openmessaging.simulation.seeds import main, run_seed
+from tests.simulation.durable_calls import DurableCallsRun
 
 SEEDS = range(50)
 

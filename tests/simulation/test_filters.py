@@ -2,8 +2,8 @@ import pytest
 
 from openmessaging.broker.group import Cursor
 from openmessaging.filters import Condition
-from openmessaging.simulation.filters import FilterRun
 from openmessaging.simulation.seeds import run_seed
+from tests.simulation.filters import FilterRun
 
 SEEDS = range(40)
 

@@ -5,9 +5,9 @@ import pytest
 
 from openmessaging.broker.committer import Committer
 from openmessaging.broker.runner import Runner
-from openmessaging.simulation.interrupts import InterruptsRun
 from openmessaging.simulation.seeds import run_seed
 from openmessaging.storage.log import Log
+from tests.simulation.interrupts import InterruptsRun
 
 
 @pytest.mark.parametrize("seed", range(15))
@@ -18,7 +18,8 @@ def test_the_store_survives_interrupts(seed):
 
 WITHOUT_A_FIX = """
 from {owner.__module__} import {owner.__name__} as owner
-from openmessaging.simulation import interrupts, seeds
+from openmessaging.simulation import seeds
+from tests.simulation import interrupts
 assert owner.{method}
 owner.{method} = lambda *_: None
 interrupts.HANG_TIMEOUT = 0.2

@@ -9,8 +9,8 @@ from openmessaging.broker.receiving import in_flight
 from openmessaging.broker.store import Store
 from openmessaging.runtime.aio.consuming import dispatcher
 from openmessaging.runtime.lease import Lease
-from openmessaging.simulation.listeners import ListenersRun
 from openmessaging.simulation.seeds import main, run_seed
+from tests.simulation.listeners import ListenersRun
 
 
 @pytest.mark.parametrize("seed", range(20))

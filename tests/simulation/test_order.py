@@ -1,8 +1,8 @@
 import pytest
 
 from openmessaging.broker.receiving.key_order import InFlight, KeyOrder
-from openmessaging.simulation.order import OrderRun
 from openmessaging.simulation.seeds import run_seed
+from tests.simulation.order import OrderRun
 
 SEEDS = range(50)
 

@@ -3,10 +3,10 @@
 import pytest
 
 from openmessaging.broker import contents
-from openmessaging.simulation import rot
-from openmessaging.simulation.broker import BrokerRun
 from openmessaging.simulation.seeds import run_seed
 from openmessaging.storage import index, recovery, snapshot
+from tests.simulation import rot
+from tests.simulation.broker import BrokerRun
 
 
 def plant_index_believed(patch: pytest.MonkeyPatch) -> None:
@@ -23,7 +23,9 @@ def plant_batch_believed(patch: pytest.MonkeyPatch) -> None:
 
 def plant_damage_cut(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(
-        recovery, "judge", lambda read, segment, found: recovery.Cut(segment.path, found.position, found.next_index, 1)
+        recovery,
+        "judge",
+        lambda read, segment, found: recovery.TornTail(segment.path, found.position, found.next_index, 1),
     )
 
 

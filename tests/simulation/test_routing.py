@@ -10,8 +10,8 @@ from openmessaging.broker.routes.state import StoredRoute
 from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.routing import steps
 from openmessaging.runtime.route_functions import Memory
-from openmessaging.simulation.routing import RoutingRun
 from openmessaging.simulation.seeds import main, run_seed
+from tests.simulation.routing import RoutingRun
 
 SEEDS = range(30)
 

@@ -6,9 +6,9 @@ import pytest
 
 from openmessaging.broker import draft, engine
 from openmessaging.drivers.embedded import threads
-from openmessaging.simulation import sizes
 from openmessaging.simulation.seeds import main, run_seed
-from openmessaging.simulation.sizes import SizesRun
+from tests.simulation import sizes
+from tests.simulation.sizes import SizesRun
 
 
 def plant_entries_without_a_bound(patch: pytest.MonkeyPatch) -> None:

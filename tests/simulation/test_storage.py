@@ -2,12 +2,12 @@
 
 import pytest
 
-from openmessaging.simulation import storage
 from openmessaging.simulation.disk import SimulatedDisk, SimulatedFile
 from openmessaging.simulation.seeds import main, run_seed
-from openmessaging.simulation.storage import StorageRun
 from openmessaging.storage import recovery
 from openmessaging.storage.log import Log
+from tests.simulation import storage
+from tests.simulation.storage import StorageRun
 
 
 @pytest.mark.parametrize("first", range(0, 50, 10))
@@ -48,7 +48,7 @@ def plant_tail_always_cut(patch: pytest.MonkeyPatch) -> None:
         try:
             return real(read, segment, found)
         except storage.OMSRuntimeException:
-            return recovery.Cut(segment.path, found.position, found.next_index, 1)
+            return recovery.TornTail(segment.path, found.position, found.next_index, 1)
 
     patch.setattr(recovery, "judge", lenient)
 

@@ -1,8 +1,8 @@
 import pytest
 
-from openmessaging.broker.upkeep.compaction import Pass
+from openmessaging.broker.maintenance.compaction import Pass
 from openmessaging.simulation.seeds import main, run_seed
-from openmessaging.simulation.tables import TableRun
+from tests.simulation.tables import TableRun
 
 
 @pytest.mark.parametrize("seed", range(40))

@@ -3,12 +3,14 @@
 import pytest
 
 from openmessaging.broker.engine import Engine
-from openmessaging.broker.entry import Entry, Leave, Occur
+from openmessaging.broker.entry import AdvanceSchedule, Entry, Leave
 from openmessaging.broker.timers import delays, expiry, schedules, timetable
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.simulation.clock import SimulatedClock
 from openmessaging.simulation.seeds import main, run_seed
-from openmessaging.simulation.time import (
+from openmessaging.storage import timer_index
+from openmessaging.storage.timer_index import TimerIndex
+from tests.simulation.time import (
     DelayedMessage,
     DelayModel,
     ExpectedSchedule,
@@ -18,8 +20,6 @@ from openmessaging.simulation.time import (
     ScheduleModel,
     TimeRun,
 )
-from openmessaging.storage import timer_index
-from openmessaging.storage.timer_index import TimerIndex
 
 SEEDS = range(60)
 
@@ -54,8 +54,8 @@ def test_firing_in_two_steps_is_detected(monkeypatch):
         entry = whole(self, now_ms)
         if entry is None:
             return None
-        first = [each for each in entry.operations if not isinstance(each, Leave | Occur)]
-        later[:] = [(self, [each for each in entry.operations if isinstance(each, Leave | Occur)])]
+        first = [each for each in entry.operations if not isinstance(each, Leave | AdvanceSchedule)]
+        later[:] = [(self, [each for each in entry.operations if isinstance(each, Leave | AdvanceSchedule)])]
         return Entry(now_ms, first, entry.placed, entry.batches)
 
     monkeypatch.setattr(Engine, "fire", in_two_steps)

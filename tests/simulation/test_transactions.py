@@ -5,7 +5,7 @@ import pytest
 from openmessaging.broker.atomic.idempotent import Deduplication
 from openmessaging.broker.atomic.transactor import Transactor
 from openmessaging.simulation.seeds import main, run_seed
-from openmessaging.simulation.transactions import Effects, TransactionRun
+from tests.simulation.transactions import Effects, TransactionRun
 
 SEEDS = range(50)
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import google_crc32c
 import pytest
 
+from openmessaging.broker.maintenance.restore import after_index, after_time, digest_of
 from openmessaging.broker.store import StoreOptions, open_store
-from openmessaging.broker.upkeep.restore import after_index, after_time, digest_of
 from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.model.batch import encode, encode_shared
 from openmessaging.model.errors import OMSRuntimeException
@@ -34,7 +34,7 @@ class Source:
         self.clock = SimulatedClock()
         options = StoreOptions(segment_bytes=64 * 1024, flush="never")
         chance = random.Random(seed)
-        self.store = open_store(str(path), options, clock=self.clock, chance=chance, upkeep=False)
+        self.store = open_store(str(path), options, clock=self.clock, chance=chance, background=False)
         self.driver = BlockingEmbeddedDriver(self.store, lambda: None)
         self.sent = 0
 

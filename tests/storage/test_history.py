@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from openmessaging.broker.upkeep.restore import after_index
+from openmessaging.broker.maintenance.restore import after_index
 from openmessaging.cli.store import describe
 from openmessaging.model.backup import BackupPlan, BackupSegment
 from openmessaging.model.errors import OMSRuntimeException

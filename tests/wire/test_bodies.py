@@ -8,15 +8,15 @@ from hypothesis import strategies as st
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, error, unsupported
 from openmessaging.model.spi import Durability, Placement, Unique
 from openmessaging.model.timing import Timing
-from openmessaging.wire import Fetch, Hello, Kind, Placed, ProtocolError, Refusal, Send, SendItem
+from openmessaging.wire import Fetch, Hello, Kind, ProtocolError, Refusal, Send, SendItem, Stored
 from openmessaging.wire.bodies import BODIES, decode_body
 
 
 def test_what_a_body_holds_comes_back() -> None:
     send = Send([SendItem("default://q", 2, b"batch", 7, Timing(b"\0" * 8), Unique("p", 1, 2, "k"))], None, 17)
     assert decode_body(Kind.SEND, send.encoded()) == send
-    placed = Placed([Placement(1, 2, 3, Durability.FSYNC, (4, 5, 6))])
-    assert decode_body(Kind.PLACED, placed.encoded()) == placed
+    placed = Stored([Placement(1, 2, 3, Durability.FSYNC, (4, 5, 6))])
+    assert decode_body(Kind.STORED, placed.encoded()) == placed
 
 
 def test_fields_at_the_end_may_be_missing_and_may_be_unknown() -> None:

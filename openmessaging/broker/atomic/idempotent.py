@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from openmessaging.broker.entry import OpenProducer, Remember
+from openmessaging.broker.entry import OpenProducer, RecordDeduplication
 from openmessaging.model.errors import error
 from openmessaging.model.spi import Original, Unique
 
@@ -119,7 +119,7 @@ class Deduplication:
         if len(self.producers) > MAX_PRODUCERS:
             del self.producers[next(iter(self.producers))]
 
-    def remember(self, operation: Remember, now_ms: int) -> None:
+    def remember(self, operation: RecordDeduplication, now_ms: int) -> None:
         """Record a stored batch."""
         o = operation
         place = Place(o.partition, o.offset, now_ms, o.original)

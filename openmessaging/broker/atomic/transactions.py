@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from openmessaging.broker.atomic.idempotent import Place
 from openmessaging.broker.draft import Draft
-from openmessaging.broker.entry import Entry, OpenProducer, Remember, Settle
+from openmessaging.broker.entry import Entry, OpenProducer, RecordDeduplication, Settle
 from openmessaging.broker.group import HeldLease, held_ranges
 from openmessaging.broker.routes.state import passed
 from openmessaging.broker.state import State
@@ -95,7 +95,7 @@ def _send(draft: Draft, state: State, outgoing: OutgoingBatch) -> Place | None:
     header = parse_header(batch.head + batch.payload)
     original = header.born_ms, header.producer_id, header.first_sequence
     facts = (outgoing.destination, number, offset, batch.count, original)
-    draft.operations.append(Remember(*facts, unique.producer, unique.sequence, unique.key, window_ms))
+    draft.operations.append(RecordDeduplication(*facts, unique.producer, unique.sequence, unique.key, window_ms))
     return None
 
 

@@ -1,7 +1,7 @@
 """Direct delivery of a request to an idle service, logged afterwards.
 
 Normally a message is encoded, written, leased, read, decoded and settled, in three entries. An at-most-once request
-needs none of that if a service is idle: it is delivered at once and later stored as already settled (`HandOver`),
+needs none of that if a service is idle: it is delivered at once and later stored as already settled (`DeliverDirect`),
 `BULK` at a time or within a second. Disabled with `flush=always`, where a message is on disk before it is visible.
 """
 
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from openmessaging.broker.draft import Draft, batches
-from openmessaging.broker.entry import AnyOperation, Expiring, HandOver
+from openmessaging.broker.entry import AnyOperation, DeliverDirect, Expiring
 from openmessaging.model.batch import ATTRIBUTES_AT, EXPIRES
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.rpc import DirectRequest, RequestSink
@@ -100,7 +100,7 @@ class DirectRequests:
             group, worker = found
             start, end = partition.end, partition.end + 1
             given.append((partition.number, start, worker))
-            operations: list[AnyOperation] = [HandOver(group.id, partition.id, start, end)]
+            operations: list[AnyOperation] = [DeliverDirect(group.id, partition.id, start, end)]
             if outgoing.batch.head[ATTRIBUTES_AT] & EXPIRES:
                 operations.append(Expiring(partition.id, end))
             return operations
@@ -165,6 +165,6 @@ class DirectRequests:
                 start = draft.end(partition)
                 for batch in batches([request.whole() for _, request in run], now_ms):
                     draft.put(partition.id, batch)
-                draft.operations.append(HandOver(group_id, partition.id, start, draft.end(partition)))
+                draft.operations.append(DeliverDirect(group_id, partition.id, start, draft.end(partition)))
             if draft.operations:
                 runner.stage_locked(draft.entry())

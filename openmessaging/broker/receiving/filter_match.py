@@ -9,11 +9,11 @@ from msgspec import Raw
 
 from openmessaging.broker.queue import Partition
 from openmessaging.filters import Condition
-from openmessaging.filters.condition import Slim
+from openmessaging.filters.condition import FilterView
 from openmessaging.model.batch import OWN_IDS, SPARSE, BatchHeader, opened
 from openmessaging.storage.index import IndexEntry
 
-_HOLE = Slim(Raw(b""))
+_HOLE = FilterView(Raw(b""))
 
 
 def matching_offsets(data: bytes, condition: Condition, partition: Partition, entry: IndexEntry) -> Sequence[int]:

@@ -124,9 +124,7 @@ def apply_select(state: State, operation: Select, _: int) -> None:
         if group.priorities.decided is not None:
             group.priorities.record_served(*group.priorities.decided)
         found = list(operation.found)
-        state.add_lease(
-            HeldLease(operation.lease_id, group, cursor, found, 1, operation.deadline_ms, operation.outside)
-        )
+        state.add_lease(HeldLease(operation.lease_id, group, cursor, found, 1, operation.deadline_ms, operation.remote))
 
 
 def apply_skip(state: State, operation: Skip, _: int) -> None:

@@ -157,7 +157,7 @@ def decide_counted(engine: Engine, now_ms: int, left: bytes) -> Entry:
         if lease is None:
             if slot.lease_id >= engine.next_lease_id:
                 unknown.append(slot)
-        elif not lease.outside and slot[1:3] == (lease.group.id, lease.cursor.partition.id):
+        elif not lease.remote and slot[1:3] == (lease.group.id, lease.cursor.partition.id):
             others = list(lease.left)
             counted = _counted_from(slot.attempt, slot.start, slot.first, lease.group)
             if counted < slot.behind:

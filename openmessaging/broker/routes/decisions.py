@@ -198,7 +198,7 @@ class _Step:
         if self._plain:
             kept = [Member(position, record, None) for position, record in members_of(piece, records)]
         else:
-            facts = Facts(piece, shared, self._store_ms)
+            facts = Headers(piece, shared, self._store_ms)
             for position, record in members_of(piece, records):
                 facts.at(position, record)
                 subject = Subject(record.message_key, record.properties, facts)
@@ -247,7 +247,7 @@ class _Step:
             raise dead_letters.failure
 
 
-class Facts:
+class Headers:
     """The headers of a piece's messages as a consumer sees them: values set by the broker take precedence."""
 
     __slots__ = ("_facts", "_own", "_piece", "_position")

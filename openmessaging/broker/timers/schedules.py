@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from openmessaging.broker.draft import Draft, check_keys
-from openmessaging.broker.entry import DropSchedule, Entry, Occur, PutSchedule
+from openmessaging.broker.entry import AdvanceSchedule, DropSchedule, Entry, PutSchedule
 from openmessaging.broker.timers import timetable
 from openmessaging.broker.timers.timetable import Schedule
 from openmessaging.model.batch import KEYED, PRODUCER_BITS, SEQUENCE_BITS, Batch, encode, encode_shared
@@ -122,7 +122,9 @@ def _occur(draft: Draft, schedule: Schedule, room: int) -> int:
         number = partition_of_key(key, draft.partitions(spec.queue))
     priority = (spec.record.headers or {}).get("priority")
     draft.send(OutgoingBatch(spec.queue, number, batch, priority))
-    draft.operations.append(Occur(spec.name, next_ms, schedule.sent + len(times), left_out_ms or schedule.left_out_ms))
+    draft.operations.append(
+        AdvanceSchedule(spec.name, next_ms, schedule.sent + len(times), left_out_ms or schedule.left_out_ms)
+    )
     return len(times)
 
 

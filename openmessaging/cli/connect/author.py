@@ -16,10 +16,10 @@ from openmessaging.cli.connect.common import Command, file_argument, note
 from openmessaging.cli.options import json_option
 from openmessaging.cli.output import escape_controls, print_json, print_table
 from openmessaging.connectors import plugins
-from openmessaging.connectors.faults import InvalidPipeline, unknown
 from openmessaging.connectors.pipeline import Kind, default_name
 from openmessaging.connectors.pipeline.document import to_yaml
 from openmessaging.connectors.pipeline.json_schema import pipeline_schema, settings_schema
+from openmessaging.connectors.validation import InvalidPipeline, unknown
 from openmessaging.model.errors import error
 from openmessaging.system.text import decoded
 

@@ -18,10 +18,10 @@ import msgspec
 from openmessaging.cli.failure import FAILED, document
 from openmessaging.cli.options import Function, connection, store_options
 from openmessaging.cli.output import escape_controls
-from openmessaging.connectors.faults import InvalidPipeline
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.plugins import explain
 from openmessaging.connectors.secrets import redact
+from openmessaging.connectors.validation import InvalidPipeline
 from openmessaging.model.errors import CODES, OMSRuntimeException, error
 from openmessaging.runtime.aio.access_point import AccessPoint, connect
 

@@ -16,10 +16,10 @@ from openmessaging.cli.connect.common import Command, counted, files_argument, n
 from openmessaging.cli.failure import FAILED, NOTHING
 from openmessaging.cli.options import confirm, yes_option
 from openmessaging.cli.output import escape_controls, print_fields, print_json, print_table
-from openmessaging.connectors.faults import Fault, InvalidPipeline
 from openmessaging.connectors.lint import checked
 from openmessaging.connectors.pipeline import NAME, Pipeline
 from openmessaging.connectors.pipeline.document import to_yaml
+from openmessaging.connectors.validation import Fault, InvalidPipeline
 from openmessaging.connectors.worker import Connect, Offsets, State
 from openmessaging.model.errors import OMSDestinationException
 from openmessaging.system.text import decoded

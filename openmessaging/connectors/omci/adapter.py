@@ -17,7 +17,7 @@ from openmessaging.connectors.omci.components import (
 )
 from openmessaging.connectors.omci.config import Config
 from openmessaging.connectors.omci.data import from_plain, from_record, to_plain, to_plain_value, to_record
-from openmessaging.connectors.omci.lifecycle import Running, start, starting, working
+from openmessaging.connectors.omci.lifecycle import ConnectorAndTask, start, starting, working
 from openmessaging.connectors.omci.sink import SinkAdapter
 from openmessaging.connectors.omci.source import run_source
 from openmessaging.connectors.record import Record
@@ -47,11 +47,11 @@ def adapt(kind: str, cls: type[Any]) -> Any:
 
 def _source(cls: type[SourceConnector]) -> Any:
     def source(context: interface.Context, /, **settings: Any) -> Iterator[list[Any]]:
-        yield from run_source(Running(cls, settings), context, finite=cls.finite)
+        yield from run_source(ConnectorAndTask(cls, settings), context, finite=cls.finite)
 
     def validate(**settings: Any) -> None:
         try:
-            Running(cls, settings)
+            ConnectorAndTask(cls, settings)
         except interface.ConnectException as cause:
             raise ValueError(str(cause)) from None
 

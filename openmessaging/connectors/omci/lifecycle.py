@@ -43,7 +43,7 @@ def start(component: Component, config: Config, stops: ExitStack) -> None:
         component.start(config)
 
 
-class Running:
+class ConnectorAndTask:
     """A connector and one of its tasks. Creating it validates the connector's settings."""
 
     def __init__(self, connector: type[Connector], settings: Mapping[str, Any]) -> None:

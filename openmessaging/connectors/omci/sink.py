@@ -11,7 +11,7 @@ from openmessaging.connectors.omci.components import SinkConnector, SinkTask
 from openmessaging.connectors.omci.contexts import ErrorRecordReporter, Offsets, SinkTaskContext
 from openmessaging.connectors.omci.data import ConnectRecord, RecordOffset, RecordPartition, from_record, position_of
 from openmessaging.connectors.omci.errors import ConnectException, FlowControlException
-from openmessaging.connectors.omci.lifecycle import Running, working
+from openmessaging.connectors.omci.lifecycle import ConnectorAndTask, working
 from openmessaging.connectors.record import Record
 
 _PAUSE, _ATTEMPTS = 0.05, 100
@@ -27,7 +27,7 @@ class SinkAdapter:
 
     def __init__(self, **settings: Any) -> None:
         self._settings, self._stopped = settings, False
-        self._running = Running(self.adapted, settings)
+        self._running = ConnectorAndTask(self.adapted, settings)
         self._batch: dict[int, Record] = {}
         self._next: dict[RecordPartition, Any] = {}
         """The first offset that is not flushed. A new task may ask for it even if that record became a dead letter."""
@@ -36,7 +36,7 @@ class SinkAdapter:
         """Start the connector and its task. A preview does neither, since OMCI cannot tell them to change nothing."""
         self._context = context
         if self._stopped:  # after an outage; OMCI's components are started only once
-            self._running, self._stopped = Running(self.adapted, self._settings), False
+            self._running, self._stopped = ConnectorAndTask(self.adapted, self._settings), False
         if not context.dry_run:
             self._running.start()
             self._next_task()

@@ -12,14 +12,14 @@ from openmessaging.connectors.interface import BadRecord, Checkpoint, ConnectExc
 from openmessaging.connectors.omci.components import SourceTask
 from openmessaging.connectors.omci.contexts import SourceTaskContext, checkpoint
 from openmessaging.connectors.omci.data import ConnectRecord, to_record
-from openmessaging.connectors.omci.lifecycle import Running, working
+from openmessaging.connectors.omci.lifecycle import ConnectorAndTask, working
 from openmessaging.connectors.record import Record
 
 _IDLE = 0.05
 """Seconds between polls that return nothing."""
 
 
-def run_source(running: Running, context: Context, *, finite: bool) -> Iterator[list[Any]]:
+def run_source(running: ConnectorAndTask, context: Context, *, finite: bool) -> Iterator[list[Any]]:
     """Yield the records of each poll, through all reconfigurations."""
     try:
         running.start()
@@ -42,7 +42,7 @@ def run_source(running: Running, context: Context, *, finite: bool) -> Iterator[
 
 
 def _poll(
-    running: Running, task: SourceTask, task_context: SourceTaskContext, context: Context
+    running: ConnectorAndTask, task: SourceTask, task_context: SourceTaskContext, context: Context
 ) -> Generator[list[Any], None, bool]:
     """Poll until the input ends, which returns True, or until the connector asks for a new task."""
     written = task_context.offset_storage_writer().written

@@ -8,9 +8,9 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from openmessaging.connectors.faults import Fault, typed, unknown
 from openmessaging.connectors.pipeline import Pipeline, Step
 from openmessaging.connectors.pipeline.flow import QUEUE
+from openmessaging.connectors.validation import Fault, typed, unknown
 
 
 class Input(msgspec.Struct, forbid_unknown_fields=True):

@@ -15,9 +15,9 @@ from typing import Annotated, Any, Literal, TypeVar, get_args
 import msgspec
 
 from openmessaging.connectors import secrets
-from openmessaging.connectors.faults import Fault, InvalidPipeline, typed, unknown
 from openmessaging.connectors.pipeline.document import Document
 from openmessaging.connectors.secrets import Keys
+from openmessaging.connectors.validation import Fault, InvalidPipeline, typed, unknown
 from openmessaging.model.destination import split_name
 from openmessaging.model.errors import OMSRuntimeException
 

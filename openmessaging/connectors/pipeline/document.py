@@ -17,8 +17,8 @@ from typing import Any
 
 import msgspec
 
-from openmessaging.connectors.faults import Fault, InvalidPipeline
 from openmessaging.connectors.secrets import Keys
+from openmessaging.connectors.validation import Fault, InvalidPipeline
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.system.text import decoded
 

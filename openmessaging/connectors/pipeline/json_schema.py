@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 
 from openmessaging.connectors import plugins
-from openmessaging.connectors.faults import InvalidPipeline
 from openmessaging.connectors.pipeline import NAME, Batch, Errors, Kind, Tasks
 from openmessaging.connectors.pipeline.cases import Case
+from openmessaging.connectors.validation import InvalidPipeline
 
 _TEXT = {"type": "string"}
 _REFERENCE = {"type": "string", "pattern": r"\$\{"}

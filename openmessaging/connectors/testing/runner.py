@@ -13,7 +13,6 @@ from unittest.mock import patch
 import msgspec
 
 from openmessaging.connectors.expressions import predicate
-from openmessaging.connectors.faults import InvalidPipeline
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.pipeline import Pipeline, parse
 from openmessaging.connectors.pipeline.cases import Case, parse_cases
@@ -21,6 +20,7 @@ from openmessaging.connectors.pipeline.document import Document
 from openmessaging.connectors.pipeline.flow import Flow, as_json
 from openmessaging.connectors.record import Record
 from openmessaging.connectors.secrets import redact
+from openmessaging.connectors.validation import InvalidPipeline
 
 
 @dataclass(frozen=True, repr=False)

@@ -7,9 +7,9 @@ import re
 from collections.abc import Callable
 
 from openmessaging.connectors import plugins, secrets
-from openmessaging.connectors.faults import InvalidPipeline
 from openmessaging.connectors.translate import java
 from openmessaging.connectors.translate.config import Config, Settings, given
+from openmessaging.connectors.validation import InvalidPipeline
 
 _PACKAGES = ("", "org.apache.kafka.connect.transforms", "org.apache.rocketmq.connect.transforms")
 """Other vendors use the same names for other things: the Filter of Confluent or Debezium has its own condition."""

@@ -12,9 +12,9 @@ from uuid import uuid4
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.connectors.faults import unknown
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.pipeline import Pipeline
+from openmessaging.connectors.validation import unknown
 from openmessaging.connectors.worker import member, queues
 from openmessaging.connectors.worker.replay import Replay
 from openmessaging.connectors.worker.status import Offsets, PipelineStatus, State, TaskStatus, WorkerStatus
@@ -250,7 +250,7 @@ class Connect:
             for queue in await queues.expand(self._mq, pipeline.queues):
                 if info := await queues.describe_group(self._mq, queue, queues.group_of(pipeline, sink)):
                     name = queue.removeprefix(f"{self._mq.namespace}://")
-                    offsets.setdefault(sink, {})[name] = dict(enumerate(info.floors))
+                    offsets.setdefault(sink, {})[name] = dict(enumerate(info.committed_offsets))
         return offsets
 
     async def _move_source(self, store: Store, name: str, offsets: dict[str, Any]) -> None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from openmessaging.connectors.faults import InvalidPipeline
 from openmessaging.connectors.pipeline import Pipeline
+from openmessaging.connectors.validation import InvalidPipeline
 from openmessaging.connectors.worker import member as membership
 from openmessaging.connectors.worker import queues
 from openmessaging.connectors.worker.assignment import assign
@@ -15,7 +15,7 @@ from openmessaging.connectors.worker.sink_task import SinkTask
 from openmessaging.connectors.worker.source_task import SourceTask
 from openmessaging.connectors.worker.status import State
 from openmessaging.connectors.worker.store import Config, Store
-from openmessaging.connectors.worker.task import Production, Task
+from openmessaging.connectors.worker.task import SourceProgress, Task
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.runtime.aio.access_point import AccessPoint
 
@@ -103,7 +103,7 @@ class Worker:
 
 
 def create_task(
-    member: Member, pipeline: Pipeline, task: str, revision: str = "", production: Production | None = None
+    member: Member, pipeline: Pipeline, task: str, revision: str = "", production: SourceProgress | None = None
 ) -> Task:
     """The source or sink task with an id."""
     kind = SourceTask if queues.is_source(task) else SinkTask

@@ -65,9 +65,9 @@ class GroupReader:
             for queue in await queues.expand(self._mq, self._queues):
                 info = await queues.describe_group(self._mq, queue, self._group)
                 if info and info.lag:
-                    await manager.seek_group(queue, self._group, dict(enumerate(info.floors)))
+                    await manager.seek_group(queue, self._group, dict(enumerate(info.committed_offsets)))
                 if info and not info.config.filter and not await manager.get_filter(queue):
-                    self._next |= {(queue, partition): floor for partition, floor in enumerate(info.floors)}
+                    self._next |= {(queue, partition): floor for partition, floor in enumerate(info.committed_offsets)}
         await self._consumer.start()
         self._renewal = asyncio.create_task(self._renew())
 
@@ -186,7 +186,9 @@ class PartitionReader:
         self._positions = {place: offset for place, offset in self._positions.items() if place[0] in names}
         for queue in names:
             first = partition_of_key(queue, task.context.tasks)  # or task 0 would get every queue of one partition
-            for partition, floor in enumerate((await self._manager.describe_group(queue, self._group)).floors):
+            for partition, floor in enumerate(
+                (await self._manager.describe_group(queue, self._group)).committed_offsets
+            ):
                 if (first + partition) % task.context.tasks == task.context.task:
                     self._positions.setdefault((queue, partition), floor)
         self._discovered_at = monotonic()

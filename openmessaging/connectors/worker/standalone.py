@@ -18,7 +18,7 @@ from openmessaging.connectors.worker.errors import describe, is_outage, logger
 from openmessaging.connectors.worker.member import Member
 from openmessaging.connectors.worker.status import PipelineStatus, State
 from openmessaging.connectors.worker.store import Config, Store, standalone_store
-from openmessaging.connectors.worker.task import Production, Task
+from openmessaging.connectors.worker.task import SourceProgress, Task
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.runtime.aio.access_point import AccessPoint
 
@@ -49,7 +49,7 @@ async def run(
     stop = stop or asyncio.Event()
     async with standalone_store(mq, state, create=True) as store:
         member = Member(mq, store, None, assignable=False)
-        production, revision = Production() if pipeline.source else None, uuid4().hex
+        production, revision = SourceProgress() if pipeline.source else None, uuid4().hex
         tasks = [create_task(member, pipeline, each, revision, production) for each in queues.task_ids(mq, pipeline)]
 
         def report() -> PipelineStatus:
@@ -115,7 +115,7 @@ async def _describe(store: Store, pipeline: Pipeline, revisions: dict[str, str])
 
 
 async def _supervise(
-    member: Member, production: Production | None, stop: asyncio.Event, report: Callable[[], object]
+    member: Member, production: SourceProgress | None, stop: asyncio.Event, report: Callable[[], object]
 ) -> None:
     tasks = member.tasks.values()
     heartbeats = asyncio.create_task(_keep_beating(member))

@@ -29,7 +29,7 @@ GRACE = 30.0
 
 
 @dataclass
-class Production:
+class SourceProgress:
     """What the source has sent, for sinks in the same process, which end when they have all of it."""
 
     sent: int = 0
@@ -45,7 +45,12 @@ class Task(ABC):
     converter: Converter
 
     def __init__(
-        self, member: Member, pipeline: Pipeline, task: str, revision: str = "", production: Production | None = None
+        self,
+        member: Member,
+        pipeline: Pipeline,
+        task: str,
+        revision: str = "",
+        production: SourceProgress | None = None,
     ) -> None:
         self.member = member
         self.mq = member.mq

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from openmessaging.drivers.amqp.link import Link
+from openmessaging.drivers.amqp.connection import Link
 from openmessaging.drivers.amqp.management import Management
 from openmessaging.drivers.amqp.messages import to_native
 from openmessaging.drivers.amqp.publisher import Publisher

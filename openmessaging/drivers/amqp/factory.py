@@ -24,8 +24,8 @@ class AmqpFactory:
         the broker refuses, 1418 for wrong attributes.
         """
         with requires(access_point, "python-qpid-proton", "amqp", ", which needs a C compiler on most machines"):
+            from openmessaging.drivers.amqp.connection import Link
             from openmessaging.drivers.amqp.driver import AmqpDriver
-            from openmessaging.drivers.amqp.link import Link
         link = Link(Servers.of(access_point, attributes))
         partitions = default_partitions(attributes)
         await link.open()

@@ -10,8 +10,8 @@ from typing import Any
 
 from proton import Delivery, Message
 
-from openmessaging.drivers.amqp.ends import LinkEnded, Receiver, Sender
-from openmessaging.drivers.amqp.link import Link, translate_error
+from openmessaging.drivers.amqp.connection import Link, translate_error
+from openmessaging.drivers.amqp.links import LinkEnded, Receiver, Sender
 from openmessaging.drivers.amqp.wire import Wire
 from openmessaging.model.errors import error
 

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 
 from proton import Delivery
 
-from openmessaging.drivers.amqp.ends import LinkEnded, Sender
-from openmessaging.drivers.amqp.link import Link, translate_error
+from openmessaging.drivers.amqp.connection import Link, translate_error
+from openmessaging.drivers.amqp.links import LinkEnded, Sender
 from openmessaging.drivers.amqp.messages import to_native
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.message import Record

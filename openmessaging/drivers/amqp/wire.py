@@ -15,7 +15,7 @@ from typing import Any
 import proton
 from proton import Delivery, Event
 
-from openmessaging.drivers.amqp.ends import LinkEnded, Receiver, Sender, close_reason_of, fail
+from openmessaging.drivers.amqp.links import LinkEnded, Receiver, Sender, close_reason_of, fail
 
 IDLE_S = 20.0
 """The idle timeout in seconds, after which the peer counts as dead."""

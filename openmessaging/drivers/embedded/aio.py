@@ -14,10 +14,10 @@ from inspect import iscoroutinefunction, signature
 from typing import TYPE_CHECKING, Any
 
 from openmessaging.broker.atomic.resends import ResendSearch
+from openmessaging.broker.maintenance.statistics import StoredBytes
 from openmessaging.broker.ownership import queues_of
 from openmessaging.broker.receiving.direct import OnDelivery, WaitingFetch
 from openmessaging.broker.runner import Runner
-from openmessaging.broker.upkeep.statistics import StoredBytes
 from openmessaging.broker.wakeups import Wake
 from openmessaging.drivers.embedded.sender import LoopSender, call_in
 from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver, BlockingSubscription
@@ -204,7 +204,7 @@ class EmbeddedSubscription:
         self._blocking = blocking
         self.runner = runner
         self.group = blocking.group
-        self._outside = blocking.outside
+        self._remote = blocking.remote
         self.in_flight_tracker = blocking.in_flight_tracker
         self.ack = blocking.ack
         self.nack = blocking.nack
@@ -221,14 +221,14 @@ class EmbeddedSubscription:
         Without `take`, nothing is leased during the wait, so cancelling is safe. With it, a lone producer on this event
         loop may lease messages and pass them to `take` inside its send; they are returned one iteration later.
         """
-        group, outside = self.group, self._outside
+        group, remote = self.group, self._remote
         receive = self.runner.receive
 
         return await until(
             wait,
-            lambda wake: receive(group, max_messages, max_bytes, wake, outside),
+            lambda wake: receive(group, max_messages, max_bytes, wake, remote),
             lambda wake: self.runner.forget_receiver(group, wake),
-            None if take is None else lambda wake, found: WaitingFetch(wake, found, take, max_messages, outside),
+            None if take is None else lambda wake, found: WaitingFetch(wake, found, take, max_messages, remote),
         )
 
     async def move(

@@ -34,7 +34,7 @@ from openmessaging.wire.bodies import software
 logger = logging.getLogger("openmessaging.store")
 _OPTIONS = frozenset(StoreOptions.__struct_fields__)
 _SHARING = (
-    "openmessaging.server.server",
+    "openmessaging.serving.native.server",
     "openmessaging.drivers.embedded.sharing_client",
     "openmessaging.runtime.bridge",
     "resource",

@@ -13,8 +13,8 @@ import threading
 import time
 from typing import TYPE_CHECKING
 
+from openmessaging.broker.maintenance.maintenance import FAILOVER_SNAPSHOT_ENTRIES
 from openmessaging.broker.store import Store
-from openmessaging.broker.upkeep.maintenance import FAILOVER_SNAPSHOT_ENTRIES
 from openmessaging.drivers.embedded.aio import EmbeddedDriver
 from openmessaging.drivers.embedded.endpoint import Endpoint, client_name
 from openmessaging.drivers.embedded.handshake import authenticate_as_owner
@@ -22,7 +22,7 @@ from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.system.fork import keep_private
 
 if TYPE_CHECKING:
-    from openmessaging.server.server import Server
+    from openmessaging.serving.native.server import Server
 
 logger = logging.getLogger("openmessaging.store")
 GRACE = 0.5
@@ -85,8 +85,8 @@ class SharingServer:
 
     def _serving(self) -> Server:
         if self._server is None:
-            from openmessaging.server.server import Server
-            from openmessaging.server.settings import Limits
+            from openmessaging.serving.native.server import Server
+            from openmessaging.serving.native.settings import Limits
 
             self._store.maintenance.snapshot_entries = FAILOVER_SNAPSHOT_ENTRIES
             driver = EmbeddedDriver(BlockingEmbeddedDriver(self._store, _keep_open))

@@ -13,10 +13,10 @@ from openmessaging.broker.calls.mailboxes import OnReply
 from openmessaging.broker.engine import Engine, ended_ranges
 from openmessaging.broker.entry import Entry, Extend
 from openmessaging.broker.group import Group
+from openmessaging.broker.maintenance.backups import BackupAdmin
 from openmessaging.broker.receiving.in_flight import counted_offsets
 from openmessaging.broker.runner import Runner
 from openmessaging.broker.store import Store
-from openmessaging.broker.upkeep.backups import BackupAdmin
 from openmessaging.broker.wakeups import Wake
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, error
 from openmessaging.model.limits import MAX_BODY_BYTES
@@ -186,18 +186,18 @@ class BlockingSubscription:
         self._driver = driver
         self.runner = driver.runner
         self.group = group
-        self.outside = spec.outside
+        self.remote = spec.outside
         self._broadcast = spec.broadcast
         self.in_flight_tracker = None if spec.outside else driver.in_flight_tracker()
         """Records which messages the consumer has started to process."""
 
     def fetch(self, max_messages: int, max_bytes: int, wait: float) -> list[Delivery]:
         """Return messages as soon as there are any; empty after `wait` seconds."""
-        runner, group, outside = self.runner, self.group, self.outside
+        runner, group, remote = self.runner, self.group, self.remote
         return until(
             runner,
             wait,
-            lambda wake: runner.receive(group, max_messages, max_bytes, wake, outside),
+            lambda wake: runner.receive(group, max_messages, max_bytes, wake, remote),
             lambda wake: runner.forget_receiver(group, wake),
         )
 
@@ -246,7 +246,7 @@ class BlockingSubscription:
         self.runner.update_lease(lambda engine, now_ms: engine.decide_release(now_ms, group_id, lease_id, offsets))
 
     def abandon(self, lease_id: int, first: int, behind: int, reason: str) -> None:
-        """End the lease of a dead consumer; see `openmessaging.server.spi.Subscription.abandon`."""
+        """End the lease of a dead consumer; see `openmessaging.serving.spi.Subscription.abandon`."""
         leases = self.runner.engine.leases
         if (lease := leases.get(lease_id)) is None:
             return

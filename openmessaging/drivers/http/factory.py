@@ -24,7 +24,7 @@ from openmessaging.wire import Hello
 if TYPE_CHECKING:
     import aiohttp
 
-    from openmessaging.drivers.http.carriers import Carrier
+    from openmessaging.drivers.http.transports import Carrier
 
 logger = logging.getLogger("openmessaging.driver")
 PATH = "/v1/native"
@@ -82,10 +82,10 @@ class _Dial:
     def __init__(self, access_point: AccessPoint, attributes: dict[str, Any]) -> None:
         import aiohttp
 
-        from openmessaging.drivers.http import carriers
+        from openmessaging.drivers.http import transports
 
         self._aiohttp = aiohttp
-        self._carriers = carriers
+        self._transports = transports
         self._scheme = access_point.driver
         secure = self._scheme == "https"
         self._tls: ssl.SSLContext | bool = (secure and tls_of(attributes, always=True)) or True
@@ -138,14 +138,14 @@ class _Dial:
         except BaseException as cause:
             await session.close()
             if isinstance(cause, aiohttp.WSServerHandshakeError) and cause.status == 401:
-                raise self._carriers.unknown_account() from cause
+                raise self._transports.unknown_account() from cause
             if isinstance(cause, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError):
                 raise
             if isinstance(cause, aiohttp.ClientError | TimeoutError):
                 raise Blocked(str(cause) or "no answer") from cause
             raise
         try:
-            return await self._opened(link, first, session, self._carriers.WebSocket(socket))
+            return await self._opened(link, first, session, self._transports.WebSocket(socket))
         except (ConnectionError, OMSRuntimeException) as cause:
             if isinstance(cause, OMSRuntimeException) and cause.code != 1410:
                 raise
@@ -153,7 +153,7 @@ class _Dial:
 
     async def _requests(self, link: Link, first: Hello, host: str, url: str) -> Link:
         session = self._session(host)
-        carrier = self._carriers.LongPolling(session, f"{url}/{secrets.token_hex(16)}")
+        carrier = self._transports.LongPolling(session, f"{url}/{secrets.token_hex(16)}")
         return await self._opened(link, first, session, carrier)
 
     async def _opened(self, link: Link, first: Hello, session: aiohttp.ClientSession, carrier: Carrier) -> Link:

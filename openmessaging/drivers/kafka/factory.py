@@ -13,7 +13,7 @@ from openmessaging.model.errors import error
 from openmessaging.transport.credentials import check_cleartext, key_of
 
 if TYPE_CHECKING:
-    from openmessaging.drivers.kafka.adapter import KafkaDriver
+    from openmessaging.drivers.kafka.driver import KafkaDriver
 
 SETTINGS = "KAFKA_SETTINGS"
 """Attribute: a mapping of librdkafka's own settings, which win over all others."""
@@ -56,7 +56,7 @@ class KafkaFactory:
         account is refused, 1418 for settings that the client does not know.
         """
         with requires(access_point, "confluent-kafka", "kafka"):
-            from openmessaging.drivers.kafka.adapter import KafkaDriver
+            from openmessaging.drivers.kafka.driver import KafkaDriver
         timeout = float(attributes.get("OPERATION_TIMEOUT") or _DEFAULT_TIMEOUT_MS) / 1000
         partitions = int(attributes.get("partitions", 1)) if attributes.get("auto_create", True) else None
         settings = settings_of(access_point, attributes)

@@ -22,7 +22,7 @@ from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException
 from openmessaging.model.rpc import RequestSink, RpcMessage
 from openmessaging.model.spi import Done, OutgoingBatch, Placement
 from openmessaging.system.loops import call_all
-from openmessaging.wire import Kind, Placed, ReplyFrame, RequestFrame, Result
+from openmessaging.wire import Kind, ReplyFrame, RequestFrame, Result, Stored
 from openmessaging.wire.bodies import NOT_LEADER, LeaseOf, send_pieces, small_send
 from openmessaging.wire.operations import OPERATIONS, operation
 
@@ -300,7 +300,7 @@ class Channel:
         if not sending.since_ms or since_ms < sending.since_ms:  # this node's clock may be behind the last one's
             sending.since_ms = since_ms
 
-    def _placed(self, number: int, placed: Placed | None, failure: BaseException | None) -> None:
+    def _placed(self, number: int, placed: Stored | None, failure: BaseException | None) -> None:
         if isinstance(failure, ConnectionError):
             return  # retried on the next connection
         sending = self._sending.pop(number, None)

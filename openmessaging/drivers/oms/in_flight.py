@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from openmessaging.system.loops import runs_here
 from openmessaging.transport.connection import MOMENT
-from openmessaging.wire import Begun, Kind
+from openmessaging.wire import Kind, Started
 from openmessaging.wire.bodies import AT_ONCE, NEVER
 
 if TYPE_CHECKING:
@@ -99,8 +99,8 @@ class InFlightTracker:
             leases.append((bounds.lease_id, bounds.first, bounds.end))
         if leases:
             self._settle()
-            link.put_first()  # GOT must arrive first, so the server knows which client has these messages
-            link.send_frame(Kind.BEGUN, 0, Begun(leases).encoded())
+            link.put_first()  # RECEIVED must arrive first, so the server knows which client has these messages
+            link.send_frame(Kind.STARTED, 0, Started(leases).encoded())
             link.flush()
 
 

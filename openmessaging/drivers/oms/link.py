@@ -34,7 +34,7 @@ OnResponse = Callable[[Any, BaseException | None], object]
 """A response callback, called once with the body or the error (ConnectionError if the link broke). Both are None for a
 success without a body."""
 _FIRST_FRAME_BYTES = 1 << 20
-_RPC_KINDS = (Kind.MAIL, Kind.HANDED)
+_RPC_KINDS = (Kind.RPC, Kind.RPC_REQUEST)
 HELLO_TIMEOUT = 5.0
 """Seconds to wait for WELCOME."""
 SILENCE = 0.25
@@ -93,7 +93,7 @@ class Link(FramedConnection):
         self._pending[number] = on_response
         self.send_frame(kind, number, *pieces)
         if kind == Kind.SETTLE:
-            self.put_first()  # GOT first, or a disconnect would treat the settled messages as never received
+            self.put_first()  # RECEIVED first, or a disconnect would treat the settled messages as never received
         return number
 
     def ask_now(self, kind: int, on_response: OnResponse, body: bytes) -> None:
@@ -194,7 +194,7 @@ class Link(FramedConnection):
                 on_response(None, decode_body(kind, frame.body).error())
             else:
                 if kind == Kind.DELIVERED:
-                    self.send_deferred(Kind.GOT, frame.request)  # without it the server redelivers the messages
+                    self.send_deferred(Kind.RECEIVED, frame.request)  # without it the server redelivers the messages
                 on_response(decode_body(kind, frame.body), None)
 
     def _handle_unsolicited(self, frame: Frame) -> None:

@@ -27,7 +27,7 @@ class PulsarFactory:
         fails.
         """
         with requires(access_point, "pulsar-client", "pulsar"):
-            from openmessaging.drivers.pulsar.adapter import open_driver
+            from openmessaging.drivers.pulsar.driver import open_driver
             from openmessaging.drivers.pulsar.link import Address
         servers = Servers.of(access_point, attributes)
         host, port = access_point.addresses[0]

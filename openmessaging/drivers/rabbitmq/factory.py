@@ -24,7 +24,7 @@ class RabbitmqFactory:
         account that RabbitMQ refuses, 1418 for wrong attributes.
         """
         with requires(access_point, "aiormq", "rabbitmq"):
-            from openmessaging.drivers.rabbitmq.adapter import RabbitmqDriver
+            from openmessaging.drivers.rabbitmq.driver import RabbitmqDriver
             from openmessaging.drivers.rabbitmq.link import Link
             from openmessaging.drivers.rabbitmq.streams import RabbitmqStreamsDriver
         servers = Servers.of(access_point, attributes)

@@ -18,7 +18,7 @@ from aiormq.channel import Channel
 
 from openmessaging.drivers.mapping import packed
 from openmessaging.drivers.partial import check_partition
-from openmessaging.drivers.rabbitmq.adapter import RabbitmqDriver
+from openmessaging.drivers.rabbitmq.driver import RabbitmqDriver
 from openmessaging.drivers.rabbitmq.messages import from_native
 from openmessaging.drivers.rabbitmq.topology import STREAM
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, unsupported

@@ -11,7 +11,7 @@ import msgspec
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.server.cluster.file import NodeAddresses, check_distinct
 from openmessaging.server.cluster.leadership import ELECTION_WAIT
-from openmessaging.server.security import Action, Identity
+from openmessaging.serving.security import Action, Identity
 from openmessaging.wire import Call
 from openmessaging.wire.cluster import ClusterStatus, MemberStatus
 
@@ -52,7 +52,7 @@ async def _transfer(node: ClusterNode, target: str | None) -> None:
     if not await _soon(node, has_successor):
         reason = "no follower answers" if target is None else f"node {target} does not answer, or has no vote yet"
         raise error(1418, reason, next_step="See `oms cluster status`", field="node")
-    await node.hand_over(target)
+    await node.transfer_leadership(target)
 
 
 async def _add(node: ClusterNode, name: str, peer: str, tcp: str, http: str) -> None:

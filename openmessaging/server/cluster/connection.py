@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.server.broker import Broker
 from openmessaging.server.cluster.administration import execute
 from openmessaging.server.cluster.leadership import ELECTION_WAIT
-from openmessaging.server.connection import Connection
-from openmessaging.server.in_flight import RECONNECT_GRACE
-from openmessaging.server.security import Credentials, Identity
+from openmessaging.serving.native.connection import Connection
+from openmessaging.serving.native.in_flight import RECONNECT_GRACE
+from openmessaging.serving.native.state import ConnectionState
+from openmessaging.serving.security import Credentials, Identity
 from openmessaging.wire import Call, Frame, Hello, Kind, ProtocolError, Refusal, Welcome
 from openmessaging.wire.bodies import NOT_LEADER, decode_body
 
@@ -29,7 +29,7 @@ _REFUSALS = (Kind.ERROR, Kind.SETTLED)
 class ClusterConnection(Connection):
     """The server side of one connection to a node."""
 
-    def __init__(self, node: ClusterNode, broker: Broker) -> None:
+    def __init__(self, node: ClusterNode, broker: ConnectionState) -> None:
         super().__init__(broker)
         self._node = node
         self._leadership = node.leadership

@@ -15,7 +15,7 @@ from openmessaging.ledger.config import ELECTION_TIMEOUT, ClusterConfig
 from openmessaging.model.access_point import is_loopback
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.server.config import Config, ListenSection, address, join_address, parse_toml
-from openmessaging.server.security import Security
+from openmessaging.serving.security import Security
 from openmessaging.system.text import decoded
 
 MIN_SECRET_BYTES = 32

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from openmessaging.ledger.status import Status
-from openmessaging.server.exposition import Family, single
+from openmessaging.serving.exposition import Family, single
 
 MAX_APPLY_LAG = 10_000
 """Committed entries that a follower may have left to apply and still be ready."""
 
 
-def cluster_troubles(status: Status, applied: int, *, serving: bool) -> dict[str, str]:
+def cluster_problems(status: Status, applied: int, *, serving: bool) -> dict[str, str]:
     """Return the reasons why a node could neither serve nor take over, keyed by short name."""
     own = next((each for each in status.members if each.id == status.node), None)
     if status.role == "failed":

@@ -17,18 +17,18 @@ from openmessaging.broker.replicated import ReplicatedStore
 from openmessaging.broker.store import Store
 from openmessaging.ledger.node import Node as LedgerNode
 from openmessaging.model.errors import OMSRuntimeException, error
-from openmessaging.server.broker import Broker
 from openmessaging.server.cluster.administration import can_take_over
 from openmessaging.server.cluster.connection import ClusterConnection
 from openmessaging.server.cluster.file import read_cluster_file
 from openmessaging.server.cluster.leadership import FollowerDriver, Leadership
-from openmessaging.server.cluster.monitoring import EventLog, cluster_troubles, families
+from openmessaging.server.cluster.monitoring import EventLog, cluster_problems, families
 from openmessaging.server.cluster.store_thread import StoreThread
 from openmessaging.server.config import Config
-from openmessaging.server.connection import Connection
-from openmessaging.server.exposition import Family
 from openmessaging.server.node import Node
-from openmessaging.server.spi import Driver
+from openmessaging.serving.exposition import Family
+from openmessaging.serving.native.connection import Connection
+from openmessaging.serving.native.state import ConnectionState
+from openmessaging.serving.spi import Driver
 from openmessaging.wire import software
 from openmessaging.wire.cluster import ClusterStatus, MemberStatus
 
@@ -90,7 +90,7 @@ class ClusterNode(Node):
     def _follower_driver(self) -> Driver:
         return cast(Driver, FollowerDriver(self.leadership.refusal))
 
-    def _connection(self, broker: Broker) -> Connection:
+    def _connection(self, broker: ConnectionState) -> Connection:
         return ClusterConnection(self, broker)
 
     # ---- terms -------------------------------------------------------------------------------------------------------
@@ -146,7 +146,7 @@ class ClusterNode(Node):
         except OMSRuntimeException as failure:
             logger.warning("callbacks do not run in this term: %s", failure)
 
-    async def hand_over(self, target: str | None) -> None:
+    async def transfer_leadership(self, target: str | None) -> None:
         """Let clients finish their requests, then transfer the leadership. Raises as `Replica.transfer`.
 
         Clients leave first, so that no delivery is committed and then lost on its way, to stay hidden for its lease.
@@ -199,13 +199,13 @@ class ClusterNode(Node):
             members=members,
         )
 
-    def _troubles(self) -> dict[str, str]:
-        found, serving = super()._troubles(), self.leadership.serving
+    def _problems(self) -> dict[str, str]:
+        found, serving = super()._problems(), self.leadership.serving
         if not self.leadership.writable:  # the store of a past term is closed and failed by design
             found = {name: text for name, text in found.items() if name not in ("closed", "failed")}
         if problem := self._store_thread.problem:
             found["apply"] = f"the log cannot be applied: {problem}"
-        return found | cluster_troubles(self.leadership.replica.status(), self._store.applied, serving=serving)
+        return found | cluster_problems(self.leadership.replica.status(), self._store.applied, serving=serving)
 
     def _gauges(self) -> Iterable[Family]:
         yield from super()._gauges()
@@ -217,7 +217,7 @@ class ClusterNode(Node):
         """Hand over the leadership. Consumers keep their leases, and settle them with the next leader."""
         if self.leadership.serving and any(map(can_take_over, self.status().members)):
             try:
-                await self.hand_over(None)
+                await self.transfer_leadership(None)
             except OMSRuntimeException as failure:
                 logger.warning("stopping without a successor: %s", failure.reason)
         await super()._drain_clients()

@@ -6,11 +6,11 @@ from typing import Any
 
 import msgspec
 
-from openmessaging.server.broker import ClientInfo
 from openmessaging.server.http.auth import require
 from openmessaging.server.http.request import Request
-from openmessaging.server.http.table import Route, tagged
-from openmessaging.server.security import Action
+from openmessaging.server.http.router import Route, tagged
+from openmessaging.serving.native.state import ClientInfo
+from openmessaging.serving.security import Action
 
 
 class Connections(msgspec.Struct):

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.schemas.log import ChangeLog
 from openmessaging.server.config import Config
-from openmessaging.server.exposition import Family
 from openmessaging.server.health import Health
 from openmessaging.server.http.auth import credentials_of
 from openmessaging.server.http.clients import ClientCache, RequestAccessPoint
@@ -21,14 +20,15 @@ from openmessaging.server.http.connect.cluster import ConnectCluster
 from openmessaging.server.http.origins import Origins
 from openmessaging.server.http.problem import problem
 from openmessaging.server.http.request import Request, Response
+from openmessaging.server.http.router import Route, SocketRoute, Table, call
 from openmessaging.server.http.settings import HttpLimits
 from openmessaging.server.http.streams import UserStream
-from openmessaging.server.http.table import Route, SocketRoute, Table, call
-from openmessaging.server.metrics import Metrics
 from openmessaging.server.rates import RateSampler
-from openmessaging.server.security import Identity, Security
-from openmessaging.server.server import Server
-from openmessaging.server.spi import Driver
+from openmessaging.serving.exposition import Family
+from openmessaging.serving.metrics import Metrics
+from openmessaging.serving.native.server import Server
+from openmessaging.serving.security import Identity, Security
+from openmessaging.serving.spi import Driver
 
 if TYPE_CHECKING:
     from openmessaging.server.cluster.node import ClusterNode

@@ -9,8 +9,8 @@ import base64
 
 from openmessaging.model.errors import error
 from openmessaging.server.http.request import Request
-from openmessaging.server.security import Action, Credentials
-from openmessaging.server.security.identity import subject_of
+from openmessaging.serving.security import Action, Credentials
+from openmessaging.serving.security.identity import subject_of
 
 
 def credentials_of(request: Request) -> Credentials:

@@ -17,7 +17,7 @@ from openmessaging.server.http.groups import GROUP, MessageList, group_of
 from openmessaging.server.http.messages import PAGE_BYTES, BodyForm, MessageView, to_view, within_page
 from openmessaging.server.http.names import InNamespace, Namespace, queue_of, resources_of
 from openmessaging.server.http.request import Request
-from openmessaging.server.http.table import Route, tagged
+from openmessaging.server.http.router import Route, tagged
 
 MAX_SHOWN = 1000
 MAX_SCANNED = 50_000
@@ -80,7 +80,7 @@ class RedriveOrder(msgspec.Struct, rename="camel", forbid_unknown_fields=True):
     ] = MAX_REDRIVES
 
 
-class Kept(msgspec.Struct):
+class NotRedriven(msgspec.Struct):
     """A dead letter that was not redriven, with the reason."""
 
     offset: int
@@ -96,7 +96,7 @@ class Redriven(msgspec.Struct):
     """Dead letters that matched."""
     redriven: int
     """Dead letters sent back."""
-    kept: list[Kept]
+    kept: list[NotRedriven]
 
 
 async def browse(request: Request) -> Page:
@@ -169,7 +169,7 @@ async def redrive(request: Request) -> Redriven:
         limit=order.limit,
         max_redrives=order.max_redrives,
     )
-    kept = [Kept(each.offset, each.reason) for each in report.refused]
+    kept = [NotRedriven(each.offset, each.reason) for each in report.refused]
     return Redriven(report.found, report.matched, report.redriven, kept)
 
 

@@ -20,7 +20,7 @@ from openmessaging.runtime.aio.requesting.mailboxes import mailboxes_of
 from openmessaging.runtime.aio.requesting.requester import Requester
 from openmessaging.runtime.packer import Packer
 from openmessaging.runtime.requirements import NOTHING
-from openmessaging.server.spi import Driver
+from openmessaging.serving.spi import Driver
 
 _PACKERS = 1000
 _LONGEST_CALL = 60.0

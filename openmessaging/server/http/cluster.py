@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 from openmessaging.server.http.problem import HttpError
 from openmessaging.server.http.request import Request
-from openmessaging.server.http.table import Route
+from openmessaging.server.http.router import Route
 from openmessaging.wire.cluster import ClusterStatus
 
 if TYPE_CHECKING:

@@ -28,7 +28,7 @@ from openmessaging.server.http.messages import (
 from openmessaging.server.http.names import InNamespace, queue_of
 from openmessaging.server.http.problem import Problem, problem_of
 from openmessaging.server.http.request import Request, Response, respond
-from openmessaging.server.http.table import Route, tagged
+from openmessaging.server.http.router import Route, tagged
 
 MAX_RECEIVED = 1000
 MAX_SECONDS = 365 * 86_400.0

@@ -31,8 +31,8 @@ from openmessaging.server.http.messages import BodyForm, MessageView
 from openmessaging.server.http.names import Namespace, queue_of
 from openmessaging.server.http.problem import Problem, problem_of
 from openmessaging.server.http.request import Request, Response
+from openmessaging.server.http.router import Route, SocketRoute, converted
 from openmessaging.server.http.streams import EVENT_STREAM, KEEP_ALIVE, QUIET, event, event_stream, run_duplex
-from openmessaging.server.http.table import Route, SocketRoute, converted
 
 if TYPE_CHECKING:
     from openmessaging.server.http.websocket import WebSocket

@@ -14,7 +14,7 @@ from openmessaging.model.spi import GroupInfo, SubscriptionSpec
 from openmessaging.server.http.messages import BodyForm, MessageView, to_view
 from openmessaging.server.http.names import InNamespace, Namespace, queue_of, resources_of
 from openmessaging.server.http.request import Request
-from openmessaging.server.http.table import Route, tagged
+from openmessaging.server.http.router import Route, tagged
 
 GROUP = "/v1/queues/{queue}/groups/{group}"
 

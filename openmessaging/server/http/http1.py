@@ -18,7 +18,7 @@ from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.server.http.flow_control import FlowControl
 from openmessaging.server.http.problem import HttpError, logger, problem
 from openmessaging.server.http.request import Body, Request, Response
-from openmessaging.server.process_limits import full
+from openmessaging.serving.process_limits import full
 
 if TYPE_CHECKING:
     from openmessaging.server.http.listener import HttpListener

@@ -13,7 +13,7 @@ from openmessaging.server.config import Config
 from openmessaging.server.http.app import Application, ServedNode, create
 from openmessaging.server.http.http1 import Http1
 from openmessaging.server.http.request import Request
-from openmessaging.server.security.identity import peer_of
+from openmessaging.serving.security.identity import peer_of
 
 _SWEEP = 1.0
 """Seconds between deadline checks."""

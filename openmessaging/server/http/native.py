@@ -12,8 +12,8 @@ from msgspec import Meta
 
 from openmessaging.model.errors import error
 from openmessaging.server.http.request import Request, Response
-from openmessaging.server.http.table import Route, SocketRoute
-from openmessaging.server.sessions import MAX_WAIT, Session
+from openmessaging.server.http.router import Route, SocketRoute
+from openmessaging.serving.native.sessions import MAX_WAIT, Session
 from openmessaging.transport.tunnel import Tunnel
 
 if TYPE_CHECKING:

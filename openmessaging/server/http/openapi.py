@@ -11,7 +11,7 @@ import msgspec
 from openmessaging.model.errors import CODES
 from openmessaging.server.http.problem import PROBLEM, STATUS, Problem
 from openmessaging.server.http.request import JSON, MSGPACK, Request, Response
-from openmessaging.server.http.table import Route
+from openmessaging.server.http.router import Route
 
 VERSION = "1"
 _PREFIX = "/v1/"

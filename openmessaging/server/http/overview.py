@@ -8,13 +8,13 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from openmessaging.broker.upkeep.statistics import QueueTotals
+from openmessaging.broker.maintenance.statistics import QueueTotals
 from openmessaging.model.destination import DEFAULT_NAMESPACE, full_name
 from openmessaging.server.http.auth import require
 from openmessaging.server.http.request import Request, Response
-from openmessaging.server.http.table import Route, tagged
+from openmessaging.server.http.router import Route, tagged
 from openmessaging.server.rates import RateSampler, Sample, Series
-from openmessaging.server.security import Action
+from openmessaging.serving.security import Action
 from openmessaging.wire import software
 
 _LETTERS = ".dead-letter"

@@ -9,11 +9,11 @@ from typing import Any
 
 import msgspec
 
-from openmessaging.server.exposition import CONTENT_TYPE
 from openmessaging.server.health import Health
 from openmessaging.server.http.request import JSON, Request, Response
-from openmessaging.server.http.table import Route
-from openmessaging.server.security import Action
+from openmessaging.server.http.router import Route
+from openmessaging.serving.exposition import CONTENT_TYPE
+from openmessaging.serving.security import Action
 
 _NO_STORE = [("cache-control", "no-store")]
 

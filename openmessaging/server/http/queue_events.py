@@ -21,8 +21,8 @@ from openmessaging.server.http.binding.form import form_of, part_of
 from openmessaging.server.http.messages import BodyForm, to_view
 from openmessaging.server.http.names import Namespace, queue_of
 from openmessaging.server.http.request import Request, Response
+from openmessaging.server.http.router import Route, SocketRoute, converted
 from openmessaging.server.http.streams import EVENT_STREAM, KEEP_ALIVE, QUIET, event, event_stream, pieces, run_duplex
-from openmessaging.server.http.table import Route, SocketRoute, converted
 
 if TYPE_CHECKING:
     from openmessaging.server.http.websocket import WebSocket

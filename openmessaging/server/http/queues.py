@@ -15,7 +15,7 @@ from openmessaging.model.spi import QueueInfo
 from openmessaging.server.http.names import InNamespace, queue_of
 from openmessaging.server.http.problem import HttpError
 from openmessaging.server.http.request import Request, Response, respond
-from openmessaging.server.http.table import Route, tagged
+from openmessaging.server.http.router import Route, tagged
 
 MAX_PARTITIONS = 1024
 
@@ -83,7 +83,7 @@ class QueueList(msgspec.Struct):
 def view_of(info: QueueInfo) -> QueueView:
     """Convert a queue to its API representation."""
     offsets = [OffsetRange(first, following) for first, following in info.offsets]
-    for place, (partition, priority) in enumerate(info.lanes, info.partitions):
+    for place, (partition, priority) in enumerate(info.priority_partitions, info.partitions):
         offsets[place] = msgspec.structs.replace(offsets[place], lane_of=partition, priority=priority)
     return QueueView(
         info.name, info.partitions, info.messages, info.delayed, info.expired, info.groups, offsets, info.config

@@ -16,7 +16,7 @@ from openmessaging.server.http.compression import decoded
 if TYPE_CHECKING:
     from openmessaging.server.http.app import Application
     from openmessaging.server.http.streams import UserStream
-    from openmessaging.server.spi import Driver
+    from openmessaging.serving.spi import Driver
 
 JSON = "application/json"
 MSGPACK = "application/msgpack"

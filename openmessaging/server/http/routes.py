@@ -28,8 +28,8 @@ from openmessaging.server.http import (
 from openmessaging.server.http.binding import routes as binding
 from openmessaging.server.http.callbacks import routes as callbacks
 from openmessaging.server.http.connect import aliases, monitoring, pipelines
+from openmessaging.server.http.router import Route, SocketRoute
 from openmessaging.server.http.schemas import routes as schemas
-from openmessaging.server.http.table import Route, SocketRoute
 
 MODULES: tuple[Any, ...] = (
     binding,

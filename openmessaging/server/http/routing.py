@@ -14,7 +14,7 @@ from openmessaging.routing.text import show_operator
 from openmessaging.server.http.messages import NewMessage, to_message
 from openmessaging.server.http.names import InNamespace, queue_of, resources_of
 from openmessaging.server.http.request import Request
-from openmessaging.server.http.table import Route, tagged
+from openmessaging.server.http.router import Route, tagged
 
 ROUTE = "/v1/routes/{route}"
 

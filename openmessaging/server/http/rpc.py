@@ -27,8 +27,8 @@ from openmessaging.server.http.messages import (
 from openmessaging.server.http.names import InNamespace, Namespace, queue_of
 from openmessaging.server.http.problem import HttpError
 from openmessaging.server.http.request import Request
+from openmessaging.server.http.router import Route, tagged
 from openmessaging.server.http.sends import MAX_SEND_BYTES
-from openmessaging.server.http.table import Route, tagged
 
 MAX_TIMEOUT = 60.0
 

@@ -20,8 +20,8 @@ from openmessaging.runtime.positions import end_of, messages_of
 from openmessaging.server.http.messages import PAGE_BYTES, BodyForm, MessageView, to_view
 from openmessaging.server.http.names import Namespace, queue_of
 from openmessaging.server.http.request import Request
-from openmessaging.server.http.table import Route, tagged
-from openmessaging.server.spi import Driver
+from openmessaging.server.http.router import Route, tagged
+from openmessaging.serving.spi import Driver
 
 MAX_FOUND = 500
 _SECONDS = 0.5

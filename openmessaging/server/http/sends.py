@@ -19,12 +19,12 @@ from openmessaging.runtime.aio.producing.atomic_send import send_whole
 from openmessaging.runtime.aio.producing.idempotent import send_once
 from openmessaging.runtime.packer import checked_records
 from openmessaging.runtime.result import SendResult, SendResults, SentOrigin
-from openmessaging.server.batches import validate_batch
 from openmessaging.server.http.binding.produce import read_events
 from openmessaging.server.http.messages import MAX_MESSAGES, NewMessage, add_trace_context, to_message, to_messages
 from openmessaging.server.http.names import Namespace, queue_of
 from openmessaging.server.http.request import JSON, MSGPACK, Request
-from openmessaging.server.http.table import Route, tagged
+from openmessaging.server.http.router import Route, tagged
+from openmessaging.serving.native.batches import validate_batch
 
 BATCH = "application/vnd.openmessaging.batch"
 """A batch as it is stored; see spec/batch.md."""

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.server.http.request import Response
-from openmessaging.server.security import Identity, Security
+from openmessaging.serving.security import Identity, Security
 
 if TYPE_CHECKING:
     from openmessaging.server.http.websocket import WebSocket

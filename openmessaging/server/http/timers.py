@@ -15,7 +15,7 @@ from openmessaging.runtime.timing import due_from_now
 from openmessaging.server.http.messages import NewMessage, to_message
 from openmessaging.server.http.names import InNamespace, Namespace, not_delayed, queue_of, resources_of
 from openmessaging.server.http.request import Request
-from openmessaging.server.http.table import Route, tagged
+from openmessaging.server.http.router import Route, tagged
 
 DELAYED = "/v1/queues/{queue}/delayed/{messageId}"
 SCHEDULE = "/v1/schedules/{schedule}"

@@ -25,8 +25,8 @@ from openmessaging.server.http.messages import (
 )
 from openmessaging.server.http.names import InNamespace
 from openmessaging.server.http.request import Request
+from openmessaging.server.http.router import Route, tagged
 from openmessaging.server.http.sends import MAX_SEND_BYTES, TIMEOUT, SentMany, sent_views
-from openmessaging.server.http.table import Route, tagged
 
 TRANSACTION = "/v1/transactions/{transactionId}"
 

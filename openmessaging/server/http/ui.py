@@ -14,7 +14,7 @@ import msgspec
 
 from openmessaging.server.http.problem import HttpError
 from openmessaging.server.http.request import Request, Response
-from openmessaging.server.http.table import Route
+from openmessaging.server.http.router import Route
 
 FOLDER = "dashboard"
 _TYPES = {

@@ -20,7 +20,7 @@ from openmessaging.server.http.request import Request, Response
 
 if TYPE_CHECKING:
     from openmessaging.server.http.listener import HttpListener
-    from openmessaging.server.http.table import SocketRoute
+    from openmessaging.server.http.router import SocketRoute
 
 _GUID = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 _UNREAD_BYTES = 4 << 20

@@ -18,7 +18,7 @@ PATIENCE = 10.0
 """Seconds between SIGTERM and SIGKILL."""
 
 
-class Running(msgspec.Struct):
+class BackgroundServer(msgspec.Struct):
     """A background server. Each process id is stored with its start time, because ids are reused."""
 
     name: str
@@ -46,11 +46,11 @@ def state_folder() -> Path:
     return platformdirs.user_state_path("openmessaging") / "servers"
 
 
-def running() -> dict[str, Running]:
+def running() -> dict[str, BackgroundServer]:
     """The running background servers by name. Records of dead ones are removed."""
     found = {}
     for path in sorted(state_folder().glob("*.json")):
-        server = msgspec.json.decode(path.read_bytes(), type=Running)
+        server = msgspec.json.decode(path.read_bytes(), type=BackgroundServer)
         if server.alive:
             found[server.name] = server
         else:
@@ -58,7 +58,7 @@ def running() -> dict[str, Running]:
     return found
 
 
-def up(name: str) -> Running:
+def up(name: str) -> BackgroundServer:
     """Start a system by its name, unless it runs, and wait until it answers.
 
     Raises Missing; TimeoutError with the end of its log.
@@ -73,17 +73,17 @@ def up(name: str) -> Running:
     try:
         server.begin()
         processes = [(process.pid, born(process.pid)) for process in server.processes]
-        record = Running(name, server.url, str(folder), processes)
+        record = BackgroundServer(name, server.url, str(folder), processes)
         (state_folder() / f"{name}.json").write_bytes(msgspec.json.encode(record))
         server.wait()
     except BaseException:
         server.kill()
-        _forget(Running(name, "", str(folder), []))
+        _forget(BackgroundServer(name, "", str(folder), []))
         raise
     return record
 
 
-def down(server: Running) -> None:
+def down(server: BackgroundServer) -> None:
     """Stop a server and delete its data."""
     _signal(server, signal.SIGTERM)
     deadline = time.monotonic() + PATIENCE
@@ -109,12 +109,12 @@ def born(pid: int) -> str:
     return "some time ago"
 
 
-def _signal(server: Running, number: signal.Signals) -> None:
+def _signal(server: BackgroundServer, number: signal.Signals) -> None:
     for pid in server.alive:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(pid, number)
 
 
-def _forget(server: Running) -> None:
+def _forget(server: BackgroundServer) -> None:
     shutil.rmtree(server.folder, ignore_errors=True)
     (state_folder() / f"{server.name}.json").unlink(missing_ok=True)

@@ -16,7 +16,7 @@ from openmessaging.broker.atomic.idempotent import (
     Place,
     Recent,
 )
-from openmessaging.broker.entry import OpenProducer, Remember
+from openmessaging.broker.entry import OpenProducer, RecordDeduplication
 from openmessaging.model.batch import PRODUCER_BITS
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import OutgoingBatch, Unique
@@ -152,7 +152,7 @@ def test_memory_is_bounded() -> None:
         once.open(OpenProducer(str(number), number, 1))
     assert len(once.producers) == MAX_PRODUCERS
     for number in range(MAX_KEYS + 1):
-        once.remember(Remember(QUEUE, 0, number, 1, (0, 0, 0), None, 0, str(number), 1_000), 5)
+        once.remember(RecordDeduplication(QUEUE, 0, number, 1, (0, 0, 0), None, 0, str(number), 1_000), 5)
     assert len(once.keys[QUEUE]) == MAX_KEYS
     assert "0" not in once.keys[QUEUE]
 

@@ -59,7 +59,7 @@ def test_what_waits_outlives_its_segment_and_restarts():
     for _ in range(60):
         client.send("x" * 4_000, queue="default://filler")
         client.receive(group)
-    client.upkeep()
+    client.maintain()
     assert client.runner.storage.min_index() > 2, "the segment with the prepared messages is gone"
     clock.advance(1)
     first, _ = transactor.checks("shop", 10)

@@ -48,7 +48,7 @@ class Case:
         disk: SimulatedDisk | None = None,
     ) -> None:
         options = StoreOptions(flush=flush)
-        self.store: Store = open_store(str(path), options, disk=disk, clock=SimulatedClock(), upkeep=False)
+        self.store: Store = open_store(str(path), options, disk=disk, clock=SimulatedClock(), background=False)
         self.runner = self.store.runner
         self.admin = Admin(self.runner)
         if QUEUE not in self.runner.engine.queues:

@@ -24,11 +24,11 @@ from tests.broker.stores import QUEUE, Client, bodies, code_of, open_client, sim
 class Waiter:
     """A consumer of a group that waits; what it was given, and how often it was woken."""
 
-    def __init__(self, client, group, loop, max_messages=10, outside=False):
+    def __init__(self, client, group, loop, max_messages=10, remote=False):
         self.given, self.woken = [], 0
         self.found = loop.create_future()
-        self.fetch = WaitingFetch(self._wake, self.found, self.given.extend, max_messages, outside)
-        assert client.runner.receive(group, max_messages, 1 << 20, self.fetch, outside) == []
+        self.fetch = WaitingFetch(self._wake, self.found, self.given.extend, max_messages, remote)
+        assert client.runner.receive(group, max_messages, 1 << 20, self.fetch, remote) == []
 
     def _wake(self):
         self.woken += 1
@@ -77,13 +77,13 @@ def test_message_and_lease_are_one_entry(tmp_path, loop):
 def test_a_killed_holder_remembers_what_it_gave(tmp_path, loop):
     client = on_fast_disk(tmp_path / "store", flush="interval")
     group, other = client.join(), client.join("other")
-    outside = Waiter(client, group, loop, outside=True)
+    remote = Waiter(client, group, loop, remote=True)
     Waiter(client, other, loop)
     send(client, loop, "a")
     shutil.copytree(tmp_path / "store", tmp_path / "copy")  # what the system has at this moment
     client.close()
     again = on_fast_disk(tmp_path / "copy")
-    (delivery,) = outside.given
+    (delivery,) = remote.given
     again.runner.ack(group.id, delivery.lease_id, [0])
     assert again.fetch(again.join()) == []
     (back,) = again.fetch(again.join("other"))  # its consumer has died with the holder

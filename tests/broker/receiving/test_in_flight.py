@@ -45,7 +45,7 @@ class Life:
 
     def open(self) -> None:
         self.store = open_store(
-            "/s", StoreOptions(), disk=self.disk, clock=self.clock, chance=self.disk.random, upkeep=False
+            "/s", StoreOptions(), disk=self.disk, clock=self.clock, chance=self.disk.random, background=False
         )
         self.group = Admin(self.store.runner).join(SPEC)
         self.in_flight_tracker = self.store.in_flight_tracker()

@@ -23,7 +23,7 @@ from openmessaging.model.routing import (
 )
 from openmessaging.model.spi import GroupConfig, SubscriptionSpec
 from openmessaging.simulation.clock import SimulatedClock
-from tests.broker.routes.made import ORDERS, add, full, message, route, texts, work
+from tests.broker.routes.harness import ORDERS, add, full, message, route, texts, work
 from tests.broker.stores import Client, code_of, failure_of, open_client, simulated
 
 

@@ -16,7 +16,7 @@ from openmessaging.routing.steps import Subject, hashed, step_of
 from openmessaging.runtime.packer import partition_of
 from openmessaging.simulation.clock import SimulatedClock
 from openmessaging.storage.log import Log
-from tests.broker.routes.made import ORDERS, add, found, full, info, keyed, lying, message, route, texts, work
+from tests.broker.routes.harness import ORDERS, add, found, full, info, keyed, lying, message, route, texts, work
 from tests.broker.stores import Client, open_client, simulated
 
 
@@ -282,12 +282,12 @@ def test_a_route_keeps_what_is_not_routed_and_its_source_keeps_all(client: Clien
     for _ in range(40):
         client.send(*["x" * 1_000] * 10)
     work(client)
-    client.upkeep()
+    client.maintain()
     assert client.admin.describe_queue(ORDERS).messages == 400
     group = client.join()
     while client.receive(group):
         pass
-    client.upkeep()
+    client.maintain()
     assert client.admin.describe_queue(ORDERS).messages < 400
 
 

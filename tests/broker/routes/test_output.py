@@ -12,7 +12,7 @@ from openmessaging.model.routing import Filter
 from openmessaging.model.spi import OutgoingBatch
 from openmessaging.routing.steps import Subject
 from openmessaging.runtime.positions import messages_of
-from tests.broker.routes.made import ORDERS, add, full, keyed, lying, message, route, texts, work
+from tests.broker.routes.harness import ORDERS, add, full, keyed, lying, message, route, texts, work
 from tests.broker.stores import Client, open_client, simulated
 
 

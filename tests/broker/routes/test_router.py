@@ -11,13 +11,13 @@ from openmessaging.broker.routes import router as routers
 from openmessaging.model.errors import error
 from openmessaging.model.routing import Deduplicate
 from openmessaging.simulation.clock import SimulatedClock
-from tests.broker.routes.made import ORDERS, add, full, info, route, texts, work
+from tests.broker.routes.harness import ORDERS, add, full, info, route, texts, work
 from tests.broker.stores import Client, eventually, open_client
 
 
 @pytest.mark.parametrize("flush", ["always", "interval", "never"])
 def test_messages_run_through_a_chain_by_themselves(tmp_path, flush) -> None:
-    client = open_client(tmp_path, upkeep=True, flush=flush)
+    client = open_client(tmp_path, background=True, flush=flush)
     add(client, route("one", "orders", "middle", operators=(Deduplicate(60),)))
     add(client, route("two", "middle", "end"))
     group = client.join("g", full("end"))
@@ -48,13 +48,13 @@ def test_routes_go_on_after_a_restart_without_anybody_sending(tmp_path) -> None:
     add(client, route("r", "orders", "out"))
     client.send("a")
     client.close()
-    client = open_client(tmp_path, upkeep=True)
+    client = open_client(tmp_path, background=True)
     eventually(lambda: texts(client, "out") == ["a"])
     client.close()
 
 
 def test_a_route_is_added_and_removed_while_the_store_runs(tmp_path) -> None:
-    client = open_client(tmp_path, upkeep=True)
+    client = open_client(tmp_path, background=True)
     client.send("a")
     add(client, route("r", "orders", "out"))
     eventually(lambda: texts(client, "out") == ["a"])

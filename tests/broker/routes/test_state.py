@@ -15,8 +15,8 @@ from openmessaging.broker.routes.state import StoredRoute, StoredRoutes
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.routing import Deduplicate, Filter, Route, RouteResult, Sample, SeenDigest, Transform
 from tests.broker.harness import Broker
-from tests.broker.routes.made import add, work
-from tests.broker.routes.made import route as made
+from tests.broker.routes.harness import add, work
+from tests.broker.routes.harness import route as made
 from tests.broker.stores import Client
 
 

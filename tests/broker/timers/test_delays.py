@@ -53,7 +53,7 @@ def tick(client: Client) -> None:
 
 
 def receive(client: Client, group: Group, count: int = 100) -> list[str]:
-    """What is there after upkeep had its turn, acknowledged."""
+    """What is there after maintenance had its turn, acknowledged."""
     tick(client)
     return client.receive(group, count)
 
@@ -260,7 +260,7 @@ def test_space_of_what_was_fired_returns_and_what_waits_stays(tmp_path: Path, cl
         pass
     before = client.runner.storage.segments()[0].base_index
     for _ in range(4):
-        client.upkeep()
+        client.maintain()
         client.send("more" * 4000)
         receive(client, group)
     assert client.runner.storage.segments()[0].base_index > before

@@ -285,15 +285,15 @@ def test_a_snapshot_without_schedules_is_read(client: Client) -> None:
     assert client.runner.engine.timetable.by_name == {}
 
 
-def test_upkeep_fires_by_itself(tmp_path: Path) -> None:
-    client = open_client(tmp_path, upkeep=True)
+def test_maintenance_fires_by_itself(tmp_path: Path) -> None:
+    client = open_client(tmp_path, background=True)
     group = client.join()
     create(client, every_ms=100, count=3)
     found: list[str] = []
     while len(found) < 3:
         arrived = threading.Event()
         if not client.runner.receive(group, 1, 1 << 20, arrived.set):
-            assert arrived.wait(10), "upkeep does not wake for a schedule"
+            assert arrived.wait(10), "maintenance does not wake for a schedule"
             continue
         found.append("x")
     client.close()

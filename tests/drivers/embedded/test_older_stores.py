@@ -20,8 +20,8 @@ import pytest
 
 import openmessaging.blocking as oms
 from openmessaging import Backoff, TransactionCheck
+from openmessaging.broker.maintenance.restore import after_index, digest_of
 from openmessaging.broker.store import StoreOptions, open_store
-from openmessaging.broker.upkeep.restore import after_index, digest_of
 from openmessaging.drivers.embedded import driver
 from openmessaging.storage.backup import write_backup
 from openmessaging.storage.inspect import verify

@@ -14,7 +14,7 @@ import openmessaging as oms
 import openmessaging.blocking as blocking
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.spi import Capability
-from tests.drivers.emulation.taking import ATTRIBUTES
+from tests.drivers.emulation.reduced_driver import ATTRIBUTES
 
 LESSER = "oms:memory:lesser", ATTRIBUTES
 LITTLE = "oms:sqlite://localhost/little", {"DRIVER_IMPL": "examples.sqlite_driver:driver"}

@@ -24,10 +24,10 @@ from openmessaging.server.config import Config, HttpSection, ListenSection, Stor
 from openmessaging.server.http.app import create
 from openmessaging.server.http.listener import HttpListener
 from openmessaging.server.node import Node
-from openmessaging.server.security.passwords import hash_password
+from openmessaging.serving.security.passwords import hash_password
 from tests.firewall import Between
-from tests.server.security.helpers import add_user
 from tests.servers import serving
+from tests.serving.security.helpers import add_user
 
 HTTP = {"listen": "127.0.0.1:0"}
 
@@ -266,7 +266,7 @@ def test_who_asks_is_told_and_may_be_refused(account: str, attributes: dict, exp
 
 def test_without_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "aiohttp", None)
-    monkeypatch.delitem(sys.modules, "openmessaging.drivers.http.carriers", raising=False)
+    monkeypatch.delitem(sys.modules, "openmessaging.drivers.http.transports", raising=False)
     with pytest.raises(OMSRuntimeException, match=r'pip install "openmessaging\[http\]"'):
         run(factory.HttpFactory().open(parse("oms:http://localhost/test"), {}))
 

@@ -62,11 +62,11 @@ def test_partitions_are_read_from_where_they_begin_until_they_end(kafka: Any, qu
 
 
 def test_rights_on_a_group_that_is_never_joined_are_not_needed(kafka: Any, queue: str) -> None:
-    troubles: list[object] = []
-    feed = Feed({"bootstrap.servers": f"127.0.0.1:{kafka.port}"}, queue, lambda _, failure: troubles.append(failure))
+    problems: list[object] = []
+    feed = Feed({"bootstrap.servers": f"127.0.0.1:{kafka.port}"}, queue, lambda _, failure: problems.append(failure))
     # What a client gets in the place of a message when its account may not use the group that it names.
     feed._polled.append(Message(error=KafkaError(KafkaError.GROUP_AUTHORIZATION_FAILED)))
-    assert feed.take(1) == troubles == []
+    assert feed.take(1) == problems == []
     feed.close().result(20)
 
 

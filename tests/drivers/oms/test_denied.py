@@ -11,9 +11,9 @@ import trustme
 import openmessaging as oms
 from openmessaging.drivers.oms import channel
 from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException
-from openmessaging.server.security.users import changing
-from tests.server.security.helpers import add_user
+from openmessaging.serving.security.users import changing
 from tests.servers import Serving, serving
+from tests.serving.security.helpers import add_user
 
 
 @pytest.fixture

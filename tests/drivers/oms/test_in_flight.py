@@ -7,7 +7,7 @@ import threading
 from typing import Any
 
 from openmessaging.drivers.oms.in_flight import DONE, InFlightTracker
-from openmessaging.wire import Begun, Kind
+from openmessaging.wire import Kind, Started
 from openmessaging.wire.bodies import AT_ONCE, NEVER, SOON, decode_body
 
 
@@ -25,8 +25,8 @@ class Line:
         self.out.append("got")
 
     def send_frame(self, kind: int, _: int, body: bytes) -> None:
-        begun: Begun = decode_body(kind, body)
-        assert kind == Kind.BEGUN
+        begun: Started = decode_body(kind, body)
+        assert kind == Kind.STARTED
         self.out.append(begun.leases)
 
     def flush(self) -> None:

@@ -147,7 +147,7 @@ def test_a_stores_retention_waits_for_the_head(tmp_path):
     keys.create(str(tmp_path / "key"))
     options = StoreOptions(segment_bytes=16 << 10, proof_key=str(tmp_path / "key"))
     disk = SimulatedDisk(random.Random(0))
-    with closing(open_store("/store", options, disk=disk, clock=SimulatedClock(), upkeep=False)) as store:
+    with closing(open_store("/store", options, disk=disk, clock=SimulatedClock(), background=False)) as store:
         for number in range(400):
             store.runner.change(lambda engine, now_ms, name=f"n{number}": engine.decide_create_namespace(now_ms, name))
         for _ in range(12):

@@ -26,7 +26,7 @@ async def test_a_service_answers_with_whatever_its_handler_raises(memory: str, k
                 await producer.request(producer.create_message("q", b"bad"), timeout=10)
         answer = await producer.request(producer.create_message("q", b"good"), timeout=10)
         assert answer.data == b"good"
-        assert service.troubles() == []
+        assert service.problems() == []
 
 
 async def test_a_plain_message_that_a_service_fails_on_comes_again(memory: str) -> None:

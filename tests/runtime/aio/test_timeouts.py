@@ -9,7 +9,7 @@ import pytest
 from openmessaging import connect
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.runtime.aio.primitives import Task, call
-from tests.runtime.standing import Still
+from tests.runtime.stalling import Still
 
 TIMEOUT = {"OPERATION_TIMEOUT": 500}
 

@@ -34,8 +34,8 @@ async def test_slots_of_one_loop_end_each_in_its_time() -> None:
     assert not early.take("too late")
 
 
-class Office:
-    """One worker, and what he did."""
+class RecordingWorker:
+    """One worker, and what it did."""
 
     def __init__(self) -> None:
         self.steps: list[str] = []
@@ -74,63 +74,63 @@ class Office:
 colour = contextvars.ContextVar("colour", default="none")
 
 
-async def test_a_job_that_waits_for_nothing_is_done_within_the_call_as_if_by_his_task() -> None:
-    office = Office()
+async def test_a_job_that_waits_for_nothing_is_done_within_the_call_as_if_by_its_task() -> None:
+    recorder = RecordingWorker()
     await asyncio.sleep(0)
     me = asyncio.current_task()
-    office.worker.give("job")
-    assert office.steps == ["job begun", "job done with job"]
-    assert office.rested == 1
-    assert set(office.tasks) == {office.worker._task}
+    recorder.worker.give("job")
+    assert recorder.steps == ["job begun", "job done with job"]
+    assert recorder.rested == 1
+    assert set(recorder.tasks) == {recorder.worker._task}
     assert asyncio.current_task() is me
-    assert colour.get() == "none", "his context is his own"
-    office.worker.give("cancelled")
-    assert office.rested == 2
-    office.worker.give(None)
-    assert await office.worker.join(5)
-    assert office.worker.is_done()
+    assert colour.get() == "none", "its context is its own"
+    recorder.worker.give("cancelled")
+    assert recorder.rested == 2
+    recorder.worker.give(None)
+    assert await recorder.worker.join(5)
+    assert recorder.worker.is_done()
 
 
-async def test_he_goes_on_with_a_job_that_waits() -> None:
-    office = Office()
+async def test_it_goes_on_with_a_job_that_waits() -> None:
+    recorder = RecordingWorker()
     await asyncio.sleep(0)
-    asyncio.get_running_loop().call_soon(office.worker.give, "waits")  # nobody's task
+    asyncio.get_running_loop().call_soon(recorder.worker.give, "waits")  # nobody's task
     for _ in range(3):
         await asyncio.sleep(0)
-    assert office.steps == ["waits begun"]
-    assert office.rested == 0
-    office.go.set()
-    await office.done.wait()
-    assert office.steps[1] == "waits done with waits"
-    assert set(office.tasks) == {office.worker._task}
+    assert recorder.steps == ["waits begun"]
+    assert recorder.rested == 0
+    recorder.go.set()
+    await recorder.done.wait()
+    assert recorder.steps[1] == "waits done with waits"
+    assert set(recorder.tasks) == {recorder.worker._task}
     await asyncio.sleep(0)
-    office.worker.give("job")
-    assert office.steps[2:] == ["job begun", "job done with job"]
-    office.worker.cancel()
-    assert await office.worker.join(5)
+    recorder.worker.give("job")
+    assert recorder.steps[2:] == ["job begun", "job done with job"]
+    recorder.worker.cancel()
+    assert await recorder.worker.join(5)
 
 
 @pytest.mark.parametrize("turns", [0, 3])
-async def test_a_job_is_cancelled_with_him_also_before_he_has_noticed_it(turns: int) -> None:
-    office = Office()
+async def test_a_job_is_cancelled_with_it_also_before_it_has_noticed_it(turns: int) -> None:
+    recorder = RecordingWorker()
     await asyncio.sleep(0)
-    office.worker.give("waits")
+    recorder.worker.give("waits")
     for _ in range(turns):
         await asyncio.sleep(0)
-    office.worker.cancel()
-    assert await office.worker.join(5)
-    assert office.steps == ["waits begun", "ended"]
+    recorder.worker.cancel()
+    assert await recorder.worker.join(5)
+    assert recorder.steps == ["waits begun", "ended"]
 
 
-async def test_a_job_from_another_thread_is_done_in_his_loop() -> None:
-    office = Office()
+async def test_a_job_from_another_thread_is_done_in_its_loop() -> None:
+    recorder = RecordingWorker()
     await asyncio.sleep(0)
-    await asyncio.to_thread(office.worker.give, "job")
-    await office.done.wait()
-    assert office.rested == 0
-    assert set(office.tasks) == {office.worker._task}
-    office.worker.cancel()
-    await office.worker.join(5)
+    await asyncio.to_thread(recorder.worker.give, "job")
+    await recorder.done.wait()
+    assert recorder.rested == 0
+    assert set(recorder.tasks) == {recorder.worker._task}
+    recorder.worker.cancel()
+    await recorder.worker.join(5)
 
 
 async def test_values_that_are_there_let_others_in_now_and_then() -> None:
@@ -197,18 +197,18 @@ async def test_generators_are_streams() -> None:
     assert [each async for each in stream] == []
 
 
-async def test_where_no_task_may_stand_in_a_worker_begins_in_his_own_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_where_no_task_may_stand_in_a_worker_begins_in_its_own_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(waits, "_enter", None)
-    office = Office()
+    recorder = RecordingWorker()
     await asyncio.sleep(0)
-    office.worker.give("plain")
-    assert office.steps == []
-    await asyncio.wait_for(office.done.wait(), 5)
-    assert office.steps == ["plain begun", "plain done with plain"]
-    assert office.rested == 0
-    office.worker.give(None)
-    assert await office.worker.join(5)
-    assert office.tasks == [office.worker._task] * 2
+    recorder.worker.give("plain")
+    assert recorder.steps == []
+    await asyncio.wait_for(recorder.done.wait(), 5)
+    assert recorder.steps == ["plain begun", "plain done with plain"]
+    assert recorder.rested == 0
+    recorder.worker.give(None)
+    assert await recorder.worker.join(5)
+    assert recorder.tasks == [recorder.worker._task] * 2
 
 
 async def test_requests_are_answered_cancelled_and_timed_out_there_too(monkeypatch: pytest.MonkeyPatch) -> None:

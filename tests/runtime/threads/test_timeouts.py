@@ -10,7 +10,7 @@ import pytest
 from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.runtime.threads.primitives import Task, call
-from tests.runtime.standing import Still
+from tests.runtime.stalling import Still
 
 TIMEOUT = {"OPERATION_TIMEOUT": 500}
 

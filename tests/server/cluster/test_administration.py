@@ -10,9 +10,9 @@ from openmessaging.ledger.proofs import keys
 from tests.cli.conftest import Oms
 from tests.server.cluster.nodes import MEMBER_WAIT, Nodes, until
 from tests.server.cluster.test_node import CLIENT
-from tests.server.security.helpers import add_user
-from tests.server.security.test_tls import Files
 from tests.servers import serving
+from tests.serving.security.helpers import add_user
+from tests.serving.security.test_tls import Files
 
 
 def cli_of(nodes: Nodes) -> Oms:

@@ -9,7 +9,7 @@ import pytest
 from openmessaging.cli.serve import configured
 from openmessaging.server.node import node_for
 from tests.cli.conftest import Oms
-from tests.server.security.helpers import add_user
+from tests.serving.security.helpers import add_user
 
 FILE = """name = "orders"
 [nodes.a]

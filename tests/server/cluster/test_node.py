@@ -18,8 +18,8 @@ from tests.server.http.binding.requests import consuming
 from tests.server.http.callbacks.receiver import Receiver
 from tests.server.http.callbacks.test_manager import section
 from tests.server.http.connect.test_pipelines import IDLE, ONE
-from tests.server.test_connection import Raw
 from tests.servers import serving
+from tests.serving.native.test_connection import Raw
 
 CLIENT = httpx.Client(timeout=120, trust_env=False, headers={"connection": "close"})
 

@@ -6,9 +6,9 @@ from pathlib import Path
 import httpx
 import pytest
 
-from openmessaging.server.security.passwords import hash_password
-from tests.server.security.helpers import add_user
+from openmessaging.serving.security.passwords import hash_password
 from tests.servers import Serving, serving
+from tests.serving.security.helpers import add_user
 
 
 @pytest.fixture

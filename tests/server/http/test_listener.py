@@ -15,10 +15,10 @@ import httpx
 import pytest
 
 from openmessaging.server.http.request import Request, Response
-from openmessaging.server.http.table import Route
-from tests.server.security.helpers import add_user
-from tests.server.security.test_tls import Files
+from openmessaging.server.http.router import Route
 from tests.servers import Serving, serving
+from tests.serving.security.helpers import add_user
+from tests.serving.security.test_tls import Files
 
 POST = b"POST /v1/queues/q/messages HTTP/1.1\r\nhost: localhost\r\ncontent-length: 100\r\n\r\n"
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import httpx
 
 from openmessaging.server.http.openapi import document_text
+from openmessaging.server.http.router import Route
 from openmessaging.server.http.routes import all_routes
-from openmessaging.server.http.table import Route
 
 SPECIFICATION = Path(__file__).parents[3] / "spec" / "openapi.json"
 

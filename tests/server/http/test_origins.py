@@ -12,9 +12,9 @@ from wsproto.events import AcceptConnection, RejectConnection
 from openmessaging.model.errors import OMSSecurityException
 from openmessaging.server.http.origins import Origins
 from tests.server.http.test_websocket import Client
-from tests.server.security.helpers import add_user
-from tests.server.security.test_tls import Files
 from tests.servers import Serving, serving
+from tests.serving.security.helpers import add_user
+from tests.serving.security.test_tls import Files
 
 HOST = "127.0.0.1:8080"
 

@@ -9,9 +9,9 @@ import httpx
 from prometheus_client.parser import text_string_to_metric_families as parse
 
 from openmessaging.server.http import probes
-from openmessaging.server.http.table import Route
-from tests.server.security.helpers import add_user
+from openmessaging.server.http.router import Route
 from tests.servers import Serving, serving
+from tests.serving.security.helpers import add_user
 
 
 def test_health(node: Serving, client: httpx.Client) -> None:

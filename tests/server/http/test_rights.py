@@ -6,11 +6,11 @@ from pathlib import Path
 import httpx
 import pytest
 
-from openmessaging.server.security.passwords import hash_password
-from openmessaging.server.security.users import Role, changing
+from openmessaging.serving.security.passwords import hash_password
+from openmessaging.serving.security.users import Role, changing
 from tests.server.http.test_overview import events
-from tests.server.security.helpers import add_user
 from tests.servers import Serving, serving
+from tests.serving.security.helpers import add_user
 
 
 @pytest.fixture

@@ -11,8 +11,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from openmessaging.server.http.router import Route
 from openmessaging.server.http.routes import all_routes
-from openmessaging.server.http.table import Route
 from tests.servers import Serving
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"

@@ -11,12 +11,12 @@ import httpx
 import pytest
 from wsproto.events import AcceptConnection, CloseConnection, RejectConnection
 
-from openmessaging.server.security.quotas import Quota
+from openmessaging.serving.security.quotas import Quota
 from tests.server.http.streams import following
 from tests.server.http.test_websocket import Client
-from tests.server.security.helpers import add_user
-from tests.server.test_signing_in import refresh
 from tests.servers import Serving, serving
+from tests.serving.native.test_signing_in import refresh
+from tests.serving.security.helpers import add_user
 
 PATHS = ["/v1/queues/q/events", "/v1/queues/q/groups/g/events"]
 

@@ -9,8 +9,8 @@ import httpx
 import pytest
 
 from openmessaging.server.http import ui
-from tests.server.security.helpers import add_user
 from tests.servers import serving
+from tests.serving.security.helpers import add_user
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from wsproto.events import (
 )
 
 from openmessaging.server.http import request as http_request
-from openmessaging.server.http.table import SocketRoute
+from openmessaging.server.http.router import SocketRoute
 from openmessaging.server.http.websocket import WebSocket
 from tests.servers import Serving, serving
 

@@ -4,10 +4,10 @@ import re
 
 import pytest
 
-from openmessaging.simulation.cluster import mistakes
-from openmessaging.simulation.cluster.__main__ import main
-from openmessaging.simulation.cluster.mistakes import MISTAKES
-from openmessaging.simulation.cluster.shrink import shrink
+from tests.simulation.cluster import mistakes
+from tests.simulation.cluster.__main__ import main
+from tests.simulation.cluster.mistakes import MISTAKES
+from tests.simulation.cluster.shrink import shrink
 
 SAMPLE = [
     "follower acknowledges before its sync",

@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from openmessaging.simulation.cluster.events import Events
-from openmessaging.simulation.cluster.network import Network, across_ring, between
+from tests.simulation.cluster.events import Events
+from tests.simulation.cluster.network import Network, across_ring, between
 
 SENT = list(range(100))
 

@@ -9,12 +9,12 @@ from random import Random
 
 import pytest
 
-from openmessaging.simulation.cluster.__main__ import main
-from openmessaging.simulation.cluster.availability import SCENARIOS, AvailabilityRun
-from openmessaging.simulation.cluster.faults import KINDS, Fault
-from openmessaging.simulation.cluster.levels import LEVELS
-from openmessaging.simulation.cluster.log import LogRun
 from openmessaging.simulation.seeds import quiet, run_seed
+from tests.simulation.cluster.__main__ import main
+from tests.simulation.cluster.availability import SCENARIOS, AvailabilityRun
+from tests.simulation.cluster.faults import KINDS, Fault
+from tests.simulation.cluster.levels import LEVELS
+from tests.simulation.cluster.log import LogRun
 
 EVERY_LEVEL = ["a node truncates its log", "a node installs a snapshot", "a node changes the members"]
 REGISTER = ["calls answered: cas", "calls with an unknown outcome", "calls while two nodes lead"]
@@ -32,7 +32,7 @@ def test_invariants_hold_and_the_seeds_are_not_idle(level, seeds, wanted):
     for seed in range(10 * seeds):
         with quiet():
             _, run, failure = run_seed(LEVELS[level], seed)
-        assert failure is None, f"python -m openmessaging.simulation.cluster --level {level} --seed {seed}"
+        assert failure is None, f"python -m tests.simulation.cluster --level {level} --seed {seed}"
         reached += run.reached
         missing = [what for what in EVERY_LEVEL + wanted if not reached[what]]
         if seed >= seeds and not missing:
@@ -61,7 +61,7 @@ def test_a_seed_replays_in_another_process_with_other_hashes(capsys):
     assert main(["--seed", "3"]) == 0
     here = capsys.readouterr().out
     assert here.count("passed; trace") == len(LEVELS)
-    command = [sys.executable, "-m", "openmessaging.simulation.cluster", "--seed", "3"]
+    command = [sys.executable, "-m", "tests.simulation.cluster", "--seed", "3"]
     assert subprocess.check_output(command, env={**os.environ, "PYTHONHASHSEED": "77"}, text=True) == here
 
 

@@ -35,7 +35,7 @@ def test_one_that_does_not_start_leaves_nothing(state: Path) -> None:
 
 def test_an_id_that_was_given_again_is_left_alone() -> None:
     with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE, start_new_session=True) as other:
-        stranger = background.Running("small", "", "nowhere", [(other.pid, "in another time")])
+        stranger = background.BackgroundServer("small", "", "nowhere", [(other.pid, "in another time")])
         assert stranger.alive == []
         background.down(stranger)
         assert other.poll() is None

@@ -325,8 +325,8 @@ class Dispatcher:
                 with suppress(OMSRuntimeException):  # the lease has already expired
                     lease.nack(pending, None, f"the listener took longer than {self._consumer.max_processing:g} s")
 
-    def troubles(self) -> list[str]:
-        """Current problems; see `PushConsumer.troubles`."""
+    def problems(self) -> list[str]:
+        """Current problems; see `PushConsumer.problems`."""
         now = monotonic()
         found = []
         if self._main.is_done() and not self._stopping:

@@ -54,10 +54,10 @@ from openmessaging.runtime.interceptor import (
 from openmessaging.runtime.membership import Membership
 from openmessaging.runtime.packer import Packer
 from openmessaging.runtime.rpc import (
+    ActiveRequest,
     Arrived,
     Cancelled,
     Request,
-    Running,
     Statistics,
     answer_record,
     direct_request,
@@ -109,15 +109,17 @@ class ServiceEndpoint(Service):
         """Append an interceptor; its hooks run around the handler."""
         self._interceptors = [*self._interceptors, interceptor]
 
-    def troubles(self) -> list[str]:
+    def problems(self) -> list[str]:
         """List current problems, each prefixed with the queue: receiving fails, or all handlers are busy with expired
         requests. Empty when healthy."""
-        found = self._workers.troubles()
+        found = self._workers.problems()
         now_ms = clock.time_ns() // 1_000_000
         overdue = sum(0 < request.deadline_ms <= now_ms for request, _ in list(self._running.values()))
         if overdue >= self.concurrency:
             found.append(f"{overdue} handler(s) are busy with expired requests")
-        return [f"{self.queue}: {trouble}" for trouble in found]
+        return [f"{self.queue}: {problem}" for problem in found]
+
+    troubles = problems  # its name in 0.1.0
 
     def remove_interceptor(self, interceptor: ConsumerInterceptor) -> None:
         """Remove an interceptor if it is present."""
@@ -130,7 +132,7 @@ class ServiceEndpoint(Service):
         self._max_body = driver.max_body_bytes
         self._mailboxes: Any = mailboxes_of(driver)
         self._subscription: Subscription = await driver.subscribe(self._membership.spec(self.queue))
-        self._running: dict[str, tuple[Request, Running]] = {}
+        self._running: dict[str, tuple[Request, ActiveRequest]] = {}
         self._cancelled = Cancelled()
         self._workers = WorkerPool(self._subscription, self.concurrency, self._serve)
         serves = (self.queue, self.group)
@@ -143,11 +145,11 @@ class ServiceEndpoint(Service):
     async def _serve(self, job: Job, waits: Interruptible) -> None:
         """Handle a request, or skip or refuse it, then settle it."""
         if isinstance(job, DirectRequest):
-            running = Running(None, waits.interrupt)
+            running = ActiveRequest(None, waits.interrupt)
             request = direct_request(job, running.is_cancelled)
             key = job.call_id
         else:
-            running = Running(job, waits.interrupt)
+            running = ActiveRequest(job, waits.interrupt)
             request = queued_request(job, running.is_cancelled)
             key = request.call_id or f"{job.delivery.lease_id}.{job.offset}"
         self._running[key] = request, running
@@ -212,7 +214,7 @@ class ServiceEndpoint(Service):
             return "the service that had the request is gone"
         return None
 
-    async def _handle(self, request: Request, running: Running, waits: Interruptible) -> Any:
+    async def _handle(self, request: Request, running: ActiveRequest, waits: Interruptible) -> Any:
         """Call the handler and reply. Returns as `_answer`, or True if no reply is due."""
         statistics = self.statistics
         statistics.requests += 1
@@ -252,7 +254,7 @@ class ServiceEndpoint(Service):
             return self._answer(request, running, rpc_message)
         return True
 
-    def _answer(self, request: Request, running: Running, rpc_message: RpcMessage) -> Any:
+    def _answer(self, request: Request, running: ActiveRequest, rpc_message: RpcMessage) -> Any:
         """Send a reply, or store it for a durable call. Returns (perhaps as an awaitable) False if the requester is
         gone."""
         arrived = running.arrived
@@ -262,7 +264,7 @@ class ServiceEndpoint(Service):
         settlement = Settlement(self._subscription, arrived.delivery.lease_id, (arrived.offset,))
         return keep(self._driver, self._packer, self.queue, request.call_id, rpc_message, settlement)
 
-    async def _stream(self, request: Request, running: Running, items: Any) -> RpcMessage:
+    async def _stream(self, request: Request, running: ActiveRequest, items: Any) -> RpcMessage:
         """Send a stream's items within the reader's window, and return the END message."""
         changed = Event()
         running.progress = changed.set
@@ -284,13 +286,13 @@ class ServiceEndpoint(Service):
             await end_stream(items)
         return RpcMessage(RpcKind.END, request.call_id, running.sent, self.address, self.group)
 
-    async def _refuse(self, request: Request, running: Running, why: str) -> None:
+    async def _refuse(self, request: Request, running: ActiveRequest, why: str) -> None:
         step = "It may have been handled, or in part; requests that are idempotent are handled again"
         record = error_record(error(1503, f"{why}. {step}"))
         rpc_message = RpcMessage(RpcKind.ERROR, request.call_id, 0, self.address, self.group, record)
         await settled(self._answer(request, running, rpc_message))
 
-    async def _abandon(self, request: Request, running: Running) -> None:
+    async def _abandon(self, request: Request, running: ActiveRequest) -> None:
         """Give up on an unfinished request: release it if it may be redelivered, otherwise reply with an error."""
         if running.settled:
             return
@@ -301,7 +303,7 @@ class ServiceEndpoint(Service):
                 self._ack(running)
             await self._refuse(request, running, "the service was stopped while it handled the request")
 
-    async def _settle_first(self, request: Request, running: Running, arrived: Arrived) -> None:
+    async def _settle_first(self, request: Request, running: ActiveRequest, arrived: Arrived) -> None:
         """Acknowledge a plain qos 1 message before it is handled; if that raises OMSRuntimeException, it is not
         handled.
 
@@ -314,7 +316,7 @@ class ServiceEndpoint(Service):
         elif request.kept and not request.idempotent:
             await self._subscription.flush()  # the delivery count must survive a crash
 
-    def _ack(self, running: Running) -> None:
+    def _ack(self, running: ActiveRequest) -> None:
         if not running.settled:
             running.settled = True
             arrived = running.arrived
@@ -325,7 +327,7 @@ class ServiceEndpoint(Service):
             except OMSRuntimeException as failure:
                 logger.warning("a request will be delivered again: %s", failure)
 
-    def _requeue(self, running: Running, *, counted: bool) -> None:
+    def _requeue(self, running: ActiveRequest, *, counted: bool) -> None:
         arrived = running.arrived
         if not running.settled and arrived is not None:
             running.settled = True
@@ -376,7 +378,7 @@ class ServiceEndpoint(Service):
         while pool.ready:  # not started, so another service may take them
             job = pool.ready.popleft()
             if isinstance(job, Arrived):  # the sender of a direct request sees that no reply comes
-                self._requeue(Running(job, _nothing), counted=False)
+                self._requeue(ActiveRequest(job, _nothing), counted=False)
         for request, running in list(self._running.values()):
             await self._abandon(request, running)
             running.cancelled = True

@@ -137,13 +137,15 @@ class PushConsumer(Consumer):
         """Whether it is suspended."""
         return not self.resumed.is_set()
 
-    def troubles(self) -> list[str]:
+    def problems(self) -> list[str]:
         """List current problems, each prefixed with its queue. Empty when healthy or suspended."""
         return [
-            f"{queue}: {trouble}"
+            f"{queue}: {problem}"
             for queue, dispatcher in list(self._dispatchers.items())
-            for trouble in dispatcher.troubles()
+            for problem in dispatcher.problems()
         ]
+
+    troubles = problems  # its name in 0.1.0
 
     def flush(self) -> None:
         """Wait until every acknowledgement made so far is durable."""

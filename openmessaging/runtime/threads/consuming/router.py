@@ -61,13 +61,15 @@ class Router(Service):
         """Full names of the routes that it is running."""
         return sorted(self._running)
 
-    def troubles(self) -> list[str]:
+    def problems(self) -> list[str]:
         """List current problems, each prefixed with its route and queue. Empty when healthy."""
         return [
-            f"{name}, {trouble}"
+            f"{name}, {problem}"
             for name, (_, consumer) in list(self._running.items())
-            for trouble in consumer.troubles()
+            for problem in consumer.problems()
         ]
+
+    troubles = problems  # its name in 0.1.0
 
     def _open(self) -> None:
         self._driver = self._access_point.get_driver()

@@ -81,7 +81,7 @@ class WorkerPool:
                 return self._idle.pop().give
         return self._put if sure else None
 
-    def troubles(self) -> list[str]:
+    def problems(self) -> list[str]:
         """Current problems with fetching."""
         found = []
         if self._fetcher.is_done() and not self._stopping:

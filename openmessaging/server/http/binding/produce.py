@@ -34,7 +34,7 @@ from openmessaging.runtime.timing import is_timed, timing_of
 from openmessaging.server.http.binding.fields import DESTINATION, text
 from openmessaging.server.http.messages import add_trace_context
 from openmessaging.server.http.request import JSON, Request, Response
-from openmessaging.server.spi import Driver
+from openmessaging.serving.spi import Driver
 
 TIMEOUT = 30.0
 """Send timeout, seconds."""

@@ -12,7 +12,7 @@ from openmessaging.server.http.callbacks.registry import Registration
 from openmessaging.server.http.callbacks.routes import callbacks_in
 from openmessaging.server.http.problem import HttpError
 from openmessaging.server.http.request import Request, Response
-from openmessaging.server.http.table import Route
+from openmessaging.server.http.router import Route
 
 
 async def register(request: Request) -> Response:

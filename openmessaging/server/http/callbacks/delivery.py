@@ -22,7 +22,7 @@ from openmessaging.server.http.binding.form import part_of
 from openmessaging.server.http.callbacks.registry import Failure, Registration
 from openmessaging.server.http.callbacks.transport import Answer, CallbackClient
 from openmessaging.server.http.problem import logger
-from openmessaging.server.spi import Driver
+from openmessaging.serving.spi import Driver
 
 KEPT = 10
 """Failures kept per callback."""

@@ -14,13 +14,13 @@ import msgspec
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.message import VERSION
 from openmessaging.server.config import CallbacksSection
-from openmessaging.server.exposition import Counters, Family, labels
 from openmessaging.server.http.callbacks.addresses import FIELD, Rules
 from openmessaging.server.http.callbacks.delivery import Callback, History, signed
 from openmessaging.server.http.callbacks.registry import Registration, Registry
 from openmessaging.server.http.callbacks.transport import CallbackClient, Resolve, resolve
-from openmessaging.server.metrics import OTHERS
-from openmessaging.server.spi import Driver
+from openmessaging.serving.exposition import Counters, Family, labels
+from openmessaging.serving.metrics import OTHERS
+from openmessaging.serving.spi import Driver
 
 if TYPE_CHECKING:
     from openmessaging.server.http.app import ServedNode

@@ -19,7 +19,7 @@ from openmessaging.model.message import Record
 from openmessaging.runtime.lease import read
 from openmessaging.runtime.packer import Packer
 from openmessaging.server.http.problem import logger
-from openmessaging.server.spi import Driver
+from openmessaging.serving.spi import Driver
 
 NAMESPACE = "oms.system"
 QUEUE = f"{NAMESPACE}://callbacks"

@@ -14,8 +14,8 @@ from openmessaging.server.http.callbacks.registry import Failure, Registration
 from openmessaging.server.http.groups import GROUP, group_of
 from openmessaging.server.http.names import InNamespace, queue_of
 from openmessaging.server.http.request import Request
-from openmessaging.server.http.table import Route, tagged
-from openmessaging.server.security import Action
+from openmessaging.server.http.router import Route, tagged
+from openmessaging.serving.security import Action
 
 if TYPE_CHECKING:
     from openmessaging.server.http.callbacks.delivery import Callback

@@ -12,8 +12,8 @@ import httpcore
 import msgspec
 
 from openmessaging.model.errors import OMSRuntimeException, error
-from openmessaging.server.exposition import Histogram
 from openmessaging.server.http.callbacks.addresses import Rules
+from openmessaging.serving.exposition import Histogram
 
 Resolve = Callable[[str, int], Awaitable[list[str]]]
 """Resolves a host and port to addresses."""

@@ -15,7 +15,7 @@ from openmessaging.server.http.connect import monitoring, pipelines, views
 from openmessaging.server.http.connect.cluster import as_admin
 from openmessaging.server.http.problem import HttpError
 from openmessaging.server.http.request import Request, Response, respond
-from openmessaging.server.http.table import Handler, Route
+from openmessaging.server.http.router import Handler, Route
 
 CONNECTOR = "/connectors/{name}"
 

@@ -13,8 +13,8 @@ from openmessaging.server.http.auth import require
 from openmessaging.server.http.clients import RequestAccessPoint
 from openmessaging.server.http.request import Request
 from openmessaging.server.http.settings import HttpLimits
-from openmessaging.server.security import Action
-from openmessaging.server.spi import Driver
+from openmessaging.serving.security import Action
+from openmessaging.serving.spi import Driver
 from openmessaging.transport.credentials import ATTRIBUTES
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ from importlib.util import find_spec
 from typing import Any
 
 from openmessaging.connectors import plugins, secrets
-from openmessaging.connectors.faults import Fault, unknown
 from openmessaging.connectors.pipeline import Kind, Pipeline, Step, parse
+from openmessaging.connectors.validation import Fault, unknown
 from openmessaging.server.http.request import invalid_body
 
 MAX_DEPTH = 32

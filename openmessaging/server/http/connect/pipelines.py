@@ -11,7 +11,7 @@ from openmessaging.model.errors import error
 from openmessaging.server.http.connect import views
 from openmessaging.server.http.connect.cluster import as_admin, as_viewer
 from openmessaging.server.http.request import Request, Response, respond
-from openmessaging.server.http.table import Route, tagged
+from openmessaging.server.http.router import Route, tagged
 
 T = TypeVar("T")
 PIPELINE = "/v1/connect/pipelines/{name}"

@@ -10,7 +10,7 @@ import msgspec
 from openmessaging.schemas.errors import ErrorCode, refusal
 from openmessaging.schemas.state import MAX_ID, no_schema
 from openmessaging.server.http.request import Request
-from openmessaging.server.http.table import Handler
+from openmessaging.server.http.router import Handler
 
 
 class Operation(NamedTuple):

@@ -17,7 +17,7 @@ from openmessaging.schemas.state import GLOBAL, State, Version
 from openmessaging.server.http.request import Request, Response
 from openmessaging.server.http.schemas.api import Api, Operation, id_in, version_in
 from openmessaging.server.http.schemas.rights import require, visible, visible_uses
-from openmessaging.server.security import Action
+from openmessaging.serving.security import Action
 
 T = TypeVar("T")
 Deleted = Annotated[bool, Meta(description="Include what is soft-deleted.")]

@@ -18,7 +18,7 @@ from openmessaging.schemas.state import Change, State, Version
 from openmessaging.server.http.request import Request
 from openmessaging.server.http.schemas.api import Api, Operation, id_in, version_in
 from openmessaging.server.http.schemas.rights import require, visible, visible_uses
-from openmessaging.server.security import Action
+from openmessaging.serving.security import Action
 
 _FORMATS = {name.upper(): name for name in (*FORMATS, *rules.UNCHECKED_FORMATS)} | {"PB": "PROTOBUF"}
 _CODES: dict[int, int] = {

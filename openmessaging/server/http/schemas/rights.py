@@ -7,7 +7,7 @@ from openmessaging.schemas import names
 from openmessaging.schemas.definition import SchemaId
 from openmessaging.schemas.state import GLOBAL, State, Version
 from openmessaging.server.http.request import Request
-from openmessaging.server.security import Action
+from openmessaging.serving.security import Action
 
 
 def resource_of(subject: str) -> str:

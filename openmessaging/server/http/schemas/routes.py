@@ -13,10 +13,10 @@ from openmessaging.schemas.formats.limits import load_json
 from openmessaging.server.http.compression import UnsupportedMedia
 from openmessaging.server.http.problem import HttpError, problem, status_of
 from openmessaging.server.http.request import JSON, Request, Response
+from openmessaging.server.http.router import MAX_JSON_BYTES, Route, converted
 from openmessaging.server.http.schemas.api import Api, Operation
 from openmessaging.server.http.schemas.confluent import CONFLUENT
 from openmessaging.server.http.schemas.openschema import OPENSCHEMA
-from openmessaging.server.http.table import MAX_JSON_BYTES, Route, converted
 
 
 class _AnyQuery(msgspec.Struct):

@@ -5,7 +5,7 @@ import pytest
 from openmessaging import connect
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.aio.primitives import Event
-from openmessaging.runtime.interceptor import ConsumerInterceptor, Reception
+from openmessaging.runtime.interceptor import ConsumerInterceptor, ReceiveInfo
 
 
 async def test_binding_by_name_before_the_start(memory: str) -> None:
@@ -30,7 +30,7 @@ class Refusing(ConsumerInterceptor):
     def __init__(self) -> None:
         self.seen: list[str] = []
 
-    def around(self, reception: Reception) -> AbstractContextManager[object]:
+    def around(self, reception: ReceiveInfo) -> AbstractContextManager[object]:
         self.seen.append(f"{reception.operation} {reception.group}")
         if len(self.seen) == 1:
             raise ValueError("not now")

@@ -99,7 +99,7 @@ async def test_whatever_a_listener_raises_costs_its_message_alone(memory: str, k
             await consumer.bind_queue("q", listener)
             assert await done.wait_within(10)
             [(body, reason)] = await dead_letters(access_point)
-            assert consumer.troubles() == []
+            assert consumer.problems() == []
         assert handled == [b"1", b"2", b"3"]
         assert counts == [1, 2]
         assert body == b"bad"

@@ -9,7 +9,7 @@ from openmessaging.model.errors import OMSRuntimeException, OMSTimeOutException,
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.aio.primitives import Event, Task, sleep
 from openmessaging.runtime.rpc import OMSRemoteException
-from tests.runtime.hiding import hide
+from tests.runtime.limited_driver import hide
 
 
 def echo(request) -> bytes:

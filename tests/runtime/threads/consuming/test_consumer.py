@@ -5,7 +5,7 @@ import pytest
 
 from openmessaging.blocking import connect
 from openmessaging.model.spi import Backoff
-from openmessaging.runtime.interceptor import ConsumerInterceptor, Reception
+from openmessaging.runtime.interceptor import ConsumerInterceptor, ReceiveInfo
 from openmessaging.runtime.threads.primitives import Event
 
 
@@ -31,7 +31,7 @@ class Refusing(ConsumerInterceptor):
     def __init__(self) -> None:
         self.seen: list[str] = []
 
-    def around(self, reception: Reception) -> AbstractContextManager[object]:
+    def around(self, reception: ReceiveInfo) -> AbstractContextManager[object]:
         self.seen.append(f"{reception.operation} {reception.group}")
         if len(self.seen) == 1:
             raise ValueError("not now")

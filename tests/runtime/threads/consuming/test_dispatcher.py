@@ -100,7 +100,7 @@ def test_whatever_a_listener_raises_costs_its_message_alone(memory: str, kind: s
             consumer.bind_queue("q", listener)
             assert done.wait_within(10)
             [(body, reason)] = dead_letters(access_point)
-            assert consumer.troubles() == []
+            assert consumer.problems() == []
         assert handled == [b"1", b"2", b"3"]
         assert counts == [1, 2]
         assert body == b"bad"

@@ -9,7 +9,7 @@ from openmessaging.model.spi import Capability
 from openmessaging.model.transaction import TransactionCheck
 from openmessaging.runtime.interceptor import InterceptContext, ProducerInterceptor
 from openmessaging.runtime.threads.primitives import Event, sleep
-from tests.runtime.hiding import hide
+from tests.runtime.limited_driver import hide
 
 SOON = TransactionCheck(first=0.02, interval=0.02, limit=3)
 LATE = TransactionCheck(first=600)

@@ -14,7 +14,7 @@ from openmessaging.model.message import Message, partition_of_key
 from openmessaging.runtime import partition_counts
 from openmessaging.runtime.interceptor import InterceptContext, ProducerInterceptor
 from openmessaging.runtime.state import ServiceState
-from openmessaging.server.requests import Requests
+from openmessaging.serving.native.requests import Requests
 from tests.servers import serving
 
 

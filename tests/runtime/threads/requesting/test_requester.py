@@ -10,7 +10,7 @@ from openmessaging.model.errors import OMSRuntimeException, OMSTimeOutException,
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.rpc import OMSRemoteException
 from openmessaging.runtime.threads.primitives import Event, Task, sleep
-from tests.runtime.hiding import hide
+from tests.runtime.limited_driver import hide
 
 
 def echo(request) -> bytes:

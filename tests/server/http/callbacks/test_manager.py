@@ -22,8 +22,8 @@ from openmessaging.server.http.callbacks.manager import rules_of
 from openmessaging.server.http.callbacks.registry import QUEUE, Registration, Registry
 from tests.server.http.binding.requests import consumed, consuming, produce
 from tests.server.http.callbacks.receiver import Call, Receiver
-from tests.server.security.helpers import add_user
 from tests.servers import Serving, serving
+from tests.serving.security.helpers import add_user
 
 KEY = {"id": "k1", "secret": "a-secret-of-more-than-32-characters"}
 OTHER = {"id": "k2", "secret": "another-secret-of-32-characters-or-so"}

@@ -13,8 +13,8 @@ import pytest
 from tests.server.http.binding.requests import produce
 from tests.server.http.callbacks.receiver import Receiver
 from tests.server.http.callbacks.test_manager import section, settled
-from tests.server.security.helpers import add_user
 from tests.servers import Serving, serving
+from tests.serving.security.helpers import add_user
 
 
 @pytest.fixture

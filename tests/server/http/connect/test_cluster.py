@@ -9,8 +9,8 @@ import httpx
 
 from openmessaging.server.http.connect import aliases, monitoring, pipelines
 from tests.server.http.connect.helpers import IDLE, PIPELINES
-from tests.server.security.helpers import add_user
 from tests.servers import serving
+from tests.serving.security.helpers import add_user
 
 HTTP = {"listen": "127.0.0.1:0"}
 

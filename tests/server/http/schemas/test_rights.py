@@ -14,8 +14,8 @@ from openmessaging.schemas import conformance, connect
 from openmessaging.schemas.log import QUEUE
 from openmessaging.server.http.schemas.routes import ROUTES
 from tests.schemas.samples import avro, wrapping
-from tests.server.security.helpers import add_user
 from tests.servers import serving
+from tests.serving.security.helpers import add_user
 
 GRANTS = {
     "root": "* *",

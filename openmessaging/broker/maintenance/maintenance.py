@@ -1,0 +1,264 @@
+"""The maintenance thread: deadlines, timers, background syncs, snapshots, retention and reclaiming space.
+
+It sleeps until an entry needs a sync, the engine's next deadline, or the next round. It never holds the runner's lock
+during disk I/O, except to copy live messages forward.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING, Literal
+
+from openmessaging.broker.entry import Entry
+from openmessaging.broker.maintenance.compaction import Compactor
+from openmessaging.broker.maintenance.disk_log import DiskLog
+from openmessaging.broker.maintenance.gil_yield import GilYield
+from openmessaging.broker.maintenance.reclaim import Reclaimer
+from openmessaging.broker.maintenance.writeback import Writeback
+from openmessaging.broker.routes.router import Router
+from openmessaging.broker.runner import COMMIT_DELAY, Runner
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.storage.memory import MemorySnapshots
+from openmessaging.storage.snapshot import SnapshotStore
+from openmessaging.storage.timer_file import in_order
+from openmessaging.storage.timer_index import FAR_MS, TimerIndex
+from openmessaging.system import Clock
+
+if TYPE_CHECKING:
+    from openmessaging.ledger.proofs.signer import Signer
+
+_LOG = logging.getLogger("openmessaging.store")
+ROUND = 1.0
+"""Seconds between rounds of maintenance."""
+PAUSE = 0.1
+"""Seconds until the next try when something failed."""
+_NEVER = float("inf")
+_AT_ONCE = float("-inf")
+SNAPSHOT_BYTES = 64 << 20
+SNAPSHOT_ENTRIES = 100_000
+FAILOVER_SNAPSHOT_ENTRIES = 20_000
+"""Log entries between snapshots in a cluster or a shared store. Replaying them blocks clients for about 0.3 s."""
+_SORTED_RUNS = 4
+"""Maximum raw runs of timers that a round sorts."""
+
+
+class Maintenance:
+    """Runs a store's background work.
+
+    Args:
+        runner: the store's runner.
+        snapshots: where snapshots go.
+        snapshot_index: index of the newest one, -1 without any.
+        flush: the flush mode of the store.
+        flush_interval: seconds between syncs with `interval`.
+        disk_log: logs disk problems; None: there is no disk.
+    """
+
+    def __init__(
+        self,
+        runner: Runner,
+        snapshots: SnapshotStore | MemorySnapshots,
+        snapshot_index: int,
+        flush: Literal["always", "interval", "never"],
+        flush_interval: float,
+        disk_log: DiskLog | None = None,
+    ) -> None:
+        self._runner = runner
+        self.disk_log = disk_log
+        self.snapshots = snapshots
+        self._flush_interval = flush_interval if flush == "interval" else None
+        self._gil_yield = GilYield(runner.clock)
+        self._reclaimer = Reclaimer(runner, self._gil_yield)
+        self.compactor = Compactor(runner, self._gil_yield)
+        self._writeback = Writeback(runner)
+        self.router = Router(runner)
+        self._wake = runner.maintenance_due
+        self._stopping = False
+        self._thread = threading.Thread(target=self._run, name="openmessaging-maintenance", daemon=True)
+        self._snapshot_index = snapshot_index
+        first = next(runner.storage.entries(snapshot_index + 1), None)
+        self._snapshot_position = runner.storage.max_position() if first is None else first.position
+        self.snapshot_entries: int | None = None
+        """Entries between snapshots, for stores that must open quickly; None: `SNAPSHOT_ENTRIES`."""
+        self.signer: Signer | None = None
+        """Signs the log, if proofs are on."""
+        self.on_round: Callable[[], object] = _nothing
+        """Called in each full round."""
+        runner.alarm.on_urgent = self._on_urgent
+        runner.alarm.on_soon = self._wake.set
+        self.router.on_ready = self._wake.set
+
+    def start(self) -> None:
+        """Start the thread."""
+        self._writeback.start()
+        self._gil_yield.begin()
+        self._thread.start()
+
+    def stop(self) -> None:
+        """Stop the thread, if it runs, and wait for it."""
+        self._stopping = True
+        self._gil_yield.end()
+        self._wake.set()
+        self._writeback.stop()
+        if self._thread.is_alive():
+            self._thread.join()
+        if self.disk_log is not None:
+            self.disk_log.stop()
+
+    def snapshot(self, *, again: bool = False) -> None:
+        """Sync the log and write a snapshot. If the newest is current, do nothing, or with `again` append an empty
+        entry to get a second one. Raises 1501."""
+        runner = self._runner
+        self.compactor.repair_indexes()
+        with runner.lock:
+            if not runner.closed:
+                runner.tick_locked()
+                if again and runner.storage.max_index() == self._snapshot_index:
+                    runner.stage_locked(Entry(runner.clock.now_ms()))
+            index = runner.storage.max_index()
+            position = runner.storage.max_position()
+            if index < 0 or index == self._snapshot_index:
+                return
+            state = runner.engine.snapshot()
+            timers = runner.engine.timers.capture(index)
+        runner.indexes.sync()
+        runner.flush()
+        runner.engine.timers.save(timers)  # only now: the removal of fired messages must be durable
+        self.snapshots.save(index, state)
+        self._snapshot_index = index
+        self._snapshot_position = position
+
+    def _on_urgent(self) -> None:
+        self._runner.commit_at = _AT_ONCE
+        self._wake.set()
+
+    def _run(self) -> None:
+        if self.disk_log is not None:
+            self.disk_log.start()
+        clock = self._runner.clock
+        now = not_before = clock.monotonic()
+        next_round = now + ROUND
+        next_sync = now + (self._flush_interval or 0)
+        while True:
+            self._wake.clear()  # first, so that no later wake-up is lost
+            if self._stopping:
+                return
+            now = clock.monotonic()
+            due = min(next_round, self._runner.commit_at, now + self._until_deadline())
+            if self._runner.polled:
+                due = min(due, now + COMMIT_DELAY)
+            if self.compactor.active or self.router.active or (self.signer is not None and self.signer.active):
+                due = now
+            elif (again := self.router.next_try()) is not None:
+                due = min(due, again)
+            if self._flush_interval is not None:
+                due = min(due, next_sync)
+            due = max(due, not_before)
+            if self._wake.wait(max(due - now, 0.0005)) and clock.monotonic() < due:
+                continue  # woken: the next deadline may be earlier
+            now = clock.monotonic()
+            self._runner.polled = self._runner.commit_at != _NEVER  # before the check above, or one is missed
+            sync = self._flush_interval is not None and now >= next_sync
+            if not self._try(full_round=now >= next_round, sync=sync):
+                not_before = now + PAUSE
+            if self._flush_interval is not None and sync:
+                next_sync = now + self._flush_interval
+            if now >= next_round:
+                next_round = now + ROUND
+
+    def _try(self, *, full_round: bool, sync: bool) -> bool:
+        """Run one iteration, catching errors to keep the thread alive; return whether it succeeded."""
+        refused: OMSRuntimeException | None = None
+        try:
+            self.work(full_round=full_round)
+            if sync:
+                self._runner.flush()
+        except OMSRuntimeException as failure:  # the next send reports it; reads and acks continue
+            _LOG.debug("maintenance: %s", failure)
+            refused = None if self._runner.closed else failure
+            return False
+        except Exception:
+            _LOG.exception("maintenance failed and will be retried")
+            return False
+        finally:
+            if self.disk_log is not None:
+                self.disk_log.refused = refused
+        return True
+
+    def _until_deadline(self) -> float:
+        runner = self._runner
+        with runner.lock:
+            times = [time for time in (runner.engine.next_deadline(), runner.alarm.next_ms()) if time is not None]
+        return (min(times) - runner.clock.now_ms()) / 1000 if times else ROUND
+
+    def work(self, *, full_round: bool) -> None:
+        """Run due work; a full round includes snapshots and reclaiming. Raises OMSRuntimeException 1501."""
+        runner = self._runner
+        if self._runner.commit_at != _NEVER:
+            self._commit()
+        with runner.lock:
+            runner.tick_locked()
+            if full_round:
+                runner.receivers.wake_overdue()
+        self.router.run()
+        if self._runner.commit_at == _AT_ONCE:
+            self._commit()
+        runner.storage.prepare()
+        runner.indexes.drain()
+        if self.signer is not None:
+            if full_round:
+                with runner.lock:
+                    self.signer.begin(runner.storage.max_index(), runner.engine.partition_ids())
+            self.signer.step(runner.storage, runner.storage.durable_index())
+        if full_round:
+            self.on_round()
+            merge_timers(runner.engine.timers, runner.lock, runner.clock)
+            grown = runner.storage.max_position() - self._snapshot_position
+            entries = runner.storage.max_index() - self._snapshot_index
+            if snapshot_is_due(grown, entries, self.snapshot_entries):
+                self.snapshot()
+            keep_from = self.compactor.keep_from
+            if self.signer is not None:
+                keep_from = self.signer.keep_from(runner.storage.max_index() + 1 if keep_from is None else keep_from)
+            self._reclaimer.run(self.snapshots.covered_index(), keep_from)
+            if self._reclaimer.blocked:  # reclaiming needs a second snapshot
+                self.snapshot(again=True)
+                self._reclaimer.run(self.snapshots.covered_index(), keep_from)
+            self.compactor.begin()
+        self.compactor.step()
+
+    def _commit(self) -> None:
+        self._runner.commit_at = _NEVER  # first, so that entries staged meanwhile get their own sync
+        try:
+            self._runner.commit_dirty()
+        except OMSRuntimeException:  # no space for acknowledgements, for example: they are tried again
+            self._runner.commit_at = self._runner.clock.monotonic() + PAUSE
+            raise
+
+
+def snapshot_is_due(size_bytes: int, entries: int, max_entries: int | None = None) -> bool:
+    """Whether the log has grown enough since the last snapshot."""
+    return size_bytes >= SNAPSHOT_BYTES or entries >= (max_entries or SNAPSHOT_ENTRIES)
+
+
+def merge_timers(timers: TimerIndex, lock: AbstractContextManager[object], clock: Clock) -> None:
+    """Sort the runs of timers that are due soon, and merge runs if there are many."""
+    for _ in range(_SORTED_RUNS):
+        with lock:
+            raw = timers.raw(clock.now_ms() + FAR_MS)
+            if raw is None:
+                break
+            columns = raw.columns()
+        ordered = in_order(*columns)  # about 20 ms, outside the lock
+        with lock:
+            timers.sort(raw, ordered)
+    with lock:
+        if runs := timers.compact():
+            timers.merge(runs)
+
+
+def _nothing() -> None:
+    """The default `on_round`."""

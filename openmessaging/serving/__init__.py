@@ -1,0 +1,1 @@
+"""What every listener of a server and a shared embedded store need: security, metrics and limits."""

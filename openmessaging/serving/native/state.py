@@ -1,0 +1,193 @@
+"""State shared by all connections of the native protocol."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
+
+import msgspec
+
+from openmessaging.model.replay import Delivery
+from openmessaging.serving.metrics import Metrics
+from openmessaging.serving.native.acknowledgements import ReleasedLeases
+from openmessaging.serving.native.busy_poll import BusyPoll
+from openmessaging.serving.native.in_flight import InFlightTrackers
+from openmessaging.serving.native.settings import Limits
+from openmessaging.serving.process_limits import SocketBudget, open_files
+from openmessaging.serving.security import Security
+from openmessaging.serving.spi import Driver
+from openmessaging.wire import VERSION, Welcome, software
+
+if TYPE_CHECKING:
+    from openmessaging.serving.native.connection import Connection
+
+BATCHES_PER_ITERATION = 100
+"""Approximate number of batches read per event-loop iteration."""
+BYTES_PER_BATCH = 8 << 10
+"""Bytes that cost as much time as one batch."""
+
+
+class SendOrder:
+    """Keeps one client's sends in order across reconnects.
+
+    After reconnecting, a client resends whatever was not confirmed. The server may not have noticed the disconnect
+    yet: sends still buffered on the old connection would be stored after the duplicate check, and so twice.
+    """
+
+    def __init__(self) -> None:
+        self.starting = 0
+        """Number of send tasks that have not started yet. Later sends must not overtake them."""
+        self.held = 0
+        """Number of sends that wait for a duplicate check, their own or an earlier one."""
+        self.resend_lock = asyncio.Lock()
+        """Held during the duplicate check of one connection's resends."""
+        self._hang_up: Callable[[], object] | None = None
+
+    def switch_to(self, hang_up: Callable[[], object]) -> None:
+        """Switch to a new connection and abort the previous one."""
+        last, self._hang_up = self._hang_up, hang_up
+        if last is not None:
+            last()
+
+
+class ClientInfo(msgspec.Struct, frozen=True, rename="camel"):
+    """A connected client."""
+
+    client: str
+    """The name that the client reports; empty before the handshake."""
+    address: str
+    """HOST:PORT; empty on a Unix socket."""
+    user: str
+    """The authenticated user; empty before the handshake."""
+    since_ms: int
+    """When it connected, ms since the epoch."""
+    groups: list[tuple[str, str]]
+    """Queues (full names) and groups that it consumes."""
+    storing_bytes: int
+    """Bytes of unconfirmed sends."""
+    reads: bool
+    """Whether the client is reading from its socket. Deliveries pause while it is not."""
+
+
+def as_address(peername: object) -> str:
+    """Format a transport's `peername` as HOST:PORT; empty for a Unix socket."""
+    if not isinstance(peername, tuple):
+        return ""
+    host, port = peername[:2]
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+class ReadThrottle:
+    """Limits how much all clients together read from the store per event-loop iteration.
+
+    Reads over the limit wait for a later iteration, so that other requests are served in between.
+    """
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._taken = 0
+        self._waiting: deque[asyncio.Future[None]] = deque()
+        self._ticking = False
+
+    async def acquire(self) -> None:
+        """Wait, in FIFO order, until a read is allowed. Returns at once if this iteration has budget left."""
+        if self._taken >= BATCHES_PER_ITERATION or self._waiting:
+            mine = self._loop.create_future()
+            self._waiting.append(mine)
+            await mine
+
+    def take(self, deliveries: Sequence[Delivery]) -> int:
+        """Charge deliveries to the budget and return their size in bytes."""
+        size = sum([len(each.data) for each in deliveries])
+        self._taken += len(deliveries) + size // BYTES_PER_BATCH
+        if not self._ticking:
+            self._ticking = True
+            self._loop.call_soon(self._next)
+        return size
+
+    def _next(self) -> None:
+        """Reset the budget and wake one waiter; a single one may use it all."""
+        self._taken = 0
+        while self._waiting:
+            first = self._waiting.popleft()
+            if not first.done():  # else it was cancelled
+                first.set_result(None)
+                self._loop.call_soon(self._next)
+                return
+        self._ticking = False
+
+
+class ConnectionState:
+    """State shared by all connections of a server."""
+
+    def __init__(
+        self,
+        driver: Driver,
+        limits: Limits,
+        now_ms: Callable[[], int],
+        metrics: Metrics,
+        security: Security,
+        own: str = "",
+    ) -> None:
+        self.driver = driver
+        self.metrics = metrics
+        self.security = security
+        self.limits = limits
+        self.now_ms = now_ms
+        self.own = own
+        self.connections: set[Connection] = set()
+        self.draining = False
+        self.throttle = ReadThrottle()
+        self.busy_poll = BusyPoll(limits.busy_poll)
+        self.changed = asyncio.Event()
+        """Set whenever a connection has no unconfirmed sends left, or has closed."""
+        self.ending: set[asyncio.Task[None]] = set()
+        """Cleanup tasks of disconnected clients."""
+        self.returned = ReleasedLeases()
+        self.sockets = SocketBudget(open_files())
+        """Shared with HTTP clients."""
+        self.in_flight_tracker = InFlightTrackers(driver.is_leased, self.returned)
+        self._orders: WeakValueDictionary[tuple[str, str], SendOrder] = WeakValueDictionary()
+
+    def switch_to(self, driver: Driver) -> None:
+        """Serve another driver, and disconnect the clients of the previous one."""
+        for connection in list(self.connections):
+            if connection.uses_store:
+                connection.disconnect()
+        self.driver = driver
+        self.in_flight_tracker = InFlightTrackers(driver.is_leased, self.returned)
+        self._orders.clear()
+
+    async def until(self, done: Callable[[], bool], seconds: float) -> bool:
+        """Wait up to `seconds` for `done` to become true, and return its result."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while not done():
+                    self.changed.clear()
+                    await self.changed.wait()
+        return done()
+
+    def ended(self, task: asyncio.Task[None]) -> None:
+        """Remove the finished cleanup task of a client."""
+        self.ending.discard(task)
+        self.changed.set()
+
+    def order_of(self, user: str, channel: str) -> SendOrder:
+        """Return the send order of a client, which survives reconnects."""
+        return self._orders.setdefault((user, channel), SendOrder()) if channel else SendOrder()
+
+    def welcome(self) -> Welcome:
+        """Build the response to HELLO."""
+        return Welcome(
+            VERSION,
+            software(),
+            sorted(self.driver.capabilities),
+            self.driver.max_body_bytes,
+            self.limits.max_frame_bytes,
+            int(self.limits.heartbeat * 1000),
+            self.now_ms(),
+        )
