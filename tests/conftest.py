@@ -5,29 +5,28 @@ import gc
 import inspect
 import logging
 import os
-import re
 import signal
 import time
 from collections.abc import Generator, Iterator
-from pathlib import Path
-from typing import Any
 
 import pytest
-from hypothesis import settings
-from xdist.scheduler import LoadScopeScheduling
+from hypothesis import HealthCheck, settings
 
 from openmessaging.connectors import secrets
-from openmessaging.testing.servers import Missing, free_port
+from openmessaging.drivers.embedded import driver as embedded
+from openmessaging.testing.servers import free_port
 
-HEAVY = ("artemis", "amqp", "kafka", "pulsar", "rabbitmq", "rocketmq")
-"""Brokers that take long to download or start, as the paths and parameters of tests name them."""
-
-pytest_plugins = ["openmessaging.testing.servers.plugin"]
+pytest_plugins = ["openmessaging.testing.servers.plugin", "tests.tiers"]
 
 # How long an example takes says how busy the machine is, not whether the code is right.
-settings.register_profile("any machine", deadline=None)
-settings.load_profile("any machine")
+settings.register_profile("fresh", deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True)
+# The same examples in every run, so that a commit passes or fails for good. At night: --hypothesis-profile fresh.
+settings.register_profile("fixed", settings.get_profile("fresh"), derandomize=True, database=None)
+settings.load_profile("fixed")
 
+# Settings of the contributor's own programs and servers.
+for name in [name for name in os.environ if name.startswith("OMS_")]:
+    del os.environ[name]
 
 # A shell's background job ignores SIGINT, and the programs that tests interrupt would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -57,6 +56,17 @@ def _no_known_secrets() -> None:
     secrets._known, secrets._pattern = set(), None
 
 
+@pytest.fixture(autouse=True)
+def _no_store_left_open() -> Iterator[None]:
+    """Fail a test that leaves a store open. A later test would find its messages, or be slowed by its threads."""
+    before = set(embedded._stores)
+    yield
+    left = [embedded._stores.pop(key) for key in set(embedded._stores) - before]
+    for shared in left:
+        shared.close()
+    assert not left, f"the test left stores open: {[shared.key for shared in left]}"
+
+
 @pytest.fixture
 def unused_port() -> int:
     """A port that nobody listens on."""
@@ -74,43 +84,11 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call() -> Generator[None]:
-    """Outside CI, skip a test that starts a broker of its own when that broker is not installed."""
-    try:
-        return (yield)
-    except Missing as missing:
-        if os.environ.get("CI"):
-            raise
-        pytest.skip(str(missing))
-
-
-@pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """What a test logged may be text that no worker can send: names of files that are not UTF-8."""
     report = yield
     report.sections = [(title, text.encode("utf-8", "backslashreplace").decode()) for title, text in report.sections]
     return report
-
-
-class ByFileOrSystem(LoadScopeScheduling):
-    """With several workers a file of tests goes to one of them, and so do all tests of a real system, which is started
-    once then."""
-
-    def _split_scope(self, nodeid: str) -> str:
-        return heavy_broker(nodeid) or nodeid.partition("::")[0]
-
-
-def heavy_broker(nodeid: str) -> str | None:
-    """The broker of `HEAVY` that a test names in its path or parameters."""
-    path, _, test = nodeid.partition("::")
-    words = {*Path(path).parts, Path(path).stem.removeprefix("test_"), *re.findall(r"\w+", test.partition("[")[2])}
-    name = next((name for name in HEAVY if name in words), None)
-    return "artemis" if name == "amqp" else name
-
-
-def pytest_itemcollected(item: pytest.Item) -> None:
-    if heavy_broker(item.nodeid):
-        item.add_marker(pytest.mark.heavy_broker)
 
 
 class Progress:
@@ -138,11 +116,6 @@ def pytest_configure(config: pytest.Config) -> None:
     terminal = config.pluginmanager.get_plugin("terminalreporter")
     if terminal is not None and not hasattr(config, "workerinput"):
         config.pluginmanager.register(Progress(terminal))
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> ByFileOrSystem:
-    return ByFileOrSystem(config, log)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -59,8 +59,10 @@ def serving(
     node = node_for(config)
     try:
         asyncio.run_coroutine_threadsafe(node.start(), loop).result(120)
-        yield Serving(loop, node)
-        asyncio.run_coroutine_threadsafe(node.close(), loop).result(120)
+        try:
+            yield Serving(loop, node)
+        finally:
+            asyncio.run_coroutine_threadsafe(node.close(), loop).result(120)
     finally:
         loop.call_soon_threadsafe(loop.stop)
         thread.join(10)

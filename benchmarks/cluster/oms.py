@@ -10,7 +10,7 @@ from pathlib import Path
 import openmessaging
 from benchmarks.cluster.system import QUEUE, TIMEOUT, Send, System
 from openmessaging.testing.servers import LocalCluster, Server
-from openmessaging.testing.servers.cluster import OMS
+from openmessaging.testing.servers.oms import OMS
 from openmessaging.testing.servers.server import listens
 
 

@@ -5,6 +5,7 @@ from openmessaging.testing.servers.cluster import ClusterNode, LocalCluster
 from openmessaging.testing.servers.kafka import Kafka
 from openmessaging.testing.servers.mosquitto import Mosquitto
 from openmessaging.testing.servers.nats import Nats
+from openmessaging.testing.servers.oms import OmsServer
 from openmessaging.testing.servers.pulsar import Pulsar
 from openmessaging.testing.servers.rabbitmq import Rabbitmq
 from openmessaging.testing.servers.redis import Redis
@@ -25,6 +26,7 @@ __all__ = [
     "Missing",
     "Mosquitto",
     "Nats",
+    "OmsServer",
     "Pulsar",
     "Rabbitmq",
     "Redis",

@@ -4,53 +4,38 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import string
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, ClassVar, Self
+from typing import Any, Self
 
 from openmessaging import blocking
 from openmessaging.drivers.oms.cluster import node_status
-from openmessaging.model.errors import OMSRuntimeException, error
-from openmessaging.testing.servers.server import Server, free_port
+from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.testing.servers.oms import OMS, OmsServer, child_environment
+from openmessaging.testing.servers.server import free_port
 from openmessaging.wire.cluster import ClusterStatus
 
 NODE_IDS = string.ascii_lowercase
 TIMEOUT = 120.0
 """Seconds to wait for the cluster; enough for an overloaded machine."""
-OMS = (sys.executable, "-P", "-m", "openmessaging.cli")
 
 
-class ClusterNode(Server):
+class ClusterNode(OmsServer):
     """One process of a `LocalCluster`, with its own store, cluster file and log."""
 
-    name: ClassVar[str] = "oms"
-    ready_within: ClassVar[float] = TIMEOUT
-
     def __init__(self, node_id: str, folder: Path, http: bool, arguments: Sequence[str]) -> None:
-        folder.mkdir(parents=True, exist_ok=True)
-        super().__init__(folder)
+        super().__init__(folder, http=http, arguments=arguments)
         self.id = node_id
-        self.store = folder / "store"
         self.file = folder / "cluster.toml"
         self.peer_port = free_port()
-        self.http_port = free_port() if http else None
-        self.arguments = list(arguments)
-        """More arguments of `oms serve`, from its next start."""
         self.proxy_ports: dict[str, int] = {}
         """Ports that it dials instead of other nodes' peer ports, by their ids. Set them before the cluster starts."""
         self.paused = False
-
-    @property
-    def http_url(self) -> str | None:
-        """Where it serves HTTP, if it does."""
-        return f"http://127.0.0.1:{self.http_port}" if self.http_port else None
 
     @property
     def running(self) -> bool:
@@ -59,9 +44,11 @@ class ClusterNode(Server):
 
     def launch(self) -> None:
         """Start it."""
-        options = ["--cluster", str(self.file), "--node", self.id, "--store", str(self.store)]
         self.paused = False
-        self.spawn([*OMS, "serve", *options, *self.arguments], _environment(), inherit=False)
+        super().launch()
+
+    def _addresses(self) -> list[str]:
+        return ["--cluster", str(self.file), "--node", self.id]
 
     def answers(self) -> bool:
         """Whether it reports its status, which it does even without a leader."""
@@ -178,7 +165,7 @@ class LocalCluster:
                 try:
                     return access_point.resource_manager().create_queue(queue, **config)
                 except OMSRuntimeException as failure:
-                    if failure.code == 1406:
+                    if failure.code == Code.DESTINATION_ALREADY_EXISTS:
                         return None
                     if not failure.indefinite:
                         raise
@@ -239,7 +226,7 @@ class LocalCluster:
 
     def _change(self, *arguments: str) -> None:
         command = [*OMS, "cluster", *arguments, "--url", self.url]
-        done = subprocess.run(command, env=_environment(), capture_output=True, text=True, check=False)  # noqa: S603
+        done = subprocess.run(command, env=child_environment(), capture_output=True, text=True, check=False)  # noqa: S603
         if done.returncode:
             raise error(1500, f"oms cluster {arguments[0]} failed: {done.stderr}")
 
@@ -262,9 +249,3 @@ class LocalCluster:
             time.sleep(0.1)
         logs = "".join(f"\nnode {node.id}: {node.log_tail()}" for node in self.nodes.values())
         raise error(1410, f"the cluster {problem} after {TIMEOUT:g} s{logs}")
-
-
-def _environment() -> dict[str, str]:
-    """A child's variables: it imports the same code as this process, and ignores settings meant for other servers."""
-    kept = {name: value for name, value in os.environ.items() if not name.startswith("OMS_") or name == "OMS_DEBUG"}
-    return kept | {"PYTHONPATH": os.pathsep.join(os.path.abspath(path) for path in sys.path)}

@@ -1,5 +1,7 @@
 """Routes with functions, both APIs: run where the functions are, each batch in one commit."""
 
+from functools import partial
+
 import pytest
 
 from openmessaging import connect
@@ -7,8 +9,9 @@ from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportExceptio
 from openmessaging.model.spi import Backoff, Capability
 from openmessaging.runtime.aio.consuming import router as routers
 from openmessaging.runtime.aio.consuming.router import Serving
-from openmessaging.runtime.aio.primitives import Event, sleep
+from openmessaging.runtime.aio.primitives import Event
 from openmessaging.runtime.listener import Reject
+from tests.waiting import until_async
 
 QUICK = Backoff(initial=0.01, maximum=0.02, max_delivery=2)
 
@@ -33,14 +36,6 @@ async def got(access_point, queue: str, count: int) -> list:
 async def send(access_point, queue: str, *bodies: bytes, **named) -> None:
     async with access_point.create_producer() as producer:
         await producer.send([producer.create_message(queue, body, **named) for body in bodies])
-
-
-async def until(condition, *arguments) -> None:
-    for _ in range(500):
-        if await condition(*arguments):
-            return
-        await sleep(0.02)
-    raise AssertionError("it did not happen")
 
 
 async def idle(access_point, name: str) -> bool:
@@ -74,7 +69,7 @@ async def test_a_function_changes_messages_between_other_operators(url: str) -> 
                     "route.hops": "r(orders/0/2)",
                 }
                 assert messages[0].message_key == "k2"
-            await until(idle, access_point, "r")
+            await until_async(partial(idle, access_point, "r"))
             sources = await got(access_point, "orders", 6)
             assert messages[0].message_id == sources[2].message_id
             assert messages[0].header.born_timestamp == sources[2].header.born_timestamp
@@ -101,14 +96,14 @@ async def test_a_function_gets_no_duplicate_and_the_route_counts(url: str) -> No
 
         async with access_point.create_router({"work": work}, batch_size=10):
             await send(access_point, "orders", b"1", b"2", message_key="a1")
-            await until(did, 1, 1, 0)
+            await until_async(partial(did, 1, 1, 0))
             await send(access_point, "orders", b"bad", message_key="b")
-            await until(did, 1, 1, 1)
+            await until_async(partial(did, 1, 1, 1))
         async with access_point.create_router({"work": work}):  # what was seen is not the router's, but the route's
             await send(access_point, "orders", b"3", message_key="a1")
             await send(access_point, "orders", b"4", message_key="a2")  # the second deduplicator finds it
             await send(access_point, "orders", b"5", message_key="b")  # the first of its key failed
-            await until(did, 2, 3, 1)
+            await until_async(partial(did, 2, 3, 1))
             assert [message.data for message in await got(access_point, "out", 2)] == [b"1", b"5"]
         assert sorted(calls) == [b"1", b"4", b"5", b"bad", b"bad"]
 
@@ -125,7 +120,7 @@ async def test_a_route_that_pauses(url: str) -> None:
             async def runs(*names: str) -> bool:
                 return router.running == [f"default://{name}" for name in names]
 
-            await until(runs)
+            await until_async(runs)
             await send(access_point, "orders", b"a")
             assert [info.lag for info in await manager.list_routings()] == [1, 1]
             assert not (await manager.resume_routing("r")).paused
@@ -147,7 +142,7 @@ async def test_what_a_function_may_return(memory: str) -> None:
         await send(access_point, "orders", b"0", b"1", b"2", b"3", b"4", properties={"p": 1}, message_key="k")
         async with access_point.create_router({"work": work}):
             messages = await got(access_point, "out", 4)
-            await until(idle, access_point, "r")
+            await until_async(partial(idle, access_point, "r"))
         sources = {message.data: message.message_id for message in await got(access_point, "orders", 5)}
         found = [(message.data, message.message_key, dict(message.properties)) for message in messages]
         assert found == [
@@ -180,7 +175,7 @@ async def test_what_a_function_raises_on_comes_again_and_then_is_dead(memory: st
         async with access_point.create_router({"work": work}):
             assert [message.data for message in await got(access_point, "out", 1)] == [b"good"]
             letters = await got(access_point, "orders.route-r.dead-letter", 3)
-            await until(idle, access_point, "r")
+            await until_async(partial(idle, access_point, "r"))
         reasons = {message.data: message.properties["dead-letter.reason"] for message in letters}
         assert reasons[b"bad"] == "ValueError: no good"
         assert reasons[b"never"] == "hopeless"
@@ -202,14 +197,14 @@ async def test_routes_come_and_go_while_it_runs(memory: str) -> None:
             async def runs(*names: str) -> bool:
                 return router.running == [f"default://{name}" for name in names]
 
-            await until(runs, "r")
+            await until_async(partial(runs, "r"))
             await send(access_point, "orders", b"a")
             assert [message.data for message in await got(access_point, "out", 1)] == [b"aa"]
             await manager.delete_routing("r")
-            await until(runs)
+            await until_async(runs)
             await send(access_point, "orders", b"b")
             await manager.create_routing("r", "orders", "out", ["call other"], start="earliest")
-            await until(runs, "r")
+            await until_async(partial(runs, "r"))
             assert [message.data for message in await got(access_point, "out", 2)] == [b"aa", b"bb"]
             assert (await manager.describe_routing("unknown")).lag == 2
         assert router.running == []
@@ -252,7 +247,7 @@ async def test_a_refused_commit_does_nothing_and_the_messages_come_again(
         await send(access_point, "orders", b"a")
         monkeypatch.setattr(Serving, "serve", late)
         async with access_point.create_router({"double": double}):
-            await until(idle, access_point, "r")
+            await until_async(partial(idle, access_point, "r"))
             await send(access_point, "orders", b"b")
             assert [message.data for message in await got(access_point, "out", 1)] == [b"bb"]
         assert refusals == [1]

@@ -1,6 +1,8 @@
 # Generated from tests/runtime/aio/consuming/test_router.py by scripts/unasync.py: change that file instead.
 """Routes with functions, both APIs: run where the functions are, each batch in one commit."""
 
+from functools import partial
+
 import pytest
 
 from openmessaging.blocking import connect
@@ -9,7 +11,8 @@ from openmessaging.model.spi import Backoff, Capability
 from openmessaging.runtime.listener import Reject
 from openmessaging.runtime.threads.consuming import router as routers
 from openmessaging.runtime.threads.consuming.router import Serving
-from openmessaging.runtime.threads.primitives import Event, sleep
+from openmessaging.runtime.threads.primitives import Event
+from tests.waiting import until
 
 QUICK = Backoff(initial=0.01, maximum=0.02, max_delivery=2)
 
@@ -34,14 +37,6 @@ def got(access_point, queue: str, count: int) -> list:
 def send(access_point, queue: str, *bodies: bytes, **named) -> None:
     with access_point.create_producer() as producer:
         producer.send([producer.create_message(queue, body, **named) for body in bodies])
-
-
-def until(condition, *arguments) -> None:
-    for _ in range(500):
-        if condition(*arguments):
-            return
-        sleep(0.02)
-    raise AssertionError("it did not happen")
 
 
 def idle(access_point, name: str) -> bool:
@@ -75,7 +70,7 @@ def test_a_function_changes_messages_between_other_operators(url: str) -> None:
                     "route.hops": "r(orders/0/2)",
                 }
                 assert messages[0].message_key == "k2"
-            until(idle, access_point, "r")
+            until(partial(idle, access_point, "r"))
             sources = got(access_point, "orders", 6)
             assert messages[0].message_id == sources[2].message_id
             assert messages[0].header.born_timestamp == sources[2].header.born_timestamp
@@ -102,14 +97,14 @@ def test_a_function_gets_no_duplicate_and_the_route_counts(url: str) -> None:
 
         with access_point.create_router({"work": work}, batch_size=10):
             send(access_point, "orders", b"1", b"2", message_key="a1")
-            until(did, 1, 1, 0)
+            until(partial(did, 1, 1, 0))
             send(access_point, "orders", b"bad", message_key="b")
-            until(did, 1, 1, 1)
+            until(partial(did, 1, 1, 1))
         with access_point.create_router({"work": work}):  # what was seen is not the router's, but the route's
             send(access_point, "orders", b"3", message_key="a1")
             send(access_point, "orders", b"4", message_key="a2")  # the second deduplicator finds it
             send(access_point, "orders", b"5", message_key="b")  # the first of its key failed
-            until(did, 2, 3, 1)
+            until(partial(did, 2, 3, 1))
             assert [message.data for message in got(access_point, "out", 2)] == [b"1", b"5"]
         assert sorted(calls) == [b"1", b"4", b"5", b"bad", b"bad"]
 
@@ -148,7 +143,7 @@ def test_what_a_function_may_return(memory: str) -> None:
         send(access_point, "orders", b"0", b"1", b"2", b"3", b"4", properties={"p": 1}, message_key="k")
         with access_point.create_router({"work": work}):
             messages = got(access_point, "out", 4)
-            until(idle, access_point, "r")
+            until(partial(idle, access_point, "r"))
         sources = {message.data: message.message_id for message in got(access_point, "orders", 5)}
         found = [(message.data, message.message_key, dict(message.properties)) for message in messages]
         assert found == [
@@ -181,7 +176,7 @@ def test_what_a_function_raises_on_comes_again_and_then_is_dead(memory: str) -> 
         with access_point.create_router({"work": work}):
             assert [message.data for message in got(access_point, "out", 1)] == [b"good"]
             letters = got(access_point, "orders.route-r.dead-letter", 3)
-            until(idle, access_point, "r")
+            until(partial(idle, access_point, "r"))
         reasons = {message.data: message.properties["dead-letter.reason"] for message in letters}
         assert reasons[b"bad"] == "ValueError: no good"
         assert reasons[b"never"] == "hopeless"
@@ -203,14 +198,14 @@ def test_routes_come_and_go_while_it_runs(memory: str) -> None:
             def runs(*names: str) -> bool:
                 return router.running == [f"default://{name}" for name in names]
 
-            until(runs, "r")
+            until(partial(runs, "r"))
             send(access_point, "orders", b"a")
             assert [message.data for message in got(access_point, "out", 1)] == [b"aa"]
             manager.delete_routing("r")
             until(runs)
             send(access_point, "orders", b"b")
             manager.create_routing("r", "orders", "out", ["call other"], start="earliest")
-            until(runs, "r")
+            until(partial(runs, "r"))
             assert [message.data for message in got(access_point, "out", 2)] == [b"aa", b"bb"]
             assert (manager.describe_routing("unknown")).lag == 2
         assert router.running == []
@@ -253,7 +248,7 @@ def test_a_refused_commit_does_nothing_and_the_messages_come_again(
         send(access_point, "orders", b"a")
         monkeypatch.setattr(Serving, "serve", late)
         with access_point.create_router({"double": double}):
-            until(idle, access_point, "r")
+            until(partial(idle, access_point, "r"))
             send(access_point, "orders", b"b")
             assert [message.data for message in got(access_point, "out", 1)] == [b"bb"]
         assert refusals == [1]
