@@ -1,6 +1,8 @@
-"""Exceptions. All derive from `OMSRuntimeException`, which has a code of the standard."""
+"""Exceptions. All derive from `OMSRuntimeException`, which has a `code` of the standard and a `kind`."""
 
 from openmessaging.model.errors import (
+    Code,
+    ErrorKind,
     OMSDestinationException,
     OMSMessageFormatException,
     OMSRuntimeException,
@@ -12,6 +14,8 @@ from openmessaging.model.errors import (
 from openmessaging.runtime.rpc import OMSRemoteException
 
 __all__ = [
+    "Code",
+    "ErrorKind",
     "OMSDestinationException",
     "OMSMessageFormatException",
     "OMSRemoteException",

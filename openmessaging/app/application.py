@@ -24,7 +24,7 @@ from openmessaging.app.service import service as make_service
 from openmessaging.model.access_point import PathLike, resolve
 from openmessaging.model.codec import Codec, JsonCodec, encode
 from openmessaging.model.destination import DEFAULT_NAMESPACE
-from openmessaging.model.errors import OMSDestinationException, error
+from openmessaging.model.errors import Code, OMSDestinationException, error
 from openmessaging.model.routing import Operator
 from openmessaging.model.spi import Backoff
 from openmessaging.model.timing import Seconds, seconds
@@ -493,7 +493,7 @@ class App(Sender):
             try:
                 await manager.create_queue(queue, partitions, **settings)
             except OMSDestinationException as failure:
-                if failure.code != 1406:
+                if failure.code != Code.DESTINATION_ALREADY_EXISTS:
                     raise
                 if settings:
                     await manager.update_queue(queue, **settings)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from openmessaging.app.listener import Callee, Watch, decoder_of, handler
 from openmessaging.app.signature import bad, signature
 from openmessaging.model.codec import encode
-from openmessaging.model.errors import OMSDestinationException, error
+from openmessaging.model.errors import Code, OMSDestinationException, error
 from openmessaging.model.message import Message
 from openmessaging.model.routing import Operator, Transform
 from openmessaging.model.spi import Backoff
@@ -47,7 +47,7 @@ class AppRoute(Callee, frozen=True, eq=False):
                 self.title, source, self.targets, operators, start=self.start, trace=self.trace, backoff=self.retry
             )
         except OMSDestinationException as failure:
-            if failure.code != 1406:
+            if failure.code != Code.DESTINATION_ALREADY_EXISTS:
                 raise
             there = (await manager.describe_routing(self.title)).route
             full = access_point.full

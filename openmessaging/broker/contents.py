@@ -25,7 +25,7 @@ from openmessaging.model.batch import (
     unknown_header,
     with_own,
 )
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.limits import MAX_BATCH_BYTES
 from openmessaging.model.message import Record
 from openmessaging.model.replay import VerifiedDelivery
@@ -195,7 +195,7 @@ class StoredContents:
                 return data
             self._log_damage(partition_id, entry, "its bytes have changed")
         except OMSRuntimeException as failure:
-            if failure.code != 1501:
+            if failure.code != Code.STORAGE_SERVICE_ERROR:
                 raise
             self._log_damage(partition_id, entry, failure.reason)
         return b""
@@ -352,7 +352,7 @@ class StoredContents:
         try:
             return self._batch(partition_id, entry)
         except OMSRuntimeException as failure:
-            if failure.code != 1501:
+            if failure.code != Code.STORAGE_SERVICE_ERROR:
                 raise
             return unknown_header(entry.count, entry.timestamp_ms), {}, [Record(b"")] * entry.count
 

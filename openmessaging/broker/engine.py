@@ -34,7 +34,7 @@ from openmessaging.broker.state import Contents, State, merged
 from openmessaging.broker.timers import delays, expiry, schedules
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.filters import compile_condition
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.model.limits import MAX_BATCH_BYTES
 from openmessaging.model.replay import Refused
 from openmessaging.model.schedule import ScheduleSpec
@@ -445,9 +445,9 @@ class Engine(State):
         elif lease_id < self.next_lease_id:
             text = f"the receipt (lease {lease_id}) has expired, or its messages are settled or given back already"
             step = "Handle the message when it comes again, or ask for a longer invisible time"
-        else:
-            text, step = f"the receipt (lease {lease_id}) was never issued", "Use the receipt of a received message"
-        return error(1418, text, next_step=step, field="receipt")
+            return error(1418, text, next_step=step, field="receipt")
+        text, step = f"the receipt (lease {lease_id}) was never issued", "Use the receipt of a received message"
+        return error(1418, text, next_step=step, field="receipt", kind=ErrorKind.BAD_ARGUMENT)
 
     # ---- namespaces, queues and groups ------------------------------------------------------------------------------
 

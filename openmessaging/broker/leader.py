@@ -13,7 +13,7 @@ from openmessaging.broker.applier import Applier
 from openmessaging.broker.entry import Entry, SetBack
 from openmessaging.broker.runner import Release, Runner
 from openmessaging.broker.store import Store
-from openmessaging.model.errors import OMSRuntimeException, OMSTimeOutException, error
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMSTimeOutException, error
 from openmessaging.model.spi import Durability
 from openmessaging.storage.interface import Storage
 from openmessaging.system import Clock
@@ -54,7 +54,9 @@ class LeaderRunner(Runner):
         try:
             super().flush()
         except OMSRuntimeException as failure:
-            if failure.code == 1503:  # that would say that nothing happened, but the caller's entry is staged
+            if (
+                failure.code == Code.SERVICE_NOT_AVAILABLE
+            ):  # that would say that nothing happened, but the caller's entry is staged
                 raise _unknown_outcome() from failure
             raise
 
@@ -67,7 +69,10 @@ class LeaderRunner(Runner):
 
     def depose(self) -> None:
         """Fail the waiting calls, whose entries the next leader may or may not have, and refuse later ones."""
-        self._abort(error(1503, "this node no longer leads", next_step="Connect to the new leader"), _unknown_outcome())
+        self._abort(
+            error(1503, "this node no longer leads", next_step="Connect to the new leader", kind=ErrorKind.NOT_LEADER),
+            _unknown_outcome(),
+        )
 
     def drop_uncommitted_indexes(self) -> None:
         """Remove the indexes that were rebuilt from a state that was not committed. Raises 1501."""

@@ -33,7 +33,7 @@ from openmessaging.broker.receiving import in_flight
 from openmessaging.broker.runner import SET_BACK_MS
 from openmessaging.broker.store import StoreOptions, check_begin, load_state, open_signer, take_over
 from openmessaging.broker.timers import delays
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException
 from openmessaging.storage.interface import EntryKind, Storage
 from openmessaging.storage.snapshot import SnapshotStore
 from openmessaging.system import Clock, Disk, SystemClock, SystemDisk
@@ -124,7 +124,10 @@ class ReplicatedStore:
             try:
                 self.promote(storage, partial(_read_index, replica, storage))
             except OMSRuntimeException as failure:
-                if failure.code not in (1503, 1504):  # otherwise leadership is moving on
+                if failure.code not in (
+                    Code.SERVICE_NOT_AVAILABLE,
+                    Code.FLUSH_TO_DISK_TIMED_OUT,
+                ):  # otherwise leadership is moving on
                     raise
                 return False
         return True
@@ -155,7 +158,9 @@ class ReplicatedStore:
                 store.runner.stop()
                 store.runner.drop_uncommitted_indexes()
         finally:  # a call that is still on its way must not write to the files of the next state
-            applier.indexes.abandon(OMSRuntimeException(1503, "the store is closed", next_step="Connect again"))
+            applier.indexes.abandon(
+                OMSRuntimeException(1503, "the store is closed", next_step="Connect again", kind=ErrorKind.CLOSED)
+            )
 
     def close(self) -> None:
         """Unload; a follower first writes a snapshot, to start faster. Safe to call twice."""
@@ -290,4 +295,6 @@ def _read_index(replica: Replica, storage: Storage) -> None:
     """Confirm leadership in the term of a storage. In a later term, another node may have led in between."""
     replica.read_index()
     if replica.storage is not storage:
-        raise OMSRuntimeException(1503, "this node lost leadership meanwhile", next_step="Connect again")
+        raise OMSRuntimeException(
+            1503, "this node lost leadership meanwhile", next_step="Connect again", kind=ErrorKind.NOT_LEADER
+        )

@@ -44,7 +44,7 @@ from openmessaging.broker.reindex import rebuild_indexes
 from openmessaging.broker.stored import UNREADABLE_MS
 from openmessaging.broker.wakeups import ReceiverWakeups, Wake, Wakeups
 from openmessaging.model.batch import Batch, BatchContinuation
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.model.spi import Delivery, Durability, OutgoingBatch, Placement
 from openmessaging.storage.interface import Storage
 from openmessaging.storage.log import Log
@@ -568,7 +568,9 @@ class Runner:
             except OMSRuntimeException as failure:  # disk full: the messages are redelivered, `flush` raises
                 self._lost = failure
                 self._acks.clear()
-            self._close_locked(OMSRuntimeException(1503, "the store is closed", next_step="Connect again"))
+            self._close_locked(
+                OMSRuntimeException(1503, "the store is closed", next_step="Connect again", kind=ErrorKind.CLOSED)
+            )
             return True
 
     def _abort(self, closed: OMSRuntimeException, failure: OMSRuntimeException) -> None:

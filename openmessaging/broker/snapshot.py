@@ -15,7 +15,7 @@ from openmessaging.broker.replay.copy_state import Copy
 from openmessaging.broker.routes import state as route
 from openmessaging.broker.state import State
 from openmessaging.broker.timers.timetable import Schedule
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.model.spi import GroupConfig
 
 FORMAT = 1
@@ -205,7 +205,9 @@ def load(state: State, data: bytes) -> None:
     try:
         stored = msgspec.msgpack.decode(memoryview(data)[1:], type=_State)
     except msgspec.DecodeError as cause:
-        raise OMSRuntimeException(1501, f"damaged snapshot: {cause}", next_step="Run `oms store verify`") from cause
+        raise OMSRuntimeException(
+            1501, f"damaged snapshot: {cause}", next_step="Run `oms store verify`", kind=ErrorKind.DAMAGED
+        ) from cause
     state.clear()
     state.next_queue_id, state.next_partition_id, state.next_group_id, state.next_lease_id = stored.counters
     state.namespaces = set(stored.namespaces)

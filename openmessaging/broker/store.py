@@ -29,7 +29,7 @@ from openmessaging.broker.rebuild import rebuild_state
 from openmessaging.broker.receiving import in_flight
 from openmessaging.broker.receiving.in_flight import InFlightTracker
 from openmessaging.broker.runner import Runner
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.storage.index import PartitionIndexes
 from openmessaging.storage.interface import Storage
 from openmessaging.storage.lock import StoreLock
@@ -242,6 +242,7 @@ def check_begin(storage: Storage, found: tuple[int, bytes] | None, problems: lis
             1501,
             f"the log begins at index {begin}, but the snapshot that goes with it cannot be used: {why}",
             next_step="Restore the directory `snapshots` from a backup; `oms store dump` shows what the log holds",
+            kind=ErrorKind.DAMAGED,
         )
 
 

@@ -10,6 +10,7 @@ import msgspec
 
 import openmessaging as oms
 from openmessaging.chaos.queue_history import MessageName, Outcome, QueueHistory
+from openmessaging.model.errors import Code
 
 QUEUE = GROUP = "chaos"
 QUEUE_CONFIG = {"partitions": 8, "deduplication_window": 86_400}
@@ -114,7 +115,9 @@ class Workload:
                     if not self._producers and not (await manager.describe_group(QUEUE, GROUP)).lag:
                         return
                 except oms.OMSRuntimeException as failure:
-                    if not failure.retryable and failure.code != 1418:  # 1418: an outage outlasted a lease
+                    if (
+                        not failure.retryable and failure.code != Code.BAD_PARAMETER
+                    ):  # 1418: an outage outlasted a lease
                         raise
                     await asyncio.sleep(RETRY_PAUSE)
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from openmessaging.model.errors import CODES, OMSRuntimeException
+from openmessaging.model.errors import CODES, OMSRuntimeException, error
 
 FAILED = 1
 USAGE = 2
@@ -26,29 +26,33 @@ def report(failure: Exception, as_json: bool) -> int:
             step = "See `oms --help`"
             if isinstance(failure, click.UsageError) and failure.ctx is not None:
                 step = f"See `{failure.ctx.command_path} --help`"
-            _print(True, "", _document(1418, failure.format_message(), step))
+            _print(True, "", document(error(1418, failure.format_message(), next_step=step)))
         else:
             failure.show()
         return failure.exit_code
     if isinstance(failure, UnicodeEncodeError):
         reason = f"this locale cannot write {failure.object!r} as {failure.encoding}"
         step = "Set PYTHONUTF8=1, or a locale such as LC_ALL=C.UTF-8"
-        _print(as_json, f"error 1418 {CODES[1418]}: {reason}. {step}", _document(1418, reason, step))
+        _print(as_json, f"error 1418 {CODES[1418]}: {reason}. {step}", document(error(1418, reason, next_step=step)))
         return FAILED
     reason = f"unexpected {type(failure).__name__}: {failure}"
     step = "Run it again with OMS_DEBUG=1 to see the traceback"
-    _print(as_json, f"error 1500 {CODES[1500]}: {reason}. {step}", _document(1500, reason, step))
+    _print(as_json, f"error 1500 {CODES[1500]}: {reason}. {step}", document(error(1500, reason, next_step=step)))
     return FAILED
 
 
 def document(failure: OMSRuntimeException) -> dict[str, Any]:
     """An error as a JSON document."""
-    return _document(failure.code, failure.reason, failure.next_step, failure.field)
-
-
-def _document(code: int, reason: str, next_step: str, field: str | None = None) -> dict[str, Any]:
-    meaning = CODES.get(code, "unknown code")
-    return {"error": {"code": code, "meaning": meaning, "reason": reason, "next_step": next_step, "field": field}}
+    return {
+        "error": {
+            "code": failure.code,
+            "meaning": CODES.get(failure.code, "unknown code"),
+            "kind": failure.kind,
+            "reason": failure.reason,
+            "next_step": failure.next_step,
+            "field": failure.field,
+        }
+    }
 
 
 def _print(as_json: bool, text: str, parts: dict[str, Any]) -> None:

@@ -70,9 +70,7 @@ def from_line(line: bytes, number: int, queue: str) -> Message:
 
 def at_line(failure: OMSRuntimeException, number: int) -> OMSRuntimeException:
     """Add the line number to an error."""
-    return type(failure)(
-        failure.code, f"line {number}: {failure.reason}", next_step=failure.next_step, field=failure.field
-    )
+    return failure.located(f"line {number}")
 
 
 def _standard(line: dict[str, Any], queue: str) -> dict[str, Any]:

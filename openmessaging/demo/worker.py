@@ -23,7 +23,7 @@ import msgspec
 from openmessaging import blocking as oms
 from openmessaging.demo.data import Flight, read
 from openmessaging.demo.report import Failed, Finished, Opened, Plan, Received, Report, Sent
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import Code, OMSRuntimeException
 
 GROUP = "delays"
 MEMBERS = 3
@@ -141,7 +141,7 @@ def _acknowledge(consumer: oms.PullConsumer, messages: list[oms.ReceivedMessage]
     try:
         consumer.ack(messages)
     except OMSRuntimeException as failure:
-        if failure.code != 1418:  # 1418: the lease ended during an outage, and the flights come again
+        if failure.code != Code.BAD_PARAMETER:  # 1418: the lease ended during an outage, and the flights come again
             raise
 
 

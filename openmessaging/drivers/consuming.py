@@ -25,7 +25,7 @@ import msgspec
 from openmessaging.drivers.connecting import RECONNECT_TIMEOUT
 from openmessaging.drivers.mapping import is_expired, packed
 from openmessaging.model import dead_letter
-from openmessaging.model.errors import OMSRuntimeException, error, unsupported
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error, unsupported
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Delivery, SubscriptionSpec
 
@@ -274,7 +274,9 @@ class ForeignSubscription:
         lease = self._active_lease(lease_id)
         if lease.lost and (offsets is None or not lease.lost.isdisjoint(offsets)):
             reason = f"messages of lease {lease_id} went to another consumer of group {self._spec.group}"
-            raise error(1418, reason, next_step="They are redelivered to it", field="receipt")
+            raise error(
+                1418, reason, next_step="They are redelivered to it", field="receipt", kind=ErrorKind.REBALANCED
+            )
         if offsets is None:
             messages, lease.left = list(lease.left.values()), {}
         else:
@@ -470,7 +472,7 @@ class PushedSource:
                 self._wake.set()  # try again
         except OMSRuntimeException as failure:
             self._down_since = self._down_since or self._loop.time()
-            if failure.code != 1503 or self._loop.time() - self._down_since > RECONNECT_TIMEOUT:
+            if failure.code != Code.SERVICE_NOT_AVAILABLE or self._loop.time() - self._down_since > RECONNECT_TIMEOUT:
                 raise
 
     def _deliver(self, message: Received) -> None:

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
 from openmessaging.model.batch import encode_own
-from openmessaging.model.errors import OMSRuntimeException, error, unsupported
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error, unsupported
 from openmessaging.model.message import Record
 from openmessaging.model.spi import (
     Capability,
@@ -197,7 +197,7 @@ class PartialDriver:
 
 def closed() -> OMSRuntimeException:
     """Build the error for a call on a closed driver."""
-    return error(1503, "the access point is closed", next_step="Connect again")
+    return error(1503, "the access point is closed", next_step="Connect again", kind=ErrorKind.CLOSED)
 
 
 def check_partition(queue: str, partition: int, count: int) -> None:

@@ -7,7 +7,7 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, TypeVar
 
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.storage.interface import AppendHook, AppendResult, StoredEntry
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ class LeaderStorage:
             if not (self.active and replica.core.writable):
                 raise replica.not_leader()
             if self._closed:
-                raise error(1501, f"the log in {replica.directory} is closed")
+                raise error(1501, f"the log in {replica.directory} is closed", kind=ErrorKind.CLOSED)
             try:
                 result = self.log.append(parts, reserved=reserved, hook=hook)
             except OMSRuntimeException as failure:

@@ -16,7 +16,7 @@ from openmessaging.ledger.leader_storage import LeaderStorage
 from openmessaging.ledger.node import Node
 from openmessaging.ledger.state_machine import Applier, StateMachine
 from openmessaging.ledger.status import Status
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.model.limits import MAX_ENTRY_BYTES
 from openmessaging.storage.interface import EntryKind, StoredEntry
 from openmessaging.storage.log import Log
@@ -336,7 +336,7 @@ class Ledger:
 
     def _check_open(self) -> None:
         if self._closed:
-            raise error(1503, f"node {self.node} is closed", next_step="Open it again")
+            raise error(1503, f"node {self.node} is closed", next_step="Open it again", kind=ErrorKind.CLOSED)
 
 
 def _check_body(body: bytes) -> None:

@@ -29,7 +29,7 @@ from openmessaging.ledger.messages import Damaged, Envelope, OtherCluster, Snaps
 from openmessaging.ledger.raft import Append, AppendReply, Core, DiskState, Heartbeat, Refused, Role, Settings, Vote
 from openmessaging.ledger.raft_log import RaftLog, snapshot_index
 from openmessaging.ledger.status import Status, members_of, role_of, waiting_for
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.storage.files import failed
 from openmessaging.storage.log import Log
 from openmessaging.storage.segment.writer import NO_SPACE
@@ -646,7 +646,7 @@ class Replica:
 
 def _with_refill(failure: OMSRuntimeException) -> OMSRuntimeException:
     """Damage with the next step for a member: repairing its log would drop entries that it has acknowledged."""
-    if failure.code != 1501 or isinstance(failure.__cause__, OSError):
+    if failure.code != Code.STORAGE_SERVICE_ERROR or isinstance(failure.__cause__, OSError):
         return failure
     return error(1501, failure.reason, next_step=REFILL)
 

@@ -24,7 +24,7 @@ import google_crc32c
 import msgspec
 
 from openmessaging.model.compression import compress, decompress
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.model.limits import BATCH_BYTES, MAX_BATCH_BYTES
 from openmessaging.model.message import Record
 from openmessaging.model.timing import expires_ms
@@ -434,4 +434,6 @@ def divided(batch: Batch) -> list[Batch]:
 
 def damaged(what: str) -> OMSRuntimeException:
     """The error for a corrupt batch."""
-    return OMSRuntimeException(1501, f"damaged batch: {what}", next_step="Run `oms store verify`")
+    return OMSRuntimeException(
+        1501, f"damaged batch: {what}", next_step="Run `oms store verify`", kind=ErrorKind.DAMAGED
+    )

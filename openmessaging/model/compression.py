@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, OMSUnsupportException, error
 
 NONE, ZSTD, LZ4 = 0, 1, 2
 KINDS: dict[str, int] = {"none": NONE, "zstd": ZSTD, "lz4": LZ4}
@@ -130,4 +130,6 @@ def _too_long(limit: int) -> OMSRuntimeException:
 
 
 def _damaged(what: str) -> OMSRuntimeException:
-    return OMSRuntimeException(1501, f"damaged batch: {what}", next_step="Run `oms store verify`")
+    return OMSRuntimeException(
+        1501, f"damaged batch: {what}", next_step="Run `oms store verify`", kind=ErrorKind.DAMAGED
+    )

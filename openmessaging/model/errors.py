@@ -1,6 +1,6 @@
-"""The exceptions and codes of the standard.
+"""The exceptions of the standard.
 
-    OMSRuntimeException                 root; `code` is always one of the table below
+    OMSRuntimeException                 root; `code` is a `Code`, `kind` an `ErrorKind`
     ├── OMSSecurityException            no authority (1401, 1403)
     ├── OMSMessageFormatException       a message or an attribute that cannot be accepted (1402, 1411-1413, 1400)
     ├── OMSTimeOutException             no answer in time (1410, 1504)
@@ -15,39 +15,10 @@ from __future__ import annotations
 
 from typing import Self
 
-CODES: dict[int, str] = {
-    1101: "unsupported version",
-    1200: "success",
-    1400: "bad request",
-    1401: "unauthorized",
-    1402: "message body required",
-    1403: "forbidden",
-    1404: "destination not found",
-    1405: "namespace not found",
-    1406: "destination already exists",
-    1407: "namespace already exists",
-    1408: "consumer id already exists",
-    1409: "producer id already exists",
-    1410: "request timeout",
-    1411: "message attributes too large",
-    1412: "message header too large",
-    1413: "message body too large",
-    1414: "no new message found",
-    1415: "maximum of topics reached",
-    1416: "maximum of queues reached",
-    1417: "maximum of namespaces reached",
-    1418: "bad parameter",
-    1500: "server error",
-    1501: "storage service error",
-    1502: "storage service busy",
-    1503: "service not available",
-    1504: "flush to disk timed out",
-    10000: "cannot build an access point",
-    10001: "access point URL illegal",
-    10002: "implementation version illegal",
-    10003: "implementation version not compatible with the specification's",
-}
-"""Every code of the standard with its meaning."""
+from openmessaging.model.error_codes import CODES as CODES
+from openmessaging.model.error_codes import Code as Code
+from openmessaging.model.error_codes import ErrorKind as ErrorKind
+from openmessaging.model.error_codes import implied_kind
 
 RETRYABLE = frozenset({1410, 1502, 1503, 1504})
 """Codes after which the same call may succeed later without a change."""
@@ -60,26 +31,39 @@ class OMSRuntimeException(Exception):
     """Base class of all exceptions of this library.
 
     Args:
-        code: one of `CODES`.
+        code: the number of a `Code`.
         reason: what was wrong, with the value or the name.
         next_step: what to do about it, a short sentence.
         field: the header, property or parameter that was wrong, if one was.
+        kind: the cause, for programs. By default it follows from the code, the class and the field.
     """
 
-    def __init__(self, code: int, reason: str, *, next_step: str = "", field: str | None = None) -> None:
+    def __init__(
+        self, code: int, reason: str, *, next_step: str = "", field: str | None = None, kind: ErrorKind | None = None
+    ) -> None:
+        if isinstance(code, Code):
+            code = code.value
         Exception.__init__(self, code, reason)  # not that of OSError, which takes the code for an errno
         self.code = code
         self.reason = reason
         self.next_step = next_step
         self.field = field
+        self.kind = kind or implied_kind(code, self.standard_class().__name__, field)
 
     def __str__(self) -> str:
         text = f"{self.code} {CODES.get(self.code, 'unknown code')}: {self.reason}"
         return f"{text}. {self.next_step}" if self.next_step else text
 
+    @classmethod
+    def standard_class(cls) -> type[OMSRuntimeException]:
+        """This class, or the nearest of its bases that the standard has."""
+        return next(each for each in cls.__mro__ if each.__module__ == __name__)
+
     def located(self, place: str) -> Self:
         """Return a copy of the error with a location before its reason."""
-        return type(self)(self.code, f"{place}: {self.reason}", next_step=self.next_step, field=self.field)
+        copy = type(self)(self.code, f"{place}: {self.reason}", next_step=self.next_step, field=self.field)
+        copy.kind = self.kind  # users' subclasses may not take it as an argument
+        return copy
 
     @property
     def retryable(self) -> bool:
@@ -133,9 +117,11 @@ _CLASSES: dict[int, type[OMSRuntimeException]] = {
 }
 
 
-def error(code: int, reason: str, *, next_step: str = "", field: str | None = None) -> OMSRuntimeException:
+def error(
+    code: int, reason: str, *, next_step: str = "", field: str | None = None, kind: ErrorKind | None = None
+) -> OMSRuntimeException:
     """The exception of the class that belongs to a code."""
-    return _CLASSES.get(code, OMSRuntimeException)(code, reason, next_step=next_step, field=field)
+    return _CLASSES.get(code, OMSRuntimeException)(code, reason, next_step=next_step, field=field, kind=kind)
 
 
 def bad_format(field: str, reason: str, *, next_step: str = "") -> OMSMessageFormatException:

@@ -16,7 +16,7 @@ from typing import Any, Protocol, TypeVar, overload
 import msgspec
 
 from openmessaging.model.batch import AT_MOST_ONCE, OWN_IDS, SINGLE_BYTES, BatchHeader, damaged, decode_one, opened
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
 from openmessaging.model.message import Record
 from openmessaging.model.replay import DecodedDelivery, VerifiedDelivery, contents
 from openmessaging.model.spi import Delivery
@@ -274,7 +274,7 @@ class Lease:
                 try:
                     self.settler.release(self.id, back)
                 except OMSRuntimeException as failure:
-                    if failure.code not in (1404, 1418, 1503):
+                    if failure.code not in (Code.DESTINATION_NOT_FOUND, Code.BAD_PARAMETER, Code.SERVICE_NOT_AVAILABLE):
                         raise
 
     def extend(self, offset: int, seconds: float) -> None:
@@ -366,7 +366,13 @@ def offsets_of(delivery: Delivery) -> range:
 
 
 def _settled(how: str) -> OMSRuntimeException:
-    return error(1418, f"the message was {how} before", next_step="Settle each delivery once", field="receipt")
+    return error(
+        1418,
+        f"the message was {how} before",
+        next_step="Settle each delivery once",
+        field="receipt",
+        kind=ErrorKind.BAD_ARGUMENT,
+    )
 
 
 _split: Any = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
@@ -437,4 +443,6 @@ class MessageReceipt(msgspec.Struct, frozen=True, array_like=True):
             return msgspec.msgpack.decode(data, type=cls)
         except (TypeError, ValueError, binascii.Error, msgspec.MsgspecError) as cause:
             step = "Use the text of `str(message.receipt)`"
-            raise error(1418, f"{text!r} is no receipt", next_step=step, field="receipt") from cause
+            raise error(
+                1418, f"{text!r} is no receipt", next_step=step, field="receipt", kind=ErrorKind.BAD_ARGUMENT
+            ) from cause

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Protocol
 
-from openmessaging.model.errors import error
+from openmessaging.model.errors import ErrorKind, error
 from openmessaging.model.timing import Seconds, seconds
 from openmessaging.runtime.lease import Lease, MessageReceipt
 
@@ -56,7 +56,9 @@ class ListenerContext:
             if message.receipt == receipt:
                 return message
         step = "Acknowledge messages of this call only"
-        raise error(1418, "the receipt belongs to another call", next_step=step, field="receipt")
+        raise error(
+            1418, "the receipt belongs to another call", next_step=step, field="receipt", kind=ErrorKind.BAD_ARGUMENT
+        )
 
 
 class Reject(Exception):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import sys
 
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 
 logger = logging.getLogger("openmessaging.server")
 RESERVE = 256
@@ -87,4 +87,9 @@ def check_memory() -> None:
 def full(count: int) -> OMSRuntimeException:
     """Build the error for a client over the connection limit."""
     step = "Try again later, or another host; the server's log explains how to raise the limit"
-    return error(1503, f"{count:,} clients are connected, and there is no room for more", next_step=step)
+    return error(
+        1503,
+        f"{count:,} clients are connected, and there is no room for more",
+        next_step=step,
+        kind=ErrorKind.LIMIT_REACHED,
+    )

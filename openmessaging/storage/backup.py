@@ -16,7 +16,7 @@ import google_crc32c
 import msgspec
 
 from openmessaging.model.backup import STATE, USERS_FILE, BackupPlan
-from openmessaging.model.errors import error
+from openmessaging.model.errors import ErrorKind, error
 from openmessaging.storage.files import contents, replace_whole, write_whole
 from openmessaging.storage.recovery import scan, segment_read
 from openmessaging.storage.segment.format import SEGMENT_HEADER_BYTES, newer_format, segment_name
@@ -98,7 +98,10 @@ def read_manifest(disk: Disk, directory: str) -> Manifest | None:
     except (msgspec.DecodeError, LookupError, TypeError):
         pass
     raise error(
-        1501, f"the backup is damaged: {path} fails its checksum", next_step="Take another copy, or an older one"
+        1501,
+        f"the backup is damaged: {path} fails its checksum",
+        next_step="Take another copy, or an older one",
+        kind=ErrorKind.DAMAGED,
     )
 
 
@@ -214,6 +217,7 @@ def _check_entries(file: File, path: str, before: Part, part: Part) -> None:
             1501,
             text + kept,
             next_step="Skip the damaged messages: oms store mend; earlier backups are as they were",
+            kind=ErrorKind.DAMAGED,
         )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterator
 
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.storage.interface import EntryBatch
 from openmessaging.storage.segment.format import ENTRY, ENTRY_HEADER_BYTES, KINDS, TAIL_AT, crc_extend
 
@@ -62,4 +62,4 @@ def new_entries(batch: EntryBatch, next_index: int, next_position: int) -> Itera
 
 def _damaged(index: int) -> OMSRuntimeException:
     step = "If it happens again, run `oms store verify` on the node that sent it"
-    return error(1501, f"entry {index} arrived damaged", next_step=step)
+    return error(1501, f"entry {index} arrived damaged", next_step=step, kind=ErrorKind.DAMAGED)

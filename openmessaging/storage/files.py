@@ -8,7 +8,7 @@ from typing import TypeVar
 import google_crc32c
 import msgspec
 
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.system.disk import Disk
 
 Record = TypeVar("Record", bound=msgspec.Struct)
@@ -58,7 +58,9 @@ def read_record(disk: Disk, path: str, kind: type[Record]) -> Record | None:
     data = contents(disk, path)
     if len(data) <= 4 or google_crc32c.value(data[4:]) != int.from_bytes(data[:4], "big"):
         step = "Empty this node's directory so that its cluster refills it, or restore a backup"
-        raise error(1501, f"the store is damaged: {path}: its CRC does not match", next_step=step)
+        raise error(
+            1501, f"the store is damaged: {path}: its CRC does not match", next_step=step, kind=ErrorKind.DAMAGED
+        )
     try:
         return msgspec.msgpack.decode(data[4:], type=kind)
     except msgspec.DecodeError as failure:

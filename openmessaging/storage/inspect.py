@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
 from openmessaging.storage.files import read_record
 from openmessaging.storage.history import HISTORY, SavedHistory
 from openmessaging.storage.index import ENTRY_BYTES, HEADER_BYTES, check_header, entry_is_whole, entry_seed
@@ -99,7 +99,9 @@ def info(directory: str, disk: Disk | None = None) -> StoreInfo:
     logs = log_directory(directory, disk)
     segments, findings = segments_of(disk, logs)
     if findings:
-        raise error(1501, f"{findings[0].path}: {findings[0].what}", next_step="Run `oms store verify`")
+        raise error(
+            1501, f"{findings[0].path}: {findings[0].what}", next_step="Run `oms store verify`", kind=ErrorKind.DAMAGED
+        )
     mark = read_clean(disk, directory)
     infos = [
         SegmentInfo(segment.base_index, segment.base_position, read.end - segment.base_position, segment.path)
@@ -172,7 +174,7 @@ def dump(directory: str, disk: Disk | None = None) -> Iterator[DumpEntry]:
 
 def _damage(failure: OMSRuntimeException) -> str:
     """The reason of a damage error. Re-raises 1101: a newer format is not damage."""
-    if failure.code == 1101:
+    if failure.code == Code.UNSUPPORTED_VERSION:
         raise failure
     return failure.reason
 

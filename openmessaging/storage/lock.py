@@ -8,7 +8,7 @@ import socket
 import sys
 from typing import Any
 
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.system.clock import Clock, SystemClock
 from openmessaging.system.fork import keep_private
 
@@ -106,4 +106,4 @@ def _held(directory: str, path: str) -> OMSRuntimeException:
         own = said.get("pid") == os.getpid() and said.get("host") == socket.gethostname()
         who = f"process {said.get('pid')} on host {said.get('host')}" + (" (this process)" if own else "")
     next_step = "Stop that process, or choose another directory; a lock of a dead process frees itself"
-    return error(1503, f"the store {directory} is in use by {who}", next_step=next_step)
+    return error(1503, f"the store {directory} is in use by {who}", next_step=next_step, kind=ErrorKind.LOCKED)

@@ -16,7 +16,7 @@ from itertools import pairwise
 
 import msgspec
 
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.model.limits import MAX_ENTRY_BYTES
 from openmessaging.storage.batch import new_entries, whole_entries
 from openmessaging.storage.cache import BLOCK_BYTES, TAIL_BYTES, BlockCache, OpenFiles
@@ -427,7 +427,7 @@ class Log:
 
     def _check_writable(self) -> None:
         if self._closed:
-            raise error(1501, f"the log in {self._directory} is closed")
+            raise error(1501, f"the log in {self._directory} is closed", kind=ErrorKind.CLOSED)
         if self._poison is not None:
             raise self._poisoned()
 
@@ -443,7 +443,9 @@ class Log:
             if reserved and version == self._active.version and self._position + taken <= self._active.hard_end:
                 return
             if failure.errno in NO_SPACE:
-                raise error(1501, f"the disk of {self._directory} is full", next_step=_NO_SPACE_STEP) from failure
+                raise error(
+                    1501, f"the disk of {self._directory} is full", next_step=_NO_SPACE_STEP, kind=ErrorKind.DISK_FULL
+                ) from failure
             reason = f"cannot create a segment in {self._directory}: {failure.strerror or failure}"
             raise error(1501, reason, next_step="Check the disk and the directory's permissions") from failure
 

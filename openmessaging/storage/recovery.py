@@ -12,7 +12,7 @@ from itertools import pairwise
 import google_crc32c
 import msgspec
 
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.storage.files import failed, read_record, replace_whole, write_record
 from openmessaging.storage.history import HISTORY, History, SavedHistory
 from openmessaging.storage.segment.format import (
@@ -319,7 +319,12 @@ def _history(disk: Disk, opened: Opened, saved: SavedHistory | None) -> History:
         if saved is None or (header is not None and header.term != history.term_at(last)):
             what = "is missing" if saved is None else "does not belong to this log"
             step = "Empty this node's directory so that its cluster refills it, or restore a backup"
-            raise error(1501, f"the store is damaged: {os.path.join(opened.root, HISTORY)} {what}", next_step=step)
+            raise error(
+                1501,
+                f"the store is damaged: {os.path.join(opened.root, HISTORY)} {what}",
+                next_step=step,
+                kind=ErrorKind.DAMAGED,
+            )
     if saved is not None and history != saved.history:
         save_history(disk, opened.root, history)
     return history

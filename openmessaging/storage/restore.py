@@ -8,7 +8,7 @@ from collections.abc import Callable
 import msgspec
 
 from openmessaging.model.backup import USERS_FILE
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
 from openmessaging.storage.backup import (
     MANIFEST,
     PIECE_BYTES,
@@ -119,7 +119,9 @@ def _restore_part(
     try:
         segment = load_segment(file, path)
     except OMSRuntimeException as failure:
-        raise failure if failure.code == 1101 else _damaged(path, failure.reason, part.base_position) from failure
+        raise (
+            failure if failure.code == Code.UNSUPPORTED_VERSION else _damaged(path, failure.reason, part.base_position)
+        ) from failure
     end = part.base_position + part.size_bytes - SEGMENT_HEADER_BYTES
     read = segment_read(file, segment, end)
     if (segment.base_position, segment.base_index) != (part.base_position, part.base_index):
@@ -177,10 +179,10 @@ def _restore_state(disk: Disk, backup: str, target: str, manifest: Manifest, ind
             problems.append(f"{path}: {problem}")
     if manifest.first_index >= 0:
         step = "Take another copy of the backup, or an older one"
-        raise error(1501, f"the backup is damaged: {'; '.join(problems)}", next_step=step)
+        raise error(1501, f"the backup is damaged: {'; '.join(problems)}", next_step=step, kind=ErrorKind.DAMAGED)
 
 
 def _damaged(path: str, what: str, position: int, index: int | None = None) -> OMSRuntimeException:
     place = f"position {position}" + ("" if index is None else f", index {index}")
     step = "Take another copy of the backup; `--to` an earlier point leaves this out"
-    return error(1501, f"the backup is damaged: {path} at {place}: {what}", next_step=step)
+    return error(1501, f"the backup is damaged: {path} at {place}: {what}", next_step=step, kind=ErrorKind.DAMAGED)

@@ -16,7 +16,7 @@ from itertools import accumulate
 
 import msgspec
 
-from openmessaging.model.errors import error
+from openmessaging.model.errors import ErrorKind, error
 from openmessaging.storage import snapshot
 from openmessaging.storage.files import contents, failed, read_record, write_record
 from openmessaging.storage.history import History
@@ -237,7 +237,12 @@ class Download:
         name = self.files.files[number].name
         path, size = self._path(name), len(piece.data)
         if size > left or piece.crc != self._stream.crc(piece.offset, piece.data):
-            raise error(1501, f"the piece at byte {at:,} of {path} arrived damaged", next_step="Send it again")
+            raise error(
+                1501,
+                f"the piece at byte {at:,} of {path} arrived damaged",
+                next_step="Send it again",
+                kind=ErrorKind.DAMAGED,
+            )
         if at == 0:
             self._check = SegmentCheck(f"the sender's {name}") if name.startswith("log/") else None
         try:

@@ -16,7 +16,9 @@ from typing import Any
 
 import msgspec
 
+from openmessaging.model.error_codes import implied_kind
 from openmessaging.model.errors import (
+    ErrorKind,
     OMSDestinationException,
     OMSMessageFormatException,
     OMSRuntimeException,
@@ -48,6 +50,7 @@ _CLASSES = {
         OMSUnsupportException,
     )
 }
+_KINDS: dict[str | None, ErrorKind] = {kind.value: kind for kind in ErrorKind}
 
 
 @cache
@@ -232,30 +235,34 @@ class Result(Body):
     value: msgspec.Raw
 
 
-class Refusal(Body):
+class Refusal(Body, omit_defaults=True):
     """An error response."""
 
     code: int
-    kind: str
-    """The name of the error's class."""
+    class_name: str
     reason: str
-    next_step: str = ""
-    field: str | None = None
+    # Defaults from these factories are not omitted, so the two fields are always written.
+    next_step: str = msgspec.field(default_factory=str)
+    field: str | None = msgspec.field(default_factory=lambda: None)
+    kind: str | None = None
+    """An `ErrorKind`; left out if it is the one that code, class and field imply."""
 
     @classmethod
     def of(cls, failure: BaseException) -> Refusal:
         """Convert an exception for the wire. Non-OMS exceptions become a server error without details."""
         if isinstance(failure, OMSRuntimeException):
-            return cls(failure.code, type(failure).__name__, failure.reason, failure.next_step, failure.field)
+            name = type(failure).__name__
+            stated = None if failure.kind == implied_kind(failure.code, name, failure.field) else failure.kind
+            return cls(failure.code, name, failure.reason, failure.next_step, failure.field, stated)
         if isinstance(failure, MemoryError):
             step = "Try later, or with less at once; its log says more"
             return cls(1502, "OMSRuntimeException", "the server has no memory left for this", step)
         return cls(1500, "OMSRuntimeException", "the server failed", "Check the server's log")
 
     def error(self) -> OMSRuntimeException:
-        """Rebuild the exception that the peer raised."""
-        found = _CLASSES.get(self.kind, OMSRuntimeException)
-        return found(self.code, self.reason, next_step=self.next_step, field=self.field)
+        """Rebuild the exception that the peer raised. A kind of a later version reads as the implied one."""
+        found = _CLASSES.get(self.class_name, OMSRuntimeException)
+        return found(self.code, self.reason, next_step=self.next_step, field=self.field, kind=_KINDS.get(self.kind))
 
 
 class Goaway(Body):

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
-from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
+from openmessaging.model.errors import Code, OMSDestinationException, OMSRuntimeException
 from openmessaging.model.replay import contents
 
 if TYPE_CHECKING:
@@ -132,7 +132,7 @@ class Relay:
                 sent = await self.send_pending()
             except OMSRuntimeException as failure:
                 sent, certain = 0, False
-                if failure.code == 1409:
+                if failure.code == Code.PRODUCER_ID_ALREADY_EXISTS:
                     logger.info("another relay has taken over %s", self.queue)
                     await self._stand_by()
                 else:

@@ -22,7 +22,7 @@ from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.plugins import explain
 from openmessaging.connectors.secrets import redact
 from openmessaging.connectors.validation import InvalidPipeline
-from openmessaging.model.errors import CODES, OMSRuntimeException, error
+from openmessaging.model.errors import CODES, Code, OMSRuntimeException, error
 from openmessaging.runtime.aio.access_point import AccessPoint, connect
 
 file_argument = click.argument("file", type=click.Path())
@@ -57,7 +57,13 @@ class Command(click.Command):
 
 def _report(failure: Exception, as_json: bool) -> None:
     if isinstance(failure, OMSRuntimeException):
-        found = error(failure.code, redact(failure.reason), next_step=redact(failure.next_step), field=failure.field)
+        found = error(
+            failure.code,
+            redact(failure.reason),
+            next_step=redact(failure.next_step),
+            field=failure.field,
+            kind=failure.kind,
+        )
         # Here 1406 means that the pipeline's state forbids the call; its usual wording would mislead.
         lines = [f"error {found}".replace(f"1406 {CODES[1406]}", "1406 conflict", 1)]
     elif isinstance(failure, InvalidPipeline):
@@ -105,7 +111,7 @@ async def systems(
         try:
             resolved, attributes, emulate = connection(where, create)
         except OMSRuntimeException as cause:
-            if cause.code == 10000 and not create:
+            if cause.code == Code.CANNOT_BUILD_AN_ACCESS_POINT and not create:
                 cause.next_step = "Give the --url on which the pipeline was run or applied"
             raise
         return connect(resolved, attributes, emulate=emulate)

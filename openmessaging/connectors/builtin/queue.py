@@ -13,7 +13,7 @@ from msgspec import Meta
 from openmessaging.connectors.converters.plain import BytesConverter, JsonConverter
 from openmessaging.connectors.interface import BadRecord, Checkpoint, ConnectException, Context, RetriableException
 from openmessaging.connectors.record import Record
-from openmessaging.model.errors import OMSMessageFormatException, OMSRuntimeException
+from openmessaging.model.errors import Code, OMSMessageFormatException, OMSRuntimeException
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.aio.access_point import AccessPoint, connect
@@ -167,5 +167,7 @@ def _classified() -> Iterator[None]:
     except OMSMessageFormatException as cause:
         raise ValueError(str(cause)) from cause
     except OMSRuntimeException as cause:
-        unreachable = cause.code == 10000 and not isinstance(cause.__cause__, ImportError | None)
+        unreachable = cause.code == Code.CANNOT_BUILD_AN_ACCESS_POINT and not isinstance(
+            cause.__cause__, ImportError | None
+        )
         raise (RetriableException if cause.retryable or unreachable else ConnectException)(str(cause)) from cause

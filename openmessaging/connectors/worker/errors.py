@@ -17,7 +17,7 @@ from openmessaging.connectors.interface import ConnectException, RetriableExcept
 from openmessaging.connectors.pipeline import Errors, Stage
 from openmessaging.connectors.secrets import redact
 from openmessaging.connectors.worker.status import State, TaskStatus
-from openmessaging.model.errors import OMSMessageFormatException, OMSRuntimeException
+from openmessaging.model.errors import Code, OMSMessageFormatException, OMSRuntimeException
 from openmessaging.model.settings import Backoff
 
 T = TypeVar("T")
@@ -139,7 +139,7 @@ def is_outage(failure: BaseException) -> bool:
 
 def is_refusal(failure: OMSRuntimeException) -> bool:
     """Whether the broker has refused a send because of one of its messages."""
-    return isinstance(failure, OMSMessageFormatException) or failure.code in (1400, 1418)
+    return isinstance(failure, OMSMessageFormatException) or failure.code in (Code.BAD_REQUEST, Code.BAD_PARAMETER)
 
 
 def is_fatal(failure: BaseException) -> bool:

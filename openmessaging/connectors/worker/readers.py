@@ -14,7 +14,7 @@ from openmessaging.connectors.interface import RetriableException
 from openmessaging.connectors.worker import queues
 from openmessaging.connectors.worker.sender import Sender
 from openmessaging.connectors.worker.task import Task
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.message import Message, partition_of_key
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage
@@ -86,7 +86,7 @@ class GroupReader:
         try:
             await self._sender.settle(self._consumer, messages, letters)
         except OMSRuntimeException as failure:
-            if failure.code == 1418 and (failure.field == "receipt" or not letters):
+            if failure.code == Code.BAD_PARAMETER and (failure.field == "receipt" or not letters):
                 raise RetriableException(f"the broker has taken back a batch: {failure.reason}") from failure
             raise
         del self._held[: len(messages)]

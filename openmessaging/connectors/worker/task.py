@@ -22,7 +22,7 @@ from openmessaging.connectors.worker.errors import ErrorHandler, Stopped, descri
 from openmessaging.connectors.worker.member import Member
 from openmessaging.connectors.worker.status import State, TaskStatus
 from openmessaging.connectors.worker.transforms import Condition, Transforms
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import Code, OMSRuntimeException
 
 GRACE = 30.0
 """Seconds that a stopping task gets to finish its batch."""
@@ -150,7 +150,7 @@ class Task(ABC):
         except (Exception, SystemExit, asyncio.CancelledError) as failure:
             if isinstance(failure, asyncio.CancelledError) and self._running.cancelling():
                 raise
-            if isinstance(failure, OMSRuntimeException) and failure.code == 1409:
+            if isinstance(failure, OMSRuntimeException) and failure.code == Code.PRODUCER_ID_ALREADY_EXISTS:
                 self.fenced = True
             else:
                 self.failure, state, text = failure, State.FAILED, describe(failure)

@@ -19,7 +19,7 @@ from openmessaging.drivers.mapping import unpacked
 from openmessaging.drivers.partial import Outcome, PartialDriver, check_partition, check_spec, check_start, put_singly
 from openmessaging.model import dead_letter
 from openmessaging.model.destination import DEFAULT_NAMESPACE, split_name
-from openmessaging.model.errors import OMSRuntimeException, error, unsupported
+from openmessaging.model.errors import Code, OMSRuntimeException, error, unsupported
 from openmessaging.model.message import Record
 from openmessaging.model.spi import (
     Capability,
@@ -99,7 +99,7 @@ class AmqpDriver(PartialDriver):
         """Send all messages and wait for their outcomes. A batch fails if any of its messages does."""
         outcomes = await put_singly(batches, self._messages, self._publisher.publish)
         for batch, outcome in zip(batches, outcomes, strict=True):
-            if isinstance(outcome, OMSRuntimeException) and outcome.code == 1404:
+            if isinstance(outcome, OMSRuntimeException) and outcome.code == Code.DESTINATION_NOT_FOUND:
                 self._counts.pop(batch.destination, None)
         return outcomes
 

@@ -26,7 +26,7 @@ from openmessaging.drivers.embedded.endpoint import open_endpoint, read_endpoint
 from openmessaging.drivers.embedded.sharing_server import SharingServer
 from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.model.access_point import AccessPoint, operation_timeout
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
 from openmessaging.model.spi import Driver
 from openmessaging.storage.lock import StoreLock
 from openmessaging.wire.bodies import software
@@ -136,7 +136,7 @@ class EmbeddedFactory:
         if shared.store is None:
             self._release(shared)
             StoreLock.acquire(shared.key).release()  # raises an error that names the owner
-            raise error(1503, f"{shared.key} was in use until now", next_step="Try again")
+            raise error(1503, f"{shared.key} was in use until now", next_step="Try again", kind=ErrorKind.LOCKED)
         if shared.store.maintenance.disk_log is not None:  # a server reports disk problems itself
             shared.store.maintenance.disk_log.stop()
         return self._driver(shared, shared.store)
@@ -164,7 +164,7 @@ class EmbeddedFactory:
         try:
             shared.hold()
         except OMSRuntimeException as failure:
-            if failure.code != 1503:
+            if failure.code != Code.SERVICE_NOT_AVAILABLE:
                 raise
             address = read_endpoint(shared.key)
             if address is not None:
@@ -180,7 +180,7 @@ class EmbeddedFactory:
                 try:
                     shared.hold()
                 except OMSRuntimeException as failure:
-                    if failure.code != 1503:
+                    if failure.code != Code.SERVICE_NOT_AVAILABLE:
                         raise
                 else:
                     logger.info("this process now owns %s", shared.key)
@@ -252,7 +252,12 @@ def _options_conflict(who: str, what: str) -> OMSRuntimeException:
 
 def _forked(directory: str) -> OMSRuntimeException:
     step = "Create producers and consumers in the child: they use the store through the parent"
-    return error(1503, f"{directory} was opened by the parent of this process, before the fork", next_step=step)
+    return error(
+        1503,
+        f"{directory} was opened by the parent of this process, before the fork",
+        next_step=step,
+        kind=ErrorKind.CLOSED,
+    )
 
 
 async def _in_thread(work: Callable[[], T], undo: Callable[[T], object] = lambda _: None) -> T:

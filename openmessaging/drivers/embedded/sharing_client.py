@@ -12,7 +12,7 @@ from openmessaging.drivers.embedded.handshake import authenticate_as_client
 from openmessaging.drivers.oms.channel import CONNECT_SHARE, Channel
 from openmessaging.drivers.oms.driver import OmsDriver
 from openmessaging.drivers.oms.link import Link, hello
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
 from openmessaging.storage.lock import holder
 
 MAX_PAUSE = 0.05
@@ -57,9 +57,9 @@ async def open_client(
         try:
             await channel.open()
         except OMSRuntimeException as cause:
-            if cause.code == 1101:
+            if cause.code == Code.UNSUPPORTED_VERSION:
                 raise error(1101, f"{_owner(directory)} has {directory} open: {cause.reason}") from cause
-            if cause.code != 1410:
+            if cause.code != Code.REQUEST_TIMEOUT:
                 raise
             failure: BaseException = cause
         except OSError as cause:
@@ -131,4 +131,4 @@ def _unreachable(directory: str, remote: bool) -> OMSRuntimeException:
     else:
         text = f"the store {directory} is in use by {_owner(directory)}, which does not answer"
         step = "Check whether it is suspended or busy; ending it frees the store"
-    return error(1503, text, next_step=step)
+    return error(1503, text, next_step=step, kind=ErrorKind.LOCKED)

@@ -18,7 +18,7 @@ from openmessaging.broker.receiving.in_flight import counted_offsets
 from openmessaging.broker.runner import Runner
 from openmessaging.broker.store import Store
 from openmessaging.broker.wakeups import Wake
-from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSDestinationException, OMSRuntimeException, error
 from openmessaging.model.limits import MAX_BODY_BYTES
 from openmessaging.model.replay import Refused
 from openmessaging.model.rpc import RequestSink, ServiceInfo, no_responders
@@ -102,7 +102,13 @@ class BlockingEmbeddedDriver(Admin, BackupAdmin):
             subscription = settlement.subscription
             if getattr(subscription, "runner", None) is not self.runner:
                 step = "Acknowledge it with its consumer, after the transaction"
-                raise error(1418, "a message that was received elsewhere", next_step=step, field="receipt")
+                raise error(
+                    1418,
+                    "a message that was received elsewhere",
+                    next_step=step,
+                    field="receipt",
+                    kind=ErrorKind.BAD_ARGUMENT,
+                )
             group: Group = subscription.group  # type: ignore[attr-defined] # both embedded subscriptions have it
             found.append(Settled(group.id, settlement.lease_id, settlement.offsets, settlement.passage))
         return found

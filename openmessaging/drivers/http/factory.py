@@ -16,7 +16,7 @@ from openmessaging.drivers.oms.driver import OmsDriver
 from openmessaging.drivers.oms.factory import CONNECT_TIMEOUT, connect
 from openmessaging.drivers.oms.link import Link
 from openmessaging.model.access_point import AccessPoint
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.transport.credentials import check_cleartext, key_of, tls_of
 from openmessaging.transport.tunnel import Tunnel
 from openmessaging.wire import Hello
@@ -147,7 +147,7 @@ class _Dial:
         try:
             return await self._opened(link, first, session, self._transports.WebSocket(socket))
         except (ConnectionError, OMSRuntimeException) as cause:
-            if isinstance(cause, OMSRuntimeException) and cause.code != 1410:
+            if isinstance(cause, OMSRuntimeException) and cause.code != Code.REQUEST_TIMEOUT:
                 raise
             raise Blocked(f"it opened, but no data arrived: {cause}") from cause
 

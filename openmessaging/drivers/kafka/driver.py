@@ -21,7 +21,7 @@ from openmessaging.drivers.kafka.source import KafkaSource, Member
 from openmessaging.drivers.kafka.topics import NAMING, Topic, Topics, config_of
 from openmessaging.drivers.partial import PartialDriver, check_spec, closed
 from openmessaging.model.batch import encode_own
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.message import Record
 from openmessaging.model.spi import (
     Capability,
@@ -219,7 +219,7 @@ class KafkaDriver(PartialDriver):
         try:
             await self._groups.commit(spec.group, positions)
         except OMSRuntimeException as failure:
-            if failure.code != 1400:  # the group has active members, so `starts` applies on assignment
+            if failure.code != Code.BAD_REQUEST:  # the group has active members, so `starts` applies on assignment
                 raise
         return starts
 

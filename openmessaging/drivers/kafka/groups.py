@@ -16,7 +16,7 @@ from openmessaging.drivers.kafka.reader import Reader
 from openmessaging.drivers.kafka.topics import NAMING, Topic, Topics, awaited, native_name
 from openmessaging.model.dead_letter import queue_of
 from openmessaging.model.destination import split_name
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import GroupConfig, GroupInfo
 from openmessaging.system.threads import in_thread
 
@@ -100,7 +100,7 @@ class Groups:
         try:
             await self._ask(group, move)
         except OMSRuntimeException as failure:
-            if failure.code != 1418:
+            if failure.code != Code.BAD_PARAMETER:
                 raise
             step = "Stop them first: Kafka moves only groups without consumers"
             raise error(1400, f"group {group!r} has consumers", next_step=step) from failure

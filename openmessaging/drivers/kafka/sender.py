@@ -24,7 +24,7 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 from openmessaging.drivers.kafka.failures import translate_error
 from openmessaging.drivers.kafka.records import natives
 from openmessaging.drivers.kafka.topics import Topic
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.spi import Done, Durability, OutgoingBatch, Placement
 from openmessaging.system.threads import in_thread
 
@@ -186,7 +186,7 @@ class Sender:
                 pending.done(pending.placement, None)
             else:
                 failure = translate_error(pending.failure, pending.destination)
-                if failure.code == 1404:
+                if failure.code == Code.DESTINATION_NOT_FOUND:
                     self._missing(pending.destination)
                 pending.done(None, failure)
         if self._empty is not None and not self._flying and not self._empty.done():

@@ -22,7 +22,7 @@ from openmessaging.drivers.kafka.feed import Feed
 from openmessaging.drivers.kafka.membership import Broadcast, Membership
 from openmessaging.drivers.kafka.offsets import OffsetTracker
 from openmessaging.drivers.kafka.topics import Topic
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 
 COMMIT_WITHIN = 30.0
 """How long a commit is retried while the broker is unreachable, in seconds."""
@@ -230,7 +230,13 @@ class KafkaSource:
             raise failure
         if lost:
             step = "Another consumer gets these messages again"
-            raise error(1418, f"partitions {lost} went to another consumer", next_step=step, field="receipt")
+            raise error(
+                1418,
+                f"partitions {lost} went to another consumer",
+                next_step=step,
+                field="receipt",
+                kind=ErrorKind.REBALANCED,
+            )
 
     async def give_back(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
         """Retry messages on a consumer of this access point."""

@@ -25,7 +25,7 @@ from confluent_kafka.admin import (
 from openmessaging.drivers.kafka.failures import translate_error
 from openmessaging.drivers.naming import Naming
 from openmessaging.model.destination import DEFAULT_NAMESPACE, split_name
-from openmessaging.model.errors import OMSRuntimeException, error, unsupported
+from openmessaging.model.errors import Code, OMSRuntimeException, error, unsupported
 from openmessaging.model.spi import Durability
 from openmessaging.system.threads import in_thread
 
@@ -64,12 +64,12 @@ class Topics:
         try:
             return await self.find(name)
         except OMSRuntimeException as failure:
-            if failure.code != 1404 or count is None:
+            if failure.code != Code.DESTINATION_NOT_FOUND or count is None:
                 raise
         try:
             await self.create(name, count, {})
         except OMSRuntimeException as failure:  # it may have been created concurrently
-            if failure.code != 1406:
+            if failure.code != Code.DESTINATION_ALREADY_EXISTS:
                 raise
             await self._await_propagation(name, True)
         return await self.find(name)
@@ -110,7 +110,7 @@ class Topics:
             try:
                 return await ask(min(max(left, 0.1), _REQUEST_TIMEOUT))
             except OMSRuntimeException as failure:
-                if failure.code not in (1410, 1503) or left < 0.1:
+                if failure.code not in (Code.REQUEST_TIMEOUT, Code.SERVICE_NOT_AVAILABLE) or left < 0.1:
                     raise
                 if self._refreshing is None or self._refreshing.done():  # shared by all waiting requests
                     self._refreshing = asyncio.ensure_future(self._refresh_metadata())
@@ -144,7 +144,7 @@ class Topics:
                 await self._described(name)
                 found = True
             except OMSRuntimeException as failure:
-                if failure.code != 1404:
+                if failure.code != Code.DESTINATION_NOT_FOUND:
                     raise
                 found = False
             if found is exists:

@@ -12,7 +12,7 @@ import msgspec
 from openmessaging.drivers.nats.connection import ApiError, Connection, ConnectionLost, NoResponders
 from openmessaging.drivers.nats.sender import rfc3339
 from openmessaging.drivers.nats.streams import NAMES, Stream
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import GroupConfig, SubscriptionSpec
 
 _NAME, _CONFIG = "oms-group", "oms-config"
@@ -54,7 +54,7 @@ class Groups:
         try:
             found = await self.find(stream, spec.group)
         except OMSRuntimeException as missing:
-            if missing.code != 1404:
+            if missing.code != Code.DESTINATION_NOT_FOUND:
                 raise
             return await self._create(stream, spec.group, spec.config, spec.broadcast)
         if not spec.update:

@@ -24,7 +24,7 @@ from openmessaging.drivers.nats.connection import (
 )
 from openmessaging.drivers.nats.streams import NAMES, Stream, Streams
 from openmessaging.drivers.partial import Outcome, check_partition
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.message import Record, body_too_large
 from openmessaging.model.spi import Durability, OutgoingBatch, Placement
 from openmessaging.model.timing import NEVER, due_ms, expires_ms
@@ -182,7 +182,9 @@ class Sender:
                 if self._loop.time() >= deadline:
                     raise _in_doubt(stream.queue) from cause
             except OMSRuntimeException as failure:
-                raise _in_doubt(stream.queue) if sent and failure.code == 1503 else failure from failure
+                raise (
+                    _in_doubt(stream.queue) if sent and failure.code == Code.SERVICE_NOT_AVAILABLE else failure
+                ) from failure
 
     async def _store_atomic(self, items: Sequence[_Item]) -> Sequence[int]:
         """Publish an atomic batch, which gets one ack."""

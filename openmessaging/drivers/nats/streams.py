@@ -16,7 +16,7 @@ import msgspec
 from openmessaging.drivers.naming import Naming
 from openmessaging.drivers.nats.connection import Connection
 from openmessaging.model.destination import DEFAULT_NAMESPACE, split_name
-from openmessaging.model.errors import OMSRuntimeException, error, unsupported
+from openmessaging.model.errors import Code, OMSRuntimeException, error, unsupported
 from openmessaging.model.headers import shown
 
 PARTITIONS = "oms-partitions"
@@ -93,12 +93,12 @@ class Streams:
         try:
             return (await self.look_up(queue))[0]
         except OMSRuntimeException as missing:
-            if missing.code != 1404 or not create or not self._auto_create:
+            if missing.code != Code.DESTINATION_NOT_FOUND or not create or not self._auto_create:
                 raise
         try:
             return await self.create(queue, self._partitions, {})
         except OMSRuntimeException as failure:
-            if failure.code != 1406:
+            if failure.code != Code.DESTINATION_ALREADY_EXISTS:
                 raise
             return (await self.look_up(queue))[0]  # created concurrently
 

@@ -18,7 +18,7 @@ from typing import Any, Protocol
 import msgspec
 
 from openmessaging.drivers.oms.link import Link, settle, too_long
-from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, OMSSecurityException, error
 from openmessaging.model.rpc import RequestSink, RpcMessage
 from openmessaging.model.spi import Done, OutgoingBatch, Placement
 from openmessaging.system.loops import call_all
@@ -234,7 +234,7 @@ class Channel:
         timeout = self._connect_timeout if timeout is None else timeout
         while self.link is None:
             if self._closed:
-                raise error(1503, "the access point is closed", next_step="Connect again")
+                raise error(1503, "the access point is closed", next_step="Connect again", kind=ErrorKind.CLOSED)
             self._check_denied()
             try:
                 async with asyncio.timeout(timeout):
@@ -258,7 +258,9 @@ class Channel:
         self._number += 1
         number = self._number
         if self._closed:
-            sending.done(None, error(1503, "the access point is closed", next_step="Connect again"))
+            sending.done(
+                None, error(1503, "the access point is closed", next_step="Connect again", kind=ErrorKind.CLOSED)
+            )
             return number
         try:
             self._check_denied()
@@ -429,7 +431,9 @@ class Channel:
                 link.close()
         sending, self._sending = self._sending, {}
         for each in sending.values():
-            each.done(None, error(1503, "the access point was closed", next_step="Connect again"))
+            each.done(
+                None, error(1503, "the access point was closed", next_step="Connect again", kind=ErrorKind.CLOSED)
+            )
         self._ready.set()
 
 

@@ -13,7 +13,7 @@ from openmessaging.drivers.oms.factory import hosts_of, tcp_dial, unreachable
 from openmessaging.drivers.oms.hosts import PROBE_PAUSE, Address
 from openmessaging.drivers.oms.link import plain_link, settle
 from openmessaging.model.access_point import resolve
-from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, error
 from openmessaging.wire import Kind, Result
 from openmessaging.wire.bodies import NOT_LEADER
 from openmessaging.wire.cluster import ClusterStatus
@@ -95,7 +95,13 @@ class ClusterAdmin:
             if not task.cancelled() and isinstance(task.exception(), OMSSecurityException)
         ]
         if not views:
-            raise max(failures, key=lambda each: (isinstance(each, OMSSecurityException), each.code != 10000))
+            raise max(
+                failures,
+                key=lambda each: (
+                    isinstance(each, OMSSecurityException),
+                    each.code != Code.CANNOT_BUILD_AN_ACCESS_POINT,
+                ),
+            )
         return sorted(views.values(), key=lambda each: (each.role != "leader", -each.term, -each.last_index, each.node))
 
     async def transfer(self, node: str | None = None) -> ClusterStatus:
@@ -118,7 +124,7 @@ class ClusterAdmin:
             try:
                 return await self._call(await self._hosts.leader(), name, *arguments)
             except OMSRuntimeException as refusal:
-                if refusal.code != 1503 or refusal.field != NOT_LEADER or clock() > deadline:
+                if refusal.code != Code.SERVICE_NOT_AVAILABLE or refusal.field != NOT_LEADER or clock() > deadline:
                     raise
             await asyncio.sleep(PROBE_PAUSE)
 

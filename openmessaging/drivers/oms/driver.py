@@ -16,7 +16,7 @@ from typing import Any
 from openmessaging.drivers.oms.channel import Channel, PendingSend
 from openmessaging.drivers.oms.link import settle
 from openmessaging.drivers.oms.subscription import OmsSubscription, listed
-from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException
+from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException
 from openmessaging.model.rpc import RequestSink, RpcMessage
 from openmessaging.model.spi import Capability, Delivery, Done, OutgoingBatch, Placement, SubscriptionSpec
 from openmessaging.model.transaction import Settlement
@@ -104,7 +104,7 @@ class OmsDriver:
                 )
                 return found
             except OMSRuntimeException as failure:
-                if failure.code != 1413 or max_messages == 1:
+                if failure.code != Code.MESSAGE_BODY_TOO_LARGE or max_messages == 1:
                     raise
                 max_messages = max(max_messages // 8, 1)
 

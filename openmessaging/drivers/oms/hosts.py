@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from openmessaging.drivers.oms.link import Link, plain_link, settle
 from openmessaging.model.access_point import is_loopback
-from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, OMSSecurityException, error
 from openmessaging.wire import Hello
 from openmessaging.wire.bodies import NOT_LEADER, ClusterView
 
@@ -115,7 +115,12 @@ class Hosts:
         leader = cluster.nodes.get(cluster.leader or "") if cluster and cluster is not known else None
         if leader is not None and leader not in self.addresses:
             step = "Add it to the URL's hosts, or use TLS"
-            raise error(1503, f"the leader is at {leader[0]}:{leader[1]}, which is not in the URL", next_step=step)
+            raise error(
+                1503,
+                f"the leader is at {leader[0]}:{leader[1]}, which is not in the URL",
+                next_step=step,
+                kind=ErrorKind.NOT_LEADER,
+            )
         found = "; ".join(f"{host}:{port}: {failures.get((host, port), 'no answer')}" for host, port in self.addresses)
         step = "A majority of the nodes must run and reach each other; see `oms cluster status`"
         raise error(1503, f"no leader was found ({found})", next_step=step, field=NOT_LEADER)

@@ -21,7 +21,7 @@ import msgspec
 from openmessaging.drivers.oms.channel import Channel, in_doubt
 from openmessaging.drivers.oms.in_flight import InFlightTracker
 from openmessaging.drivers.oms.link import settle
-from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, error
 from openmessaging.model.replay import Delivery, Refused
 from openmessaging.model.spi import SubscriptionSpec
 from openmessaging.system.loops import runs_here
@@ -135,7 +135,7 @@ class OmsSubscription:
             except ConnectionError:
                 continue
             except OMSRuntimeException as failure:
-                if failure.code != 1413 or max_messages == 1:
+                if failure.code != Code.MESSAGE_BODY_TOO_LARGE or max_messages == 1:
                     raise
                 max_messages = max(max_messages // 8, 1)  # first-release servers may exceed the limit
             finally:

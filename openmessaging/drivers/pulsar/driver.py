@@ -18,7 +18,7 @@ from openmessaging.drivers.pulsar.records import offset_at
 from openmessaging.drivers.pulsar.sender import Sender
 from openmessaging.drivers.pulsar.source import AckTracker, PulsarSource, PulsarSubscription
 from openmessaging.drivers.pulsar.topics import NAMING, Topics
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import (
     Capability,
     Delivery,
@@ -149,7 +149,7 @@ class PulsarDriver(PartialDriver):
         try:
             await self._link.admin("PUT", f"namespaces/{quote(self._topics.space(name))}", {})
         except OMSRuntimeException as failure:
-            if failure.code != 1406:
+            if failure.code != Code.DESTINATION_ALREADY_EXISTS:
                 raise
             raise error(1407, f"the namespace {name} already exists", next_step="Use another name") from failure
 
@@ -261,7 +261,7 @@ async def open_driver(
         await _answered(link.call(link.client.get_topic_partitions, f"persistent://{address.tenant}/default/__oms"))
     except OMSRuntimeException as failure:
         await link.close()
-        if failure.code == 1401:
+        if failure.code == Code.UNAUTHORIZED:
             raise
         step = "Check the URL and the attribute admin, and that the brokers run"
         raise error(10000, f"pulsar://{address.brokers}: {failure.reason}", next_step=step) from failure
@@ -281,5 +281,5 @@ async def _answered(asking: Awaitable[object]) -> None:
     try:
         await asking
     except OMSRuntimeException as failure:
-        if failure.code != 1403:
+        if failure.code != Code.FORBIDDEN:
             raise

@@ -14,7 +14,7 @@ from openmessaging.drivers.pulsar.link import Link
 from openmessaging.drivers.pulsar.records import offset_at, position_of
 from openmessaging.drivers.pulsar.topics import NAMING, Topics
 from openmessaging.model import dead_letter
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import GroupConfig, GroupInfo, SubscriptionSpec
 
 _CONFIG, _NAME = "oms-config", "oms-group"
@@ -60,7 +60,7 @@ class Groups:
             try:
                 kept = await self._link.admin("GET", f"{self.path(queue, group)}/properties") or {}
             except OMSRuntimeException as missing:
-                if missing.code != 1404:
+                if missing.code != Code.DESTINATION_NOT_FOUND:
                     raise
                 return None
             if _CONFIG in kept or _NAME not in kept:
@@ -78,7 +78,7 @@ class Groups:
             await self._link.admin("PUT", self.path(spec.destination, spec.group), body)
             placed = start in ("earliest", "latest")
         except OMSRuntimeException as failure:
-            if failure.code != 1406:
+            if failure.code != Code.DESTINATION_ALREADY_EXISTS:
                 raise
             found = await self._settings(spec.destination, spec.group)
             if found is not None:  # created concurrently

@@ -17,7 +17,7 @@ from openmessaging.drivers.partial import Outcome
 from openmessaging.drivers.pulsar.link import Link, translate_error
 from openmessaging.drivers.pulsar.records import offset_of, to_message
 from openmessaging.drivers.pulsar.topics import Topics
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Durability, OutgoingBatch, Placement
 
@@ -123,7 +123,10 @@ class Sender:
         await batch.done
         if batch.failure is not None:
             failure = translate_error(batch.failure)
-            if failure.code in (1404, 1503):  # the topic may have been deleted or recreated
+            if failure.code in (
+                Code.DESTINATION_NOT_FOUND,
+                Code.SERVICE_NOT_AVAILABLE,
+            ):  # the topic may have been deleted or recreated
                 self._topics.forget(outgoing.destination)
                 await self.drop([topic])
             return failure

@@ -10,7 +10,7 @@ from urllib.parse import quote
 from openmessaging.drivers.naming import Naming
 from openmessaging.drivers.pulsar.link import Link
 from openmessaging.model.destination import DEFAULT_NAMESPACE, split_name
-from openmessaging.model.errors import OMSRuntimeException, error, unsupported
+from openmessaging.model.errors import Code, OMSRuntimeException, error, unsupported
 
 NAMING = Naming(".")
 WEEK = 7 * 24 * 60
@@ -65,7 +65,7 @@ class Topics:
             try:
                 found = await self._find(queue)
             except OMSRuntimeException as missing:
-                if missing.code != 1404 or not (create and self._default_partitions):
+                if missing.code != Code.DESTINATION_NOT_FOUND or not (create and self._default_partitions):
                     raise
                 await self.create(queue, self._default_partitions, {})
                 found = self._default_partitions
@@ -83,7 +83,7 @@ class Topics:
         try:
             await self._link.admin("PUT", f"{admin}/partitions", partitions)
         except OMSRuntimeException as failure:
-            if failure.code != 1404:
+            if failure.code != Code.DESTINATION_NOT_FOUND:
                 raise
             namespace, _ = split_name(queue)
             raise error(1405, f"there is no namespace {namespace}", next_step="Create it first") from failure
@@ -129,7 +129,7 @@ class Topics:
             partitioned = await self._link.admin("GET", f"persistent/{space}/partitioned")
             single = await self._link.admin("GET", f"persistent/{space}")
         except OMSRuntimeException as failure:
-            if failure.code != 1404:
+            if failure.code != Code.DESTINATION_NOT_FOUND:
                 raise
             raise error(1405, f"there is no namespace {namespace}", next_step="Create it first") from failure
         parts = tuple(f"{topic}-partition-" for topic in partitioned)

@@ -16,7 +16,7 @@ from openmessaging.drivers.rabbitmq.messages import to_native
 from openmessaging.drivers.rabbitmq.publisher import Publication, Publisher
 from openmessaging.drivers.rabbitmq.source import RabbitmqSource
 from openmessaging.drivers.rabbitmq.topology import NAMES, QUORUM, Topology, native_group
-from openmessaging.model.errors import OMSRuntimeException, error, unsupported
+from openmessaging.model.errors import Code, OMSRuntimeException, error, unsupported
 from openmessaging.model.message import Record
 from openmessaging.model.spi import (
     Capability,
@@ -77,7 +77,7 @@ class RabbitmqDriver(PartialDriver):
         """Publish all messages, wait for all confirms."""
         outcomes = await put_singly(batches, self._publications, self._publisher.publish)
         for batch, outcome in zip(batches, outcomes, strict=True):
-            if isinstance(outcome, OMSRuntimeException) and outcome.code == 1404:
+            if isinstance(outcome, OMSRuntimeException) and outcome.code == Code.DESTINATION_NOT_FOUND:
                 self._counts.pop(batch.destination, None)
         return outcomes
 

@@ -27,7 +27,7 @@ from yarl import URL
 
 from openmessaging.drivers.connecting import RECONNECT_TIMEOUT, Servers, reconnect
 from openmessaging.drivers.partial import closed
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 
 logging.getLogger("aiormq").addHandler(logging.NullHandler())
 CONNECT_TIMEOUT = 5.0
@@ -213,7 +213,7 @@ def _translated(failure: BaseException, text: str) -> OMSRuntimeException:
         case ChannelAccessRefused():
             return error(1403, text, next_step="Give the user permissions on it (rabbitmqctl set_permissions)")
         case ChannelLockedResource():
-            return error(1409, text, next_step="Another connection has exclusive use of it")
+            return error(1409, text, next_step="Another connection has exclusive use of it", kind=ErrorKind.LOCKED)
         case ChannelPreconditionFailed():
             return error(1418, text, next_step=_NEXT[1418])
         case ChannelClosed():

@@ -16,7 +16,7 @@ from aiormq.channel import Channel
 from aiormq.exceptions import ChannelClosed, ChannelPreconditionFailed
 
 from openmessaging.drivers.rabbitmq.link import LOST, Link, missing_name, translate_error, while_open
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 
 WINDOW = 300
 """The number of messages published, confirmed and retried together. RabbitMQ stops reading from the whole connection
@@ -71,7 +71,9 @@ class Publisher:
         async with self._slots:
             for begin in range(0, len(publications), WINDOW):
                 failures += await self._publish(publications[begin : begin + WINDOW])
-                timed_out = next((each for each in failures[begin:] if each is not None and each.code == 1410), None)
+                timed_out = next(
+                    (each for each in failures[begin:] if each is not None and each.code == Code.REQUEST_TIMEOUT), None
+                )
                 if timed_out is not None:
                     return failures + [timed_out] * (len(publications) - len(failures))
             return failures

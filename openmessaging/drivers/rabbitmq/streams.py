@@ -21,7 +21,7 @@ from openmessaging.drivers.partial import check_partition
 from openmessaging.drivers.rabbitmq.driver import RabbitmqDriver
 from openmessaging.drivers.rabbitmq.messages import from_native
 from openmessaging.drivers.rabbitmq.topology import STREAM
-from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, unsupported
+from openmessaging.model.errors import Code, OMSRuntimeException, OMSUnsupportException, unsupported
 from openmessaging.model.spi import Capability, Delivery, QueueConfig, QueueInfo
 
 _MAX_PREFETCH = 1_000
@@ -119,7 +119,7 @@ class RabbitmqStreamsDriver(RabbitmqDriver):
         try:
             return await self._link.call(f"stream {stream}", read)
         except OMSRuntimeException as failure:
-            if failure.code != 1404:
+            if failure.code != Code.DESTINATION_NOT_FOUND:
                 raise
             reason = f"browsing {name}, which has no stream"
             raise unsupported(reason, next_step="Make it with the attribute `streams` on") from failure

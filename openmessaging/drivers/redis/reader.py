@@ -15,7 +15,7 @@ from openmessaging.drivers.redis import names, scripts
 from openmessaging.drivers.redis.entries import from_entry
 from openmessaging.drivers.redis.link import Link, script
 from openmessaging.model.destination import split_name
-from openmessaging.model.errors import OMSRuntimeException, error, unsupported
+from openmessaging.model.errors import Code, OMSRuntimeException, error, unsupported
 from openmessaging.model.settings import QueueConfig
 from openmessaging.model.spi import Delivery
 
@@ -67,7 +67,7 @@ class Reader(PartialDriver):
         try:
             await self._create(queue, partitions, checked_config({}, {}))
         except OMSRuntimeException as failure:
-            if failure.code != 1406:
+            if failure.code != Code.DESTINATION_ALREADY_EXISTS:
                 raise
             return int(await self._ask("HGET", names.REGISTRY, queue) or 1)
         return partitions

@@ -16,7 +16,7 @@ import msgspec
 from openmessaging.ledger.dledger import writer
 from openmessaging.ledger.dledger.format import Layout
 from openmessaging.ledger.dledger.reader import Reader
-from openmessaging.model.errors import error
+from openmessaging.model.errors import ErrorKind, error
 from openmessaging.storage import inspect
 from openmessaging.storage.files import read_record, write_record
 from openmessaging.storage.inspect import DumpEntry, Finding
@@ -108,7 +108,7 @@ def _intact(items: Iterable[DumpEntry | Finding], seen: Summary, advance: Callab
             yield item
         elif item.acknowledged:
             step = "Convert another node's copy; `oms ledger verify` lists the damage, and `dump` reads past it"
-            raise error(1501, f"the log is damaged: {item.path}: {item.what}", next_step=step)
+            raise error(1501, f"the log is damaged: {item.path}: {item.what}", next_step=step, kind=ErrorKind.DAMAGED)
 
 
 def _read_log(disk: Disk, directory: str) -> Iterator[DumpEntry | Finding]:

@@ -16,7 +16,7 @@ from openmessaging.ledger.proofs import merkle
 from openmessaging.ledger.proofs.heads import HEAD_FILE, TREE_FILE, Head, QueueLeaf, StoredHead, entry_hash
 from openmessaging.ledger.proofs.keys import Ed25519PrivateKey
 from openmessaging.ledger.proofs.tree import Tree, file_bytes
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.storage.files import failed, read_record, write_record
 from openmessaging.storage.interface import Storage
 from openmessaging.system import Clock, Disk
@@ -49,7 +49,7 @@ class Signer:
         except OSError as failure:
             raise failed(f"cannot read {self._head_path}", failure) from failure
         except OMSRuntimeException as failure:
-            raise self._diverge(failure.reason) if failure.code == 1501 else failure from None
+            raise self._diverge(failure.reason) if failure.code == Code.STORAGE_SERVICE_ERROR else failure from None
         self.head = stored.head if stored else None
         """The newest head."""
         self.active = False

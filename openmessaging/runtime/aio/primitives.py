@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from functools import partial
 from typing import Any, NoReturn, TypeVar, cast
 
-from openmessaging.model.errors import OMSRuntimeException, OMSTimeOutException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, OMSTimeOutException, error
 from openmessaging.model.spi import Delivery
 from openmessaging.model.spi import Driver as Driver
 from openmessaging.model.spi import Subscription as Subscription
@@ -313,7 +313,10 @@ def report(
     def ended(task: asyncio.Task[T]) -> None:
         _reporting.discard(task)
         if task.cancelled():
-            done(None, error(1503, "the driver was closed", next_step="Open the access point again"))
+            done(
+                None,
+                error(1503, "the driver was closed", next_step="Open the access point again", kind=ErrorKind.CLOSED),
+            )
         elif (failure := task.exception()) is not None:
             done(None, failure)
         else:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.server.cluster.file import NodeAddresses, check_distinct
 from openmessaging.server.cluster.leadership import ELECTION_WAIT
 from openmessaging.serving.security import Action, Identity
@@ -62,7 +62,7 @@ async def _add(node: ClusterNode, name: str, peer: str, tcp: str, http: str) -> 
     try:
         await asyncio.to_thread(node.leadership.replica.add, name, addresses.peer, addresses.details, _ADD_WAIT)
     except OMSRuntimeException as failure:
-        catching_up = failure.code == 1504 and node.leadership.serving
+        catching_up = failure.code == Code.FLUSH_TO_DISK_TIMED_OUT and node.leadership.serving
         if not catching_up:
             raise
 

@@ -10,7 +10,7 @@ import msgspec
 from msgspec import Meta
 
 from openmessaging.model.cloud_event_http import BATCHED_TYPE, STRUCTURED_TYPE, Mode
-from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, error
+from openmessaging.model.errors import Code, ErrorKind, OMSDestinationException, OMSRuntimeException, error
 from openmessaging.model.settings import GroupConfig
 from openmessaging.model.spi import Delivery, Subscription
 from openmessaging.runtime.aio.consuming.message import settle_deliveries
@@ -266,10 +266,14 @@ def receipt_of(text: str, queue: str) -> MessageReceipt:
     receipt = MessageReceipt.parse(text)
     if receipt.queue != queue:
         raise error(
-            1418, f"the receipt belongs to {receipt.queue!r:.300}", next_step="Use it with that queue", field="receipt"
+            1418,
+            f"the receipt belongs to {receipt.queue!r:.300}",
+            next_step="Use it with that queue",
+            field="receipt",
+            kind=ErrorKind.BAD_ARGUMENT,
         )
     if not 0 <= receipt.offset < 1 << 62 or not 0 <= receipt.lease_id < 1 << 62:
-        raise error(1418, "the receipt is out of range", field="receipt")
+        raise error(1418, "the receipt is out of range", field="receipt", kind=ErrorKind.BAD_ARGUMENT)
     return receipt
 
 
@@ -283,7 +287,7 @@ def release_leases(subscription: Subscription, leases: set[int]) -> None:
         try:
             subscription.release(lease_id, None)
         except OMSRuntimeException as failure:
-            if failure.code not in (1404, 1418, 1503):
+            if failure.code not in (Code.DESTINATION_NOT_FOUND, Code.BAD_PARAMETER, Code.SERVICE_NOT_AVAILABLE):
                 raise
 
 

@@ -30,7 +30,7 @@ class Problem(msgspec.Struct, rename="camel", omit_defaults=True):
     """An error."""
 
     type: str
-    """Names the kind of error: a page of the standard, by its code."""
+    """A page of the standard, by the error's code."""
     title: str
     status: int
     detail: str
@@ -47,6 +47,8 @@ class Problem(msgspec.Struct, rename="camel", omit_defaults=True):
     field: str | None = None
     """The header, property or parameter that was wrong."""
     message_id: str | None = None
+    kind: str = ""
+    """The cause, for programs, such as `not_leader`, `lease_expired` or `bad_argument`."""
 
 
 class HttpError(OMSRuntimeException):
@@ -89,11 +91,12 @@ def problem_of(failure: OMSRuntimeException) -> Problem:
         status_of(failure),
         failure.reason,
         failure.code,
-        _class_of(failure),
+        failure.standard_class().__name__,
         failure.retryable,
         failure.indefinite,
         failure.next_step or None,
         failure.field,
+        kind=failure.kind,
     )
 
 
@@ -104,8 +107,3 @@ def status_of(failure: OMSRuntimeException) -> int:
     if isinstance(failure, UnsupportedMedia):
         return 415
     return STATUS.get(failure.code, 500)
-
-
-def _class_of(failure: OMSRuntimeException) -> str:
-    kinds = (each for each in type(failure).__mro__ if each.__module__ == OMSRuntimeException.__module__)
-    return next(kinds).__name__

@@ -8,7 +8,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from openmessaging.model.destination import DEFAULT_NAMESPACE
-from openmessaging.model.errors import CODES, OMSRuntimeException, error
+from openmessaging.model.errors import CODES, Code, OMSRuntimeException, error
 from openmessaging.model.message import Record
 from openmessaging.model.rpc import CODE, RpcKind, RpcMessage
 from openmessaging.runtime.aio.primitives import call
@@ -93,7 +93,7 @@ async def ask(request: Request) -> Answer:
     except OMSRemoteException as failure:
         raise HttpError(502, failure.code, failure.reason, next_step="The service answered with an error") from failure
     except OMSRuntimeException as failure:
-        if failure.code != 1410:
+        if failure.code != Code.REQUEST_TIMEOUT:
             raise
         raise HttpError(504, 1410, failure.reason, next_step=failure.next_step) from failure
     properties = answer.record.properties or {}

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from openmessaging.model.batch import HEADER, MAX_SHARED_BYTES, SINGLE_BYTES, Batch, Parts, decode_one, opened
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.key_value import MAX_PROPERTIES_BYTES, check_size
 from openmessaging.model.limits import MAX_BATCH_BYTES
 from openmessaging.model.message import body_too_large
@@ -57,7 +57,7 @@ def validate_batch(data: bytes | memoryview, max_body_bytes: int) -> Batch:
         batch = opened(data)
         header, _, records = batch.decoded()
     except OMSRuntimeException as failure:
-        if failure.code != 1501:
+        if failure.code != Code.STORAGE_SERVICE_ERROR:
             raise
         step = "Send what the batch format describes (spec/batch.md)"
         raise error(1418, failure.reason, next_step=step, field="batch") from failure

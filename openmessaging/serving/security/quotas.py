@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from openmessaging.model.errors import error
+from openmessaging.model.errors import ErrorKind, error
 
 
 class Quota(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -64,7 +64,12 @@ class Usage:
         if most is not None and self.stored >= most:
             self.refused += 1
             text = f"the queues that {self._name} sends to hold {self.stored:,} bytes, the limit is {most:,}"
-            raise error(1502, text, next_step="Consume or purge messages, or ask for a higher quota")
+            raise error(
+                1502,
+                text,
+                next_step="Consume or purge messages, or ask for a higher quota",
+                kind=ErrorKind.QUOTA_EXCEEDED,
+            )
         now = self._clock()
         quota, passed = self.quota, max(0.0, now - self._at)
         self._at = now
@@ -83,7 +88,9 @@ class Usage:
             self.refused += 1
             rate = f"{quota.messages_per_s or '∞'} messages/s, {quota.bytes_per_s or '∞'} bytes/s"
             step = f"Send again in {max(wait, 0.001):.3f} s, or ask for a higher quota"
-            raise error(1502, f"{self._name} has used up its rate ({rate})", next_step=step)
+            raise error(
+                1502, f"{self._name} has used up its rate ({rate})", next_step=step, kind=ErrorKind.QUOTA_EXCEEDED
+            )
 
     def take(self, messages: int, size_bytes: int) -> None:
         """Count a send. Call `check` first."""
@@ -97,7 +104,12 @@ class Usage:
         if most is not None and self.connections >= most:
             self.refused += 1
             text = f"{self._name} has {self.connections} connections, its limit is {most}"
-            raise error(1503, text, next_step="Close one, or share one between producers and consumers")
+            raise error(
+                1503,
+                text,
+                next_step="Close one, or share one between producers and consumers",
+                kind=ErrorKind.QUOTA_EXCEEDED,
+            )
         self.connections += 1
 
     def leave(self) -> None:

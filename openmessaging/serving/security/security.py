@@ -21,7 +21,7 @@ from weakref import WeakSet
 
 from openmessaging.model.access_point import is_loopback
 from openmessaging.model.backup import USERS_FILE
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.serving.security.audit import Audit
 from openmessaging.serving.security.config import SecurityConfig, TlsConfig
 from openmessaging.serving.security.grants import Action, Grant, allowed
@@ -213,7 +213,7 @@ class Security:
     def _reject(self, credentials: Credentials, failure: OMSRuntimeException) -> OMSRuntimeException:
         """Audit a failed sign-in and return an error that does not reveal what was wrong."""
         self.audit.sign_in_failed(credentials, failure.reason)
-        if failure.code != 1401:
+        if failure.code != Code.UNAUTHORIZED:
             return failure
         step = failure.next_step or "Check account, key and that neither has expired or been revoked"
         return error(1401, "the server does not know this account and key", next_step=step)

@@ -29,7 +29,7 @@ from collections.abc import Sequence
 import google_crc32c
 import msgspec
 
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.storage.interface import AppendHook, AppendResult, EntryKind
 
 FORMAT = 1
@@ -173,12 +173,13 @@ def damaged(path: str, what: str, *, position: int | None = None, index: int | N
         1501,
         f"the store is damaged: {path}{place}: {what}",
         next_step="Run `oms store verify`; restore a backup, or go on without what is damaged: oms store mend",
+        kind=ErrorKind.DAMAGED,
     )
 
 
 def outside(what: str, first: int, last: int) -> OMSRuntimeException:
     """The error for an index or position that the log does not have."""
-    return error(1418, f"{what} is outside the log, which has {first} to {last}")
+    return error(1418, f"{what} is outside the log, which has {first} to {last}", kind=ErrorKind.OUT_OF_RANGE)
 
 
 def too_large(size: int, limit: int) -> OMSRuntimeException:

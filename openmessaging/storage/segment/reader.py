@@ -7,7 +7,7 @@ from array import array
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 
-from openmessaging.model.errors import error
+from openmessaging.model.errors import ErrorKind, error
 from openmessaging.storage.segment.format import (
     ENTRY,
     ENTRY_HEADER_BYTES,
@@ -133,7 +133,12 @@ class SegmentCheck:
         self._missing = (occupied(header.size) if header else ENTRY_HEADER_BYTES) - len(rest)
         if self._missing <= 0 or (last and rest):
             self.damaged_index = index
-            raise error(1501, f"entry {index} in {self._name} is damaged", next_step="Have another node send its files")
+            raise error(
+                1501,
+                f"entry {index} in {self._name} is damaged",
+                next_step="Have another node send its files",
+                kind=ErrorKind.DAMAGED,
+            )
 
 
 class Points:

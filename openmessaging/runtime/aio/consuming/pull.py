@@ -15,7 +15,7 @@ from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Self, cast
 
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Delivery
 from openmessaging.model.timing import Seconds
@@ -270,7 +270,11 @@ class PullConsumer(Consumer):
         if subscription is None:
             step = "Bind the queue it came from first"
             raise error(
-                1418, f"the receipt is from {receipt.queue}, which is not bound", next_step=step, field="receipt"
+                1418,
+                f"the receipt is from {receipt.queue}, which is not bound",
+                next_step=step,
+                field="receipt",
+                kind=ErrorKind.BAD_ARGUMENT,
             )
         return subscription
 
@@ -453,7 +457,7 @@ class PrefetchBuffer:
         self, failure: OMSRuntimeException, sources: Sequence[tuple[Subscription, object]]
     ) -> bool:
         """Whether the failure came from a deleted queue that was bound only by a pattern."""
-        if failure.code != 1404 or not self.binder:
+        if failure.code != Code.DESTINATION_NOT_FOUND or not self.binder:
             return False
         await self.binder.refresh()
         return [each for each, _ in sources] != list(self._subscriptions.values())

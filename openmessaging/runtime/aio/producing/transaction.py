@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
 from openmessaging.model.batch import attributes_of, is_at_most_once
-from openmessaging.model.errors import OMSRuntimeException, OMSTransactionException, error, transaction_error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, OMSTransactionException, error, transaction_error
 from openmessaging.model.message import Message, Record
 from openmessaging.model.spi import Delivery
 from openmessaging.model.transaction import InDoubt, Preparation, Settlement, TransactionCheck
@@ -91,7 +91,12 @@ class Transaction:
         size = self._outbox.check(messages)
         if self._bytes + size > self._limit_bytes and self._bytes:
             text = f"the transaction would hold {self._bytes + size:,} bytes, the limit is {self._limit_bytes:,}"
-            raise error(1418, text, next_step="Commit less at once, or raise the producer's buffer_bytes")
+            raise error(
+                1418,
+                text,
+                next_step="Commit less at once, or raise the producer's buffer_bytes",
+                kind=ErrorKind.TOO_LARGE,
+            )
         self._bytes += size
         self._messages += messages
         self._hooks += hooks

@@ -10,7 +10,7 @@ from contextlib import suppress
 from time import monotonic
 
 from openmessaging.model.batch import attributes_of, is_at_most_once
-from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSDestinationException, OMSRuntimeException, error
 from openmessaging.model.message import Message, Record, partition_of_key
 from openmessaging.model.rpc import CODE, IDEMPOTENT, KEPT, RpcMessage
 from openmessaging.model.spi import Capability, QueueInfo
@@ -94,7 +94,7 @@ async def _answers(driver: Driver, queue: str) -> QueueInfo:
     try:
         await driver.create_queue(answers, 1, {"retention": "keep", "retention_age": REPLY_RETENTION})
     except OMSRuntimeException as failure:
-        if failure.code != 1406:  # created concurrently
+        if failure.code != Code.DESTINATION_ALREADY_EXISTS:  # created concurrently
             raise
     return await driver.describe_queue(answers)
 

@@ -14,7 +14,7 @@ from time import monotonic
 from typing import Any, NamedTuple, TypeVar
 
 from openmessaging.model.destination import DEFAULT_NAMESPACE, split_name
-from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
+from openmessaging.model.errors import Code, OMSDestinationException, OMSRuntimeException
 from openmessaging.model.message import Record
 from openmessaging.model.rpc import RpcMessage, ServiceInfo, no_responders
 from openmessaging.model.spi import Capability, Delivery, Done, OutgoingBatch
@@ -131,7 +131,7 @@ class QueueMailboxes:
         try:
             names = await self._driver.list_queues(namespace)
         except OMSRuntimeException as failure:
-            if failure.code != 1405:
+            if failure.code != Code.NAMESPACE_NOT_FOUND:
                 raise
             names = []
         took = monotonic() - began
@@ -144,7 +144,9 @@ class QueueMailboxes:
                 deliveries: list[Delivery] = await self._driver.read(address, 0, offset, 500, min(IDLE_WAIT, 30.0))
             except OMSRuntimeException as failure:
                 # A new queue may not be visible on every node yet, or the system may be restarting.
-                if address not in self._open or (failure.code == 1404 and not await self.has_mailbox(address)):
+                if address not in self._open or (
+                    failure.code == Code.DESTINATION_NOT_FOUND and not await self.has_mailbox(address)
+                ):
                     return
                 logger.warning("reading the mailbox %s failed, trying again: %s", address, failure)
                 await sleep(_PAUSE)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime
 from time import monotonic
 
-from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSDestinationException, OMSRuntimeException, error
 from openmessaging.model.message import Message
 from openmessaging.model.replay import Delivery, Refused
 from openmessaging.model.spi import Backoff, Capability, GroupConfig, QueueInfo, SubscriptionSpec
@@ -223,5 +223,5 @@ def _release(subscription: Subscription, lease_id: int) -> None:
     try:
         subscription.release(lease_id, None)
     except OMSRuntimeException as failure:
-        if failure.code != 1418:  # the whole lease is already settled
+        if failure.code != Code.BAD_PARAMETER:  # the whole lease is already settled
             raise

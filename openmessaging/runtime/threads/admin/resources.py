@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from openmessaging.model.destination import check_namespace, full_name, split_name
 from openmessaging.model.errors import (
+    Code,
     OMSDestinationException,
     OMSRuntimeException,
     OMSUnsupportException,
@@ -137,7 +138,7 @@ class ResourceManager:
             except OMSUnsupportException:
                 pass
             except OMSRuntimeException as failure:  # an older server, or too large a response
-                if failure.field != "operation" and failure.code != 1413:
+                if failure.field != "operation" and failure.code != Code.MESSAGE_BODY_TOO_LARGE:
                     raise
         found: list[QueueInfo] = []
         for queue in sorted(driver.list_queues(name)):

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from typing import cast
 
 from openmessaging.model.batch import AT_MOST_ONCE, ATTRIBUTES_AT, is_at_most_once
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
 from openmessaging.model.message import Message, Origin, Record
 from openmessaging.model.spi import Delivery
 from openmessaging.model.timing import Seconds
@@ -111,7 +111,7 @@ def settle_first(messages: Sequence[ReceivedMessage]) -> list[ReceivedMessage]:
                 lease.ack(offsets)
                 settlers[lease.settler] = None
             except OMSRuntimeException as failure:
-                if failure.code not in (1404, 1418):
+                if failure.code not in (Code.DESTINATION_NOT_FOUND, Code.BAD_PARAMETER):
                     raise
                 lost.add(lease)
         for settler in settlers:
@@ -148,7 +148,12 @@ def settle_deliveries(subscription: Subscription, deliveries: Sequence[Delivery]
     if any(delivery.data[ATTRIBUTES_AT] & AT_MOST_ONCE for delivery in deliveries):
         messages = received(subscription, deliveries)
         if len(settle_first(messages)) < len(messages):
-            raise error(1418, "a lease ended before its messages could be settled", next_step="Receive again")
+            raise error(
+                1418,
+                "a lease ended before its messages could be settled",
+                next_step="Receive again",
+                kind=ErrorKind.LEASE_EXPIRED,
+            )
 
 
 def flush_and_close(subscription: Subscription) -> None:
@@ -156,7 +161,7 @@ def flush_and_close(subscription: Subscription) -> None:
     try:
         subscription.flush()
     except OMSRuntimeException as failure:
-        if failure.code != 1418:
+        if failure.code != Code.BAD_PARAMETER:
             raise
     finally:
         subscription.close()

@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
 from openmessaging.model.batch import PRODUCER_BITS, attributes_of, is_at_most_once
-from openmessaging.model.errors import error
+from openmessaging.model.errors import ErrorKind, error
 from openmessaging.model.message import Message
 from openmessaging.model.rpc import DirectRequest, RpcKind, RpcMessage, ServiceInfo, no_responders
 from openmessaging.model.spi import Capability, Placement, Timing
@@ -72,7 +72,12 @@ class Requester:
     def close(self) -> None:
         """Fail pending calls (1503) and close the mailbox."""
         self.calls.fail_all(
-            error(1503, "the producer was stopped", next_step="Send the request again with a started producer")
+            error(
+                1503,
+                "the producer was stopped",
+                next_step="Send the request again with a started producer",
+                kind=ErrorKind.CLOSED,
+            )
         )
         call(self._mailboxes.close_mailbox, self.address)
 

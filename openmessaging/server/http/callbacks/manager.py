@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.message import VERSION
 from openmessaging.server.config import CallbacksSection
 from openmessaging.server.http.callbacks.addresses import FIELD, Rules
@@ -112,7 +112,7 @@ class Callbacks:
         try:
             answer = await self._poster.post(registration.url, signed(self._keys, registration, part, b""), b"")
         except OMSRuntimeException as failure:
-            if failure.code == 1403:
+            if failure.code == Code.FORBIDDEN:
                 raise
             raise _handshake_failed(failure.reason) from failure
         if not answer.good:

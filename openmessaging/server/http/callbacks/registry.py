@@ -14,7 +14,7 @@ from typing import Literal
 import msgspec
 
 from openmessaging.model.batch import HOLE
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.message import Record
 from openmessaging.runtime.lease import read
 from openmessaging.runtime.packer import Packer
@@ -75,7 +75,7 @@ class Registry:
         try:
             ((first, end), *_) = (await self._driver.describe_queue(QUEUE)).offsets
         except OMSRuntimeException as failure:
-            if failure.code in (1404, 1405):
+            if failure.code in (Code.DESTINATION_NOT_FOUND, Code.NAMESPACE_NOT_FOUND):
                 return []
             raise
         while first < end:
