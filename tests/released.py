@@ -1,32 +1,32 @@
-"""The first release, taken from the history of this repository, to run its client, server and pages beside today's."""
+"""The releases, taken from the history of this repository, to run their clients, servers and pages beside today's."""
 
 from __future__ import annotations
 
 import io
-import json
 import os
 import subprocess
 import sys
 import tarfile
 import tempfile
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
+from openmessaging.testing.servers import OmsServer
+
 ROOT = Path(__file__).parent.parent
-COMMIT = "eed657d"
+FIRST, SECOND = RELEASES = ("eed657d", "8a04210c")
+"""The commits whose programs and stores keep working."""
 
 
-def released() -> Path:
-    """The directory with the released sources. Skips the test where the history does not reach back to them."""
-    there = ROOT / "build" / "released" / COMMIT
+def released(commit: str = FIRST) -> Path:
+    """The directory with the sources of a release. Skips the test where the history does not reach back to them."""
+    there = ROOT / "build" / "released" / commit
     if there.exists():
         return there
-    packed = subprocess.run(["git", "archive", COMMIT], cwd=ROOT, capture_output=True, check=False)
+    packed = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
     if packed.returncode:
-        pytest.skip(f"needs the history of the repository with {COMMIT}: {packed.stderr.decode().strip()}")
+        pytest.skip(f"needs the history of the repository with {commit}: {packed.stderr.decode().strip()}")
     there.parent.mkdir(parents=True, exist_ok=True)
     unpacked = tempfile.mkdtemp(dir=there.parent)
     with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as tar:
@@ -64,17 +64,6 @@ def oms(sources: Path, *arguments: str, directory: Path | None = None) -> str:
     return run(sources, "-m", "openmessaging.cli", *arguments, directory=directory)
 
 
-@contextmanager
-def serving(sources: Path, directory: Path) -> Iterator[dict[str, str]]:
-    """`oms serve` of the package in `sources` on free ports; gives what it prints with --json."""
-    command = ["serve", "--store", str(directory), "--listen", "0", "--http", "0", "--json", "--log-level", "error"]
-    process = subprocess.Popen(
-        [sys.executable, "-m", "openmessaging.cli", *command], env=environment(sources), stdout=subprocess.PIPE
-    )
-    assert process.stdout is not None
-    with process, process.stdout:
-        try:
-            yield json.loads(process.stdout.readline())
-        finally:
-            process.terminate()
-            process.wait(10)
+def server(sources: Path, folder: Path, *arguments: str) -> OmsServer:
+    """`oms serve` of the package in `sources`, with HTTP. It is not started yet."""
+    return OmsServer(folder, http=True, arguments=arguments, environment={"PYTHONPATH": str(sources)})

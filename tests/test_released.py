@@ -12,16 +12,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.released import ROOT, oms, released, run, serving
+from openmessaging.testing.servers import OmsServer
+from tests.released import ROOT, oms, released, run, server
 from tests.test_docs import run_blocks
 
 PROGRAMS = ["README.md", "docs/tutorial/*.md", "docs/tutorial/orders/*.md"]
 """Pages of the release whose programs and commands are run as they were printed there."""
 
 
-def assert_kit_passes(client: Path, served: dict[str, str], *options: str) -> None:
+def assert_kit_passes(client: Path, served: OmsServer, *options: str) -> None:
     """Run the conformance kit of one version through every door of a server of another."""
-    doors = [served["url"], f"oms:{served['http']}/local", served["store"]]
+    doors = [served.url, f"oms:{served.http_url}/local", f"oms:embedded://{served.store}"]
     with ThreadPoolExecutor() as at_once:
         printed = list(at_once.map(lambda url: oms(client, "conformance", url, "--jobs", "30", *options), doors))
     assert all("pass" in each for each in printed)
@@ -30,7 +31,7 @@ def assert_kit_passes(client: Path, served: dict[str, str], *options: str) -> No
 @pytest.mark.timeout(300)
 def test_a_released_client_works_with_todays_server(tmp_path: Path) -> None:
     client = released()
-    with serving(ROOT, tmp_path / "store") as served:
+    with server(ROOT, tmp_path / "store") as served:
         assert_kit_passes(client, served)
 
 
@@ -38,7 +39,7 @@ def test_a_released_client_works_with_todays_server(tmp_path: Path) -> None:
 def test_todays_client_works_with_a_released_server(tmp_path: Path) -> None:
     """With the cases that were there then."""
     known = [line.split()[0] for line in oms(released(), "conformance", "--list").splitlines()[1:]]
-    with serving(released(), tmp_path / "store") as served:
+    with server(released(), tmp_path / "store") as served:
         assert_kit_passes(ROOT, served, *(f"--case={name}" for name in known))
 
 
