@@ -248,7 +248,7 @@ class SQLiteSource:
         rows = [(*self._place, each.receipt) for each in messages]
         await self._driver.run(lambda database: database.executemany(sql, rows))
 
-    async def give_back(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
+    async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
         """Make messages visible again after `delay` seconds."""
         what = "visible_ms = ?" if counted else "visible_ms = ?, attempt = attempt - 1"
         at = now_ms() + round(delay * 1000)

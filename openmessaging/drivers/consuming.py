@@ -27,7 +27,7 @@ from openmessaging.drivers.mapping import is_expired, packed
 from openmessaging.model import dead_letter
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error, unsupported
 from openmessaging.model.message import Record
-from openmessaging.model.spi import Delivery, SubscriptionSpec
+from openmessaging.model.spi import Delivery, SubscriptionDefaults, SubscriptionSpec
 
 _KIND = attrgetter("partition", "attempt")
 """The attributes that all messages of one delivery share."""
@@ -68,7 +68,7 @@ class Source(Protocol):
         """Acknowledge messages, and return when that is as durable as the system allows."""
         ...
 
-    async def give_back(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
+    async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
         """Nack messages for redelivery after `delay` seconds. `counted`: whether this attempt counts, if the system
         offers the choice."""
         ...
@@ -82,8 +82,10 @@ class Source(Protocol):
         ...
 
 
-Bury = Callable[[str, list[Record]], Awaitable[None]]
+DeadLetter = Callable[[str, list[Record]], Awaitable[None]]
 """Stores dead letters durably in a queue (full name), creating the queue if needed."""
+Bury = DeadLetter
+"""Its name up to 0.2, for drivers that import it."""
 
 
 class _Lease(msgspec.Struct, eq=False):
@@ -108,17 +110,31 @@ class _Settlement(msgspec.Struct, eq=False):
     reason: str = ""
 
 
-class ForeignSubscription:
+class ForeignSubscription(SubscriptionDefaults):
     """A `Subscription` on top of a `Source`.
 
-    `bury` stores dead letters. `redelivers`: whether the system itself redelivers a message when its invisible time
-    ends; if not, this class nacks it.
+    `dead_letter` stores dead letters. `redelivers`: whether the system itself redelivers a message when its invisible
+    time ends; if not, this class nacks it.
+
+    Drivers written for releases up to 0.2 may pass `dead_letter` as `bury`, and their source's `nack` is `give_back`.
     """
 
-    def __init__(self, source: Source, spec: SubscriptionSpec, bury: Bury, redelivers: bool) -> None:
+    def __init__(
+        self,
+        source: Source,
+        spec: SubscriptionSpec,
+        dead_letter: DeadLetter | None = None,
+        redelivers: bool | None = None,
+        *,
+        bury: DeadLetter | None = None,
+    ) -> None:
+        dead_letter = dead_letter or bury
+        if dead_letter is None or redelivers is None:
+            raise TypeError("ForeignSubscription needs the arguments `dead_letter` and `redelivers`")
         self._source = source
+        self._nack = getattr(source, "give_back", None) or source.nack
         self._spec = spec
-        self._dead_letter = bury
+        self._dead_letter = dead_letter
         self._redelivers = redelivers
         self._loop = asyncio.get_running_loop()
         self._pulling: asyncio.Task[None] | None = None
@@ -320,9 +336,9 @@ class ForeignSubscription:
             case _Action.ACK:
                 await source.acknowledge(messages)
             case _Action.NACK:
-                await source.give_back(messages, step.delay, True)
+                await self._nack(messages, step.delay, True)
             case _Action.RELEASE:
-                await source.give_back(messages, 0.0, False)
+                await self._nack(messages, 0.0, False)
             case _Action.EXTEND:
                 await source.extend(messages, step.delay)
             case _Action.REJECT:
@@ -332,7 +348,7 @@ class ForeignSubscription:
                     )
                 except Exception:
                     if not self._redelivers:  # otherwise they would never be redelivered
-                        await source.give_back(messages, self._spec.config.backoff.initial, False)
+                        await self._nack(messages, self._spec.config.backoff.initial, False)
                     raise
                 await source.acknowledge(messages)
 
@@ -417,7 +433,7 @@ class ForeignSubscription:
 class PushedSource:
     """The pull loop of a `Source` whose broker pushes messages and holds them for the connection until settled.
 
-    A subclass passes incoming messages to `_deliver`, and defines `acknowledge`, `give_back` and the methods that raise
+    A subclass passes incoming messages to `_deliver`, and defines `acknowledge`, `nack` and the methods that raise
     NotImplementedError. `on_close` deletes the queues of a broadcast consumer.
     """
 

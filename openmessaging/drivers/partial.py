@@ -12,15 +12,17 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
+from openmessaging.drivers.interface import CORE_AND_CAPABILITIES, refuse
 from openmessaging.model.batch import encode_own
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error, unsupported
 from openmessaging.model.message import Record
 from openmessaging.model.spi import (
     Capability,
     Done,
-    Driver,
+    DriverDefaults,
     Durability,
     OutgoingBatch,
     Placement,
@@ -34,10 +36,9 @@ Outcome = Placement | OMSRuntimeException
 Native = TypeVar("Native")
 LONG = 0.05
 """Seconds after which batches for other queues stop waiting for a slow `put`."""
-_METHODS = frozenset(name for base in Driver.__mro__ for name in vars(base) if not name.startswith("_"))
 
 
-class PartialDriver:
+class PartialDriver(DriverDefaults):
     """Base class of drivers for other messaging systems. Bound to the event loop that opened it."""
 
     capabilities: frozenset[Capability]
@@ -61,13 +62,9 @@ class PartialDriver:
         self._closed = False
 
     def __getattr__(self, name: str) -> Any:
-        if name not in _METHODS:
+        if name not in CORE_AND_CAPABILITIES:
             raise AttributeError(name)
-
-        def refuse(*_: Any, **__: Any) -> Any:
-            raise unsupported(name, next_step="Use a system that has this capability")
-
-        return refuse
+        return partial(refuse, name)
 
     async def put(self, batches: Sequence[OutgoingBatch]) -> Sequence[Outcome]:
         """Store batches independently and in order, and return the outcome of each."""
@@ -231,7 +228,7 @@ def check_start(start: str) -> None:
         raise error(1418, f"start: {start!r} is not a valid position", next_step=step, field="start")
 
 
-async def bury(
+async def dead_letter(
     put: Callable[[Sequence[OutgoingBatch]], Awaitable[Sequence[Outcome]]], queue: str, records: list[Record]
 ) -> None:
     """Store dead letters through a driver's `put`, without their delay and expiry. Raises the error it returns."""
@@ -241,6 +238,10 @@ async def bury(
     (outcome,) = await put([OutgoingBatch(queue, 0, encode_own(records, time.time_ns() // 1_000_000))])
     if isinstance(outcome, OMSRuntimeException):
         raise outcome
+
+
+bury = dead_letter
+"""Its name up to 0.2, for drivers that import it."""
 
 
 async def put_singly(

@@ -9,10 +9,11 @@ returns an empty list.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
 from openmessaging.model.backup import BackupPlan
+from openmessaging.model.in_flight import InFlightTracker
 from openmessaging.model.replay import CopyInfo, Delivery, Refused, TableView
 from openmessaging.model.routing import Explanation, Route, RouteInfo
 from openmessaging.model.schedule import ScheduleInfo, ScheduleSpec
@@ -30,7 +31,22 @@ from openmessaging.model.timing import DelayedInfo
 from openmessaging.model.transaction import InDoubt, Preparation, Settlement
 
 
-class BlockingCoreDriver(Protocol):
+class BlockingDriverDefaults(Protocol):
+    emulated: frozenset[Capability] = frozenset()
+    in_process: bool = False
+
+    def recent_partition_count(self, destination: str) -> int | None: ...
+    def begin_to_close(self) -> None: ...
+
+
+class BlockingSubscriptionDefaults(Protocol):
+    keeps_time: bool = False
+    extends_anywhere: bool = False
+    in_flight_tracker: InFlightTracker | None = None
+    reported: Callable[[], Any] | None = None
+
+
+class BlockingCoreDriver(BlockingDriverDefaults, Protocol):
     capabilities: frozenset[Capability]
     max_body_bytes: int
 
@@ -41,7 +57,7 @@ class BlockingCoreDriver(Protocol):
     def close(self) -> None: ...
 
 
-class BlockingSubscription(Protocol):
+class BlockingSubscription(BlockingSubscriptionDefaults, Protocol):
     def fetch(self, max_messages: int, max_bytes: int, wait: float) -> list[Delivery]: ...
     def ack(self, lease_id: int, offsets: Sequence[int] | None) -> None: ...
     def nack(self, lease_id: int, offsets: Sequence[int] | None, delay: float | None, reason: str) -> None: ...

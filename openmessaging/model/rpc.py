@@ -168,11 +168,11 @@ class Mailboxes(Protocol):
         raised or passed to `done`."""
         ...
 
-    def hand_over(self, request: DirectRequest) -> bool:
+    def deliver_direct(self, request: DirectRequest) -> bool:
         """Deliver a request directly to an idle service that has a request sink. It is never redelivered.
 
-        Returns False if nothing was done; the caller then uses `ask`. A driver whose services are remote sets this
-        attribute to None.
+        Returns False if nothing was done; the caller then uses `ask`. A driver whose services are remote leaves this
+        method out, or sets it to None.
         """
         ...
 

@@ -4,6 +4,9 @@
 them all. A driver lists what it supports in `capabilities`; its other methods raise OMSUnsupportException.
 `openmessaging.drivers.partial.PartialDriver` is a base class that does so by default.
 
+The members of `DriverDefaults`, `SubscriptionDefaults` and `FactoryDefaults` may be left out: the runtime fills them in
+(`openmessaging.drivers.interface`). It uses nothing of a driver that is not declared here or in `rpc.py`.
+
 A driver only translates. Batching, interceptors, lifecycle, retries and the asyncio and blocking APIs are built on top
 of it. Durations in calls are seconds, header fields are milliseconds.
 
@@ -22,6 +25,7 @@ from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.backup import BackupPlan
 from openmessaging.model.batch import Batch
 from openmessaging.model.errors import OMSUnsupportException, error, unsupported
+from openmessaging.model.in_flight import InFlightTracker
 from openmessaging.model.replay import CopyInfo, Refused, TableView
 from openmessaging.model.replay import Delivery as Delivery
 from openmessaging.model.routing import Explanation, Route, RouteInfo
@@ -212,10 +216,42 @@ class GroupInfo(msgspec.Struct, frozen=True):
     @property
     def committed_offsets(self) -> list[int]:
         """For each partition, the offset below which all messages are acknowledged: the field `floors`."""
-        return self.committed_offsets
+        return self.floors
 
 
-class CoreDriver(Protocol):
+class DriverDefaults(Protocol):
+    """The optional members of a driver, with their defaults."""
+
+    emulated: frozenset[Capability] = frozenset()
+    """Those of `capabilities` that the client emulates."""
+    in_process: bool = False
+    """Whether the store is in this process. Then `submit` has passed a batch on when it returns, and `fetch` needs no
+    timeout around it."""
+
+    def recent_partition_count(self, destination: str) -> int | None:  # noqa: ARG002 - the default knows none
+        """Return a queue's number of partitions if it is cached, else None. Thread-safe, and never waits."""
+        return None
+
+    def begin_to_close(self) -> None:
+        """Note that the access point is closing, so that the remaining calls can share one timeout."""
+        return
+
+
+class SubscriptionDefaults(Protocol):
+    """The optional members of a subscription, with their defaults."""
+
+    keeps_time: bool = False
+    """Whether `fetch` returns after `wait` seconds even if the system does not answer. If not, the runtime times it."""
+    extends_anywhere: bool = False
+    """Whether `extend` works from another thread while the event loop is blocked."""
+    in_flight_tracker: InFlightTracker | None = None
+    """Is told which messages the application has started on. Without one, all fetched messages count as delivered."""
+    reported: Callable[[], Any] | None = None
+    """Waits until what the tracker was told would survive this process: a coroutine function, or a plain one in a
+    blocking subscription. None if there is nothing to wait for."""
+
+
+class CoreDriver(DriverDefaults, Protocol):
     """The methods that every driver needs: sending, subscribing and closing."""
 
     capabilities: frozenset[Capability]
@@ -248,7 +284,7 @@ class CoreDriver(Protocol):
         """Close the driver. Confirmed operations are safe; pending ones fail with 1503."""
 
 
-class Subscription(Protocol):
+class Subscription(SubscriptionDefaults, Protocol):
     """A consumer's membership in a consumer group."""
 
     async def fetch(self, max_messages: int, max_bytes: int, wait: float) -> list[Delivery]:
@@ -326,7 +362,10 @@ class Administration(Protocol):
         """Return a queue's state. Raises 1404 if it is missing."""
 
     async def describe_queues(self, namespace: str) -> list[QueueInfo]:
-        """Describe all queues of a namespace, sorted by name, if the system can do so in one call. Raises 1405."""
+        """Describe all queues of a namespace, sorted by name, in one call. Raises 1405.
+
+        Optional even with ADMIN: after OMSUnsupportException the runtime describes the queues one by one.
+        """
 
     async def list_groups(self, queue: str | None = None) -> list[GroupInfo]:
         """Describe all groups, or those of one queue."""
@@ -544,12 +583,16 @@ class Driver(
     """The full driver interface. Request/reply is separate: see `openmessaging.model.rpc.Mailboxes`."""
 
 
-class DriverFactory(Protocol):
-    """Opens drivers. Entry points in the group `openmessaging.drivers` refer to one.
+class FactoryDefaults:
+    """The optional members of a driver factory, with their defaults."""
 
-    It may also define `open_blocking`, with the same arguments, returning a BlockingDriver, or None to fall back on
-    `open`.
-    """
+    def open_blocking(self, access_point: AccessPoint, attributes: dict[str, Any]) -> Any:  # noqa: ARG002 - the default
+        """Open a `BlockingDriver`, or return None: the blocking API then bridges to `open`. Raises as `open`."""
+        return None
+
+
+class DriverFactory(Protocol):
+    """Opens drivers. Entry points in the group `openmessaging.drivers` refer to one. See also `FactoryDefaults`."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> Driver:
         """Open the system. Raises OMSRuntimeException 10000 (with the cause) when it cannot."""

@@ -40,7 +40,7 @@ class Script:
             raise self.failure
         self.told.append(("ack", [each.receipt for each in messages]))
 
-    async def give_back(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
+    async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
         self.told.append(("back", ([each.receipt for each in messages], delay, counted)))
 
     async def extend(self, messages: Sequence[Received], seconds: float) -> None:
@@ -57,9 +57,9 @@ class Fixture:
         self.source = Script()
         self.no_grave = False
         self.buried: list[tuple[str, list[Record]]] = []
-        self.subscription = ForeignSubscription(self.source, spec, self.bury, redelivers)
+        self.subscription = ForeignSubscription(self.source, spec, self.dead_letter, redelivers)
 
-    async def bury(self, queue: str, records: list[Record]) -> None:
+    async def dead_letter(self, queue: str, records: list[Record]) -> None:
         if self.no_grave:
             raise error(1404, "nobody takes dead letters")
         self.buried.append((queue, records))

@@ -7,13 +7,13 @@ from typing import Any
 from openmessaging.drivers.connecting import Servers, default_partitions, requires
 from openmessaging.model.access_point import AccessPoint, operation_timeout
 from openmessaging.model.errors import error
-from openmessaging.model.spi import Driver
+from openmessaging.model.spi import Driver, FactoryDefaults
 
 _BROKER = "artemis"
 """The only supported broker, because AMQP 1.0 does not define how queues and groups are created."""
 
 
-class AmqpFactory:
+class AmqpFactory(FactoryDefaults):
     """Opens drivers on ActiveMQ Artemis."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> Driver:

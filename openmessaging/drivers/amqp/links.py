@@ -182,7 +182,7 @@ class Receiver(Endpoint):
         delivery.settle()
         self._flush()
 
-    def give_back(self, delivery: Delivery, failed: bool) -> None:
+    def nack(self, delivery: Delivery, failed: bool) -> None:
         """Release a message, or mark it as modified if the delivery `failed`."""
         if failed:
             delivery.local.failed = True

@@ -145,7 +145,7 @@ class AmqpSource(PushedSource):
     def _return(self, message: Received, failed: bool) -> None:
         receipt: Receipt = message.receipt
         if receipt.receiver.close_reason is None:  # a closed link has released it already
-            receipt.receiver.give_back(receipt.delivery, failed)
+            receipt.receiver.nack(receipt.delivery, failed)
 
     async def acknowledge(self, messages: Sequence[Received]) -> None:
         """Accept messages. Raises OMSRuntimeException 1503 if their connection was lost; they may be redelivered."""
@@ -157,7 +157,7 @@ class AmqpSource(PushedSource):
             reason = f"{lost} messages may not be settled: their connection was lost"
             raise error(1503, reason, next_step="Unsettled messages are redelivered")
 
-    async def give_back(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
+    async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
         """Nack messages: in place without a delay, otherwise as scheduled copies with their attempt count. With per-key
         order they are retried locally, ahead of the other messages of their keys."""
         if self._key_order is not None:

@@ -28,8 +28,10 @@ from openmessaging.model.spi import (
     Delivery,
     Done,
     Driver,
+    DriverDefaults,
     OutgoingBatch,
     Placement,
+    SubscriptionDefaults,
     SubscriptionSpec,
 )
 from openmessaging.model.transaction import Settlement
@@ -41,8 +43,10 @@ _SEARCH_SECONDS = 3.0
 """How long the resends after an outage share one search, whose memory is freed then."""
 
 
-class EmbeddedDriver:
+class EmbeddedDriver(DriverDefaults):
     """The asyncio driver for a store in this process. May be used from several event loops."""
+
+    in_process = True
 
     def __init__(self, blocking: BlockingEmbeddedDriver) -> None:
         self._blocking = blocking
@@ -53,7 +57,7 @@ class EmbeddedDriver:
         self._searching = threading.Lock()
         self.capabilities = blocking.capabilities
         self.max_body_bytes = blocking.max_body_bytes
-        self.hand_over = blocking.hand_over
+        self.deliver_direct = self.hand_over = blocking.deliver_direct
         self.mailboxes = blocking.mailboxes
         self.open_mailbox = blocking.open_mailbox
         self.close_mailbox = blocking.close_mailbox
@@ -195,7 +199,7 @@ for _name, _operation in OPERATIONS.items():
         setattr(EmbeddedDriver, _name, _forwarder(_name, _operation.blocks))
 
 
-class EmbeddedSubscription:
+class EmbeddedSubscription(SubscriptionDefaults):
     """An asyncio subscription to a consumer group."""
 
     extends_anywhere = True

@@ -27,7 +27,7 @@ from openmessaging.drivers.embedded.sharing_server import SharingServer
 from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.model.access_point import AccessPoint, operation_timeout
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
-from openmessaging.model.spi import Driver
+from openmessaging.model.spi import Driver, FactoryDefaults
 from openmessaging.storage.lock import StoreLock
 from openmessaging.wire.bodies import software
 
@@ -75,7 +75,7 @@ class _SharedStore:
                 store.close()
 
 
-class EmbeddedFactory:
+class EmbeddedFactory(FactoryDefaults):
     """Opens embedded drivers. The asyncio and blocking drivers of a directory share one store."""
 
     def __init__(self) -> None:

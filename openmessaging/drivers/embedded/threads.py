@@ -26,9 +26,11 @@ from openmessaging.model.spi import (
     Capability,
     Delivery,
     Done,
+    DriverDefaults,
     OutgoingBatch,
     Placement,
     ProducerEpoch,
+    SubscriptionDefaults,
     SubscriptionSpec,
 )
 from openmessaging.model.transaction import InDoubt, Preparation, Settlement
@@ -51,11 +53,12 @@ class _Send:
         return self._send(batches, timeout)
 
 
-class BlockingEmbeddedDriver(Admin, BackupAdmin):
+class BlockingEmbeddedDriver(Admin, BackupAdmin, DriverDefaults):
     """The blocking driver for a store in this process. Thread-safe."""
 
     capabilities = CAPABILITIES
     max_body_bytes = MAX_BODY_BYTES
+    in_process = True
 
     def __init__(self, store: Store, release: Callable[[], None]) -> None:
         super().__init__(store.runner)
@@ -63,7 +66,7 @@ class BlockingEmbeddedDriver(Admin, BackupAdmin):
         self.mailboxes = mailboxes = store.mailboxes
         self.close_mailbox = mailboxes.close
         self.post = mailboxes.post
-        self.hand_over = store.direct_requests.give
+        self.deliver_direct = self.hand_over = store.direct_requests.give
         self.pass_on = store.direct_requests.pass_on
         self.in_flight_tracker = store.in_flight_tracker
         self.signer = store.maintenance.signer
@@ -185,7 +188,7 @@ class BlockingEmbeddedDriver(Admin, BackupAdmin):
             release()
 
 
-class BlockingSubscription:
+class BlockingSubscription(SubscriptionDefaults):
     """A blocking subscription to a consumer group."""
 
     def __init__(self, driver: BlockingEmbeddedDriver, group: Group, spec: SubscriptionSpec) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from openmessaging.drivers.emulation.subscription import DeliveryFilter, EmulatingSubscription
+from openmessaging.drivers.interface import DRIVER_MEMBERS
 from openmessaging.filters import compile_condition
 from openmessaging.model.batch import encode_own
 from openmessaging.model.errors import OMSUnsupportException, unsupported
@@ -50,6 +51,8 @@ class EmulatingDriver:
         self._expired: Counter[tuple[str, str]] = Counter()
 
     def __getattr__(self, name: str) -> Any:
+        if name not in DRIVER_MEMBERS:
+            raise AttributeError(name)
         return getattr(self._inner, name)
 
     # Sending: emulated delay and expiry travel in message headers and are hidden from the system.

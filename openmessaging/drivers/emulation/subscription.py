@@ -22,7 +22,7 @@ from openmessaging.model.batch import HOLE, with_own
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.message import Record
 from openmessaging.model.replay import Delivery, Refused, contents
-from openmessaging.model.spi import Subscription, SubscriptionSpec
+from openmessaging.model.spi import Subscription, SubscriptionDefaults, SubscriptionSpec
 from openmessaging.model.timing import NEVER, due_ms, expires_ms
 from openmessaging.model.transaction import Settlement
 
@@ -127,7 +127,7 @@ class _Held(msgspec.Struct, order=True):
         return self.delivery.base_offset + self.delivery.first
 
 
-class EmulatingSubscription:
+class EmulatingSubscription(SubscriptionDefaults):
     """Wraps a subscription. With `store_dead`, messages are dead-lettered here after `max_delivery` attempts."""
 
     def __init__(

@@ -17,6 +17,7 @@ from openmessaging.drivers.oms.factory import CONNECT_TIMEOUT, connect
 from openmessaging.drivers.oms.link import Link
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.model.spi import FactoryDefaults
 from openmessaging.transport.credentials import check_cleartext, key_of, tls_of
 from openmessaging.transport.tunnel import Tunnel
 from openmessaging.wire import Hello
@@ -36,7 +37,7 @@ class Blocked(Exception):
     """The server is reachable, but WebSockets are blocked."""
 
 
-class HttpFactory:
+class HttpFactory(FactoryDefaults):
     """Opens drivers over HTTP."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> HttpDriver:

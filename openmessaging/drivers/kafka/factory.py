@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from openmessaging.drivers.connecting import requires
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.errors import error
+from openmessaging.model.spi import FactoryDefaults
 from openmessaging.transport.credentials import check_cleartext, key_of
 
 if TYPE_CHECKING:
@@ -45,7 +46,7 @@ _logger = logging.getLogger("openmessaging.driver.kafka")
 _logger.addFilter(RepeatFilter())
 
 
-class KafkaFactory:
+class KafkaFactory(FactoryDefaults):
     """Opens drivers on clusters."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> KafkaDriver:

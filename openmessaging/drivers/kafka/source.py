@@ -169,7 +169,7 @@ class Member:
             await asyncio.sleep(0.1)
         return None
 
-    def give_back(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
+    def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
         """Schedule a local retry. The attempt count is stored in the commit metadata."""
         due = self._loop.time() + delay
         kept = [each for each in messages if not each.receipt.lost]
@@ -238,9 +238,9 @@ class KafkaSource:
                 kind=ErrorKind.REBALANCED,
             )
 
-    async def give_back(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
+    async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
         """Retry messages on a consumer of this access point."""
-        self._member.give_back(messages, delay, counted)
+        self._member.nack(messages, delay, counted)
 
     async def extend(self, messages: Sequence[Received], seconds: float) -> None:
         """Do nothing: no other member reads these partitions."""

@@ -7,10 +7,10 @@ from typing import Any
 from openmessaging.drivers.connecting import Servers, requires
 from openmessaging.model.access_point import AccessPoint, operation_timeout
 from openmessaging.model.errors import OMSRuntimeException, error
-from openmessaging.model.spi import Driver
+from openmessaging.model.spi import Driver, FactoryDefaults
 
 
-class MqttFactory:
+class MqttFactory(FactoryDefaults):
     """Opens drivers on brokers."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> Driver:

@@ -110,7 +110,7 @@ class MqttSource:
             if self._session is not None:
                 self._session.acknowledge(number)
 
-    async def give_back(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
+    async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
         """Redeliver messages locally after `delay` seconds."""
         for message in messages:
             again = Received(message.record, message.receipt, message.attempt + counted, message.partition)

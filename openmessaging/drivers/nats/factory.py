@@ -21,6 +21,7 @@ from openmessaging.drivers.nats.driver import NatsDriver
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.headers import shown
+from openmessaging.model.spi import FactoryDefaults
 from openmessaging.transport.credentials import key_of
 
 CONNECT_TIMEOUT = 5.0
@@ -30,7 +31,7 @@ _PING = 10
 """Seconds between pings; two without an answer, and the connection counts as broken."""
 
 
-class NatsFactory:
+class NatsFactory(FactoryDefaults):
     """Opens drivers on NATS servers."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> NatsDriver:

@@ -75,7 +75,7 @@ class NatsSource:
         """Ack messages. The server confirms from memory and persists the acks shortly after."""
         await self._send_acks(messages, _ACK)
 
-    async def give_back(self, messages: Sequence[Received], delay: float, counted: bool) -> None:  # noqa: ARG002 - NATS counts all
+    async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:  # noqa: ARG002 - NATS counts all
         """Nack messages. The attempt always counts."""
         await self._send_acks(messages, _nak(delay))
 

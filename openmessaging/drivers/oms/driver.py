@@ -18,7 +18,15 @@ from openmessaging.drivers.oms.link import settle
 from openmessaging.drivers.oms.subscription import OmsSubscription, listed
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException
 from openmessaging.model.rpc import RequestSink, RpcMessage
-from openmessaging.model.spi import Capability, Delivery, Done, OutgoingBatch, Placement, SubscriptionSpec
+from openmessaging.model.spi import (
+    Capability,
+    Delivery,
+    Done,
+    DriverDefaults,
+    OutgoingBatch,
+    Placement,
+    SubscriptionSpec,
+)
 from openmessaging.model.transaction import Settlement
 from openmessaging.wire.bodies import LeaseOf
 from openmessaging.wire.operations import OPERATIONS
@@ -28,10 +36,10 @@ MAILBOX_CACHE_MS = 250
 """How long a recently seen mailbox is assumed to be open."""
 
 
-class OmsDriver:
+class OmsDriver(DriverDefaults):
     """A driver that talks to a server over a `Channel`."""
 
-    hand_over = None
+    deliver_direct = hand_over = None
 
     def __init__(self, channel: Channel) -> None:
         assert channel.link is not None

@@ -16,6 +16,7 @@ from openmessaging.drivers.oms.hosts import SEARCH_TIMEOUT, Dial, Hosts
 from openmessaging.drivers.oms.link import Link, hello
 from openmessaging.model.access_point import AccessPoint, operation_timeout
 from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.spi import FactoryDefaults
 from openmessaging.transport.credentials import check_cleartext, key_of, tls_of, wants_tls
 from openmessaging.wire import Hello
 from openmessaging.wire.bodies import NOT_LEADER
@@ -24,7 +25,7 @@ CONNECT_TIMEOUT = 5.0
 """Seconds for a connection to one host."""
 
 
-class OmsFactory:
+class OmsFactory(FactoryDefaults):
     """Opens drivers for the native protocol."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> OmsDriver:

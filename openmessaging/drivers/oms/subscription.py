@@ -23,7 +23,7 @@ from openmessaging.drivers.oms.in_flight import InFlightTracker
 from openmessaging.drivers.oms.link import settle
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, error
 from openmessaging.model.replay import Delivery, Refused
-from openmessaging.model.spi import SubscriptionSpec
+from openmessaging.model.spi import SubscriptionDefaults, SubscriptionSpec
 from openmessaging.system.loops import runs_here
 from openmessaging.wire import Delivered, Fetch, Kind, Settle, Settled, Verb
 from openmessaging.wire.bodies import RETURNED, Step
@@ -41,12 +41,10 @@ EXTENDER_IDLE_TIMEOUT = 10.0
 """Seconds after which an idle `LeaseExtender` thread exits."""
 
 
-class OmsSubscription:
+class OmsSubscription(SubscriptionDefaults):
     """A subscription to a consumer group on a server. It survives reconnects."""
 
     keeps_time = True
-    """Whether `fetch` enforces its own timeout."""
-
     extends_anywhere = True
 
     def __init__(self, channel: Channel, spec: SubscriptionSpec) -> None:
@@ -72,7 +70,8 @@ class OmsSubscription:
         self._timer_at = inf
         self._denied: OMSSecurityException | None = None
         self._extender: LeaseExtender | None = None
-        self.in_flight_tracker = InFlightTracker(channel, self._send_steps)
+        self.in_flight_tracker = self._tracker = InFlightTracker(channel, self._send_steps)
+        self.reported = self._tracker.reported
         """Records which messages the consumer has started to process."""
 
     def deny(self, failure: OMSSecurityException) -> None:
@@ -124,7 +123,7 @@ class OmsSubscription:
                 if found is None:  # timed out; a late response is released
                     link.send_frame(Kind.CANCEL, number)
                     return []
-                self.in_flight_tracker.urgency = found.begun
+                self._tracker.urgency = found.begun
                 return self._leased(found.deliveries)
             except asyncio.CancelledError:
                 if future.cancelled():
@@ -208,10 +207,6 @@ class OmsSubscription:
             return self._server_ms() + int(invisible_time * 1000)
         self._step(Step(Verb.EXTEND, lease_id, None, invisible_time))
         return self._server_ms() + int(invisible_time * 1000)
-
-    async def reported(self) -> None:
-        """Wait until the server would know the messages in flight even if this process died."""
-        await self.in_flight_tracker.reported()
 
     def _step(self, step: Step) -> None:
         if not self._steps:

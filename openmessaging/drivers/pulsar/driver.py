@@ -10,7 +10,7 @@ from urllib.parse import quote
 import msgspec
 import pulsar
 
-from openmessaging.drivers.partial import Outcome, PartialDriver, bury, check_partition, check_spec, closed
+from openmessaging.drivers.partial import Outcome, PartialDriver, check_partition, check_spec, closed, dead_letter
 from openmessaging.drivers.pulsar.groups import Groups
 from openmessaging.drivers.pulsar.link import Address, Link
 from openmessaging.drivers.pulsar.reader import Reader
@@ -112,7 +112,7 @@ class PulsarDriver(PartialDriver):
         acks = AckTracker(consumer, ask, self._ack_timeout)
         source = PulsarSource(consumer, len(topics), by_key, acks, leave if spec.broadcast else None)
         found = msgspec.structs.replace(spec, config=config)
-        return PulsarSubscription(source, found, partial(bury, self._sender.put))
+        return PulsarSubscription(source, found, partial(dead_letter, self._sender.put))
 
     # ---- reading ---------------------------------------------------------------------------------------------------
 

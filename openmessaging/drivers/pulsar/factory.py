@@ -6,7 +6,7 @@ from typing import Any
 
 from openmessaging.drivers.connecting import Servers, requires
 from openmessaging.model.access_point import AccessPoint
-from openmessaging.model.spi import Driver, Durability
+from openmessaging.model.spi import Driver, Durability, FactoryDefaults
 
 _ADMIN_PORT_OFFSET = 8080 - 6650
 """The default distance between the broker port and the admin port."""
@@ -14,7 +14,7 @@ _ACK_TIMEOUT = 30.0
 """How long acks are retried, in seconds, unless OPERATION_TIMEOUT is longer."""
 
 
-class PulsarFactory:
+class PulsarFactory(FactoryDefaults):
     """Opens drivers on Pulsar clusters."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> Driver:

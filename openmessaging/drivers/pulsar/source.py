@@ -21,7 +21,7 @@ from typing import Any
 
 import pulsar
 
-from openmessaging.drivers.consuming import Bury, ForeignSubscription, KeyOrder, Received
+from openmessaging.drivers.consuming import DeadLetter, ForeignSubscription, KeyOrder, Received
 from openmessaging.drivers.pulsar.link import translate_error
 from openmessaging.drivers.pulsar.records import from_message
 from openmessaging.model.errors import OMSRuntimeException, error
@@ -59,8 +59,8 @@ def position_of(message: Received) -> Position:
 class PulsarSubscription(ForeignSubscription):
     """A subscription whose `flush` also waits for the client's background acks."""
 
-    def __init__(self, source: PulsarSource, spec: SubscriptionSpec, bury: Bury) -> None:
-        super().__init__(source, spec, bury, redelivers=False)
+    def __init__(self, source: PulsarSource, spec: SubscriptionSpec, dead_letter: DeadLetter) -> None:
+        super().__init__(source, spec, dead_letter, redelivers=False)
         self._acknowledging = source
 
     async def flush(self) -> None:
@@ -197,7 +197,7 @@ class PulsarSource:
     def _forget(self, messages: Sequence[Received]) -> None:
         self._unacked.difference_update(map(position_of, messages))
 
-    async def give_back(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
+    async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
         """Nack messages after `delay`; the brokers count every delivery. With per-key order, retry them locally."""
         for each in messages:
             if self._key_order is None or each.record.message_key is None:

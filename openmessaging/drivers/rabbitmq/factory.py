@@ -6,13 +6,13 @@ from typing import Any
 
 from openmessaging.drivers.connecting import Servers, default_partitions, requires
 from openmessaging.model.access_point import AccessPoint, operation_timeout
-from openmessaging.model.spi import Driver
+from openmessaging.model.spi import Driver, FactoryDefaults
 
 GUEST = "guest"
 """RabbitMQ's default user and password, accepted from localhost only."""
 
 
-class RabbitmqFactory:
+class RabbitmqFactory(FactoryDefaults):
     """Opens drivers on RabbitMQ."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> Driver:

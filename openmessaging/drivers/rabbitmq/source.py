@@ -272,7 +272,7 @@ class RabbitmqSource(PushedSource):
             reason = f"{lost} messages were not settled: their connection was lost"
             raise error(1503, reason, next_step="They are delivered again")
 
-    async def give_back(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
+    async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
         """Nack messages. A counted, immediate retry is requeued in place; any other is republished to the end of the
         queue with its attempt count."""
         await self._await_pull_or_cancel()

@@ -6,10 +6,10 @@ from typing import Any
 
 from openmessaging.drivers.connecting import Servers, requires
 from openmessaging.model.access_point import AccessPoint
-from openmessaging.model.spi import Driver
+from openmessaging.model.spi import Driver, FactoryDefaults
 
 
-class RedisFactory:
+class RedisFactory(FactoryDefaults):
     """Opens drivers on Redis servers."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> Driver:

@@ -81,7 +81,7 @@ class RedisSource:
                     await self._pulls.execute(("PING",))
                     continue
                 if found and self._closed:
-                    await self.give_back(found, 0.0, counted=False)
+                    await self.nack(found, 0.0, counted=False)
                 elif found or self._loop.time() >= deadline:
                     return found
         return []
@@ -170,7 +170,7 @@ class RedisSource:
         for partition in entries:
             self._stored(self._spec.destination, partition, len(self._streams))
 
-    async def give_back(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
+    async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
         """Move messages to the retry set, to be redelivered when due."""
         await self._transfer(messages, names.WAITING, str(math.ceil(delay * 1000)), 0 if counted else 1)
         self._untrack(messages)

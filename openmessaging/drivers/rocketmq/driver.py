@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from openmessaging.drivers.consuming import ForeignSubscription
-from openmessaging.drivers.partial import Outcome, PartialDriver, bury, check_partition, check_spec
+from openmessaging.drivers.partial import Outcome, PartialDriver, check_partition, check_spec, dead_letter
 from openmessaging.drivers.rocketmq.client import Client
 from openmessaging.drivers.rocketmq.filters import expression
 from openmessaging.drivers.rocketmq.groups import Groups
@@ -146,7 +146,7 @@ class RocketmqDriver(PartialDriver):
             queue.broker.name: (clients[proxy], queue) for queue, proxy in zip(topic.queues, topic.proxies, strict=True)
         }
         source = RocketmqSource(self._proxy, list(brokers.values()), lease, condition, settled, leave)
-        return ForeignSubscription(source, spec, partial(bury, self._sender.put), redelivers=False)
+        return ForeignSubscription(source, spec, partial(dead_letter, self._sender.put), redelivers=False)
 
     async def _register(self, queue: str, clients: Mapping[Proxy, Client]) -> None:
         """Register a consumer with its proxies. One success is enough; the others are retried on later polls."""

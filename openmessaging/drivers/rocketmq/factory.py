@@ -22,7 +22,7 @@ from openmessaging.drivers.rocketmq.remoting import Brokers
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.errors import error
 from openmessaging.model.headers import shown
-from openmessaging.model.spi import Capability, Durability
+from openmessaging.model.spi import Capability, Durability, FactoryDefaults
 
 CONNECT_TIMEOUT = 5.0
 """The timeout of the first request, in seconds."""
@@ -40,7 +40,7 @@ _OPTIONS = [
 ]
 
 
-class RocketmqFactory:
+class RocketmqFactory(FactoryDefaults):
     """Opens drivers on proxies."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> RocketmqDriver:

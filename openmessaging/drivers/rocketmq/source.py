@@ -134,7 +134,7 @@ class RocketmqSource:
         """Release buffered messages that were not pulled."""
         if self._key_order is None and self._ready and not self._wanted:
             unwanted, self._ready = list(self._ready), deque()
-            self._proxy.spawn(self.give_back(unwanted, 0.0, False))
+            self._proxy.spawn(self.nack(unwanted, 0.0, False))
 
     async def _poll(self, number: int, maximum: int) -> None:
         """Poll one broker, retrying errors that a restart may cause."""
@@ -250,7 +250,7 @@ class RocketmqSource:
         for each in messages:
             self._held.pop(each, None)
 
-    async def give_back(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
+    async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
         """Nack messages for any consumer of the group; in a FIFO group, retry them locally."""
         if self._key_order is None or self._closed:
             self._untrack(messages)

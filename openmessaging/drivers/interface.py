@@ -1,0 +1,89 @@
+"""The names in the driver interface, and defaults for drivers that leave out its optional members.
+
+A driver needs no base class, and one written for an earlier release lacks what was added since. The runtime passes each
+factory, driver and subscription through this module once, and from then on reads every declared member directly.
+Members are added to the object itself: a proxy would slow each call, and `commit` must get the driver's own
+subscriptions back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from types import FunctionType
+from typing import Any, NoReturn, TypeVar, cast
+
+from openmessaging.model.errors import unsupported
+from openmessaging.model.rpc import Mailboxes
+from openmessaging.model.spi import (
+    Driver,
+    DriverDefaults,
+    DriverFactory,
+    FactoryDefaults,
+    Subscription,
+    SubscriptionDefaults,
+)
+
+T = TypeVar("T")
+
+
+def _members(protocol: type) -> frozenset[str]:
+    names = (name for base in protocol.__mro__ for name in (*vars(base), *getattr(base, "__annotations__", ())))
+    return frozenset(name for name in names if not name.startswith("_"))
+
+
+CORE_AND_CAPABILITIES = _members(Driver)
+"""The attributes and methods of `Driver`."""
+DRIVER_MEMBERS = CORE_AND_CAPABILITIES | _members(Mailboxes) | {"hand_over"}
+"""The names that a wrapper of a driver forwards. For any other it raises AttributeError."""
+SUBSCRIPTION_MEMBERS = _members(Subscription)
+"""The names that a wrapper of a subscription forwards."""
+
+
+class CompleteFactory(DriverFactory, FactoryDefaults):
+    """A driver factory with all its optional members."""
+
+
+def complete_factory(factory: DriverFactory) -> CompleteFactory:
+    """Give a driver factory the members of `FactoryDefaults` that it lacks, and return it."""
+    return cast(CompleteFactory, _complete(factory, FactoryDefaults))
+
+
+def complete_driver(driver: T) -> T:
+    """Give an asyncio or blocking driver the optional members that it lacks, and return it."""
+    if hasattr(driver, "hand_over"):  # up to 0.2, this was `deliver_direct`, and it also stood for `in_process`
+        _add(driver, "deliver_direct", lambda old: old.hand_over)
+        _add(driver, "in_process", lambda old: old.hand_over is not None)
+    if not hasattr(driver, "deliver_direct"):
+        _add(driver, "deliver_direct", lambda _: None)
+    if not hasattr(driver, "describe_queues"):
+        _add(driver, "describe_queues", lambda _: partial(refuse, "describe_queues"))
+    return _complete(driver, DriverDefaults)
+
+
+def complete_subscription(subscription: T) -> T:
+    """Give an asyncio or blocking subscription the members of `SubscriptionDefaults` that it lacks, and return it."""
+    return _complete(subscription, SubscriptionDefaults)
+
+
+def refuse(method: str, /, *_: Any, **__: Any) -> NoReturn:
+    """Stand in for a method that a driver does not have. Raises OMSUnsupportException."""
+    raise unsupported(method, next_step="Use a system that has this capability")
+
+
+def _complete(target: T, defaults: type) -> T:
+    for name, default in vars(defaults).items():
+        if not name.startswith("_") and not hasattr(target, name):
+            _add(target, name, partial(_bound, default))
+    return target
+
+
+def _bound(default: object, target: object) -> object:
+    return partial(default, target) if isinstance(default, FunctionType) else default
+
+
+def _add(target: object, name: str, value_for: Callable[[Any], object]) -> None:
+    try:
+        setattr(target, name, value_for(target))
+    except AttributeError:  # it is frozen, or has `__slots__`
+        setattr(type(target), name, property(value_for))
