@@ -27,7 +27,10 @@ from openmessaging.model.compression import kind_of
 from openmessaging.model.destination import full_name
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, bad_format, error, unsupported
 from openmessaging.model.headers import DEFAULT_PRIORITY, FIELDS, NAMES, PROVIDER_FIELDS, check_header
-from openmessaging.model.key_value import KeyValue, PropertyValue, check_size
+from openmessaging.model.key_value import KeyValue, check_size
+from openmessaging.model.keywords import (
+    Properties,
+)
 from openmessaging.model.message import Message, Record, as_body, body_too_large, partition_of_key
 from openmessaging.model.spi import (
     Capability,
@@ -65,7 +68,7 @@ def new_message(
     queue: str,
     body: object,
     message_key: str | None,
-    properties: dict[str, PropertyValue] | None,
+    properties: Properties | None,
     headers: dict[str, Any],
 ) -> Message:
     """A message with any of its fields set; `headers` by their names in Python.

@@ -10,9 +10,12 @@ import msgspec
 
 from openmessaging.model.errors import error
 from openmessaging.model.headers import NAMES
-from openmessaging.model.key_value import PropertyValue
+from openmessaging.model.keywords import (
+    Properties,
+)
 from openmessaging.model.message import Message
 from openmessaging.model.schedule import MAX_BODY_BYTES, ScheduleSpec
+from openmessaging.model.timing import Seconds
 from openmessaging.runtime.packer import TIMES, checked_record, new_message
 from openmessaging.runtime.timing import MAX_DELAY_MS, delay_ms_of, ms_of
 
@@ -27,7 +30,7 @@ class Rule(msgspec.Struct, frozen=True):
     """The timing arguments of `ResourceManager.create_schedule`."""
 
     cron: str | None
-    every: float | None
+    every: Seconds | None
     zone: str
     start: datetime | float | None
     end: datetime | float | None
@@ -38,9 +41,9 @@ class Rule(msgspec.Struct, frozen=True):
 
 def scheduled_message(
     queue: str,
-    body: bytes,
+    body: object,
     message_key: str | None,
-    properties: dict[str, PropertyValue] | None,
+    properties: Properties | None,
     headers: Mapping[str, Any],
 ) -> Message:
     """Create the message. Raises as `create_message`, and OMSRuntimeException 1418 for a field it cannot have."""

@@ -9,11 +9,16 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from types import TracebackType
-from typing import Any, Literal, Self, cast
+from typing import Any, Literal, Self, Unpack, cast
 
 from openmessaging.model.access_point import PathLike, operation_timeout, resolve
 from openmessaging.model.destination import DEFAULT_NAMESPACE, check_name, check_namespace, full_name
 from openmessaging.model.errors import error
+from openmessaging.model.keywords import (
+    Properties,
+    ReceiveOptions,
+    SendHeaders,
+)
 from openmessaging.model.message import VERSION
 from openmessaging.model.spi import Backoff, Capability, GroupConfig
 from openmessaging.model.timing import Seconds, seconds
@@ -152,14 +157,23 @@ class AccessPoint(Entered):
             return ServiceState.STARTED
         return ServiceState.STOPPED if self._stopped else ServiceState.INITIALIZED
 
-    def send(self, queue: str, body: object, *, key: str | None = None, **fields: Any) -> SendResult:
+    def send(
+        self,
+        queue: str,
+        body: object,
+        *,
+        key: str | None = None,
+        properties: Properties | None = None,
+        **headers: Unpack[SendHeaders],
+    ) -> SendResult:
         """Send a message and return when it is stored.
 
         Args:
             queue: the queue's name.
             body: bytes, text (sent as UTF-8), or a dict, list, dataclass, Struct or pydantic model (sent as JSON).
             key: messages with the same key go to the same partition, in order.
-            **fields: as in `Producer.create_message`: `properties`, `delay`, `ttl`, `priority`…
+            properties: your own fields.
+            **headers: as in `Producer.create_message`: `delay`, `ttl`, `priority`…
 
         Raises as `Producer.send`.
         """
@@ -167,9 +181,7 @@ class AccessPoint(Entered):
         producer = producers.get(self.namespace) or producers.setdefault(self.namespace, self.create_producer())
         if producer.current_state is not ServiceState.STARTED:
             producer.start()
-        if key is not None:
-            fields["key"] = key
-        return producer.send(producer.create_message(queue_of(queue), body, **fields))
+        return producer.send(producer.create_message(queue_of(queue), body, key=key, properties=properties, **headers))
 
     def receive(
         self,
@@ -178,7 +190,7 @@ class AccessPoint(Entered):
         *,
         timeout: Seconds | None = None,
         prefetch: int = 32,
-        **options: Any,
+        **options: Unpack[ReceiveOptions],
     ) -> Iterator[ReceivedMessage]:
         """Iterate over a queue's messages as a member of a consumer group. Unacknowledged messages are redelivered.
 

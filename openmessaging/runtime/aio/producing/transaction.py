@@ -10,10 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, Unpack, overload
 
 from openmessaging.model.batch import attributes_of, is_at_most_once
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, OMSTransactionException, error, transaction_error
+from openmessaging.model.keywords import (
+    MessageFields,
+)
 from openmessaging.model.message import Message, Record
 from openmessaging.model.spi import Delivery
 from openmessaging.model.transaction import InDoubt, Preparation, Settlement, TransactionCheck
@@ -73,7 +76,13 @@ class Transaction:
         self.results: Sequence[SendResult] = ()
         """After the commit: one result per message, in sending order."""
 
-    async def send(self, message: Any = None, body: object = NO_BODY, **fields: Any) -> None:
+    @overload
+    async def send(self, message: Message | Sequence[Message]) -> None: ...
+    @overload
+    async def send(self, queue: str, body: object, **fields: Unpack[MessageFields]) -> None: ...
+    async def send(  # type: ignore[misc]  # `queue=` arrives in `fields`
+        self, message: Any = None, body: object = NO_BODY, **fields: Any
+    ) -> None:
         """Send with the transaction; takes the arguments of `Producer.send`. Do not change a message until it ends.
 
         Raises what `Producer.send` raises for a bad message; OMSRuntimeException 1418 when the transaction would hold

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Unpack
 
 from openmessaging.model.destination import check_namespace, full_name, split_name
 from openmessaging.model.errors import (
@@ -21,7 +21,11 @@ from openmessaging.model.errors import (
     OMSUnsupportException,
     error,
 )
-from openmessaging.model.key_value import PropertyValue
+from openmessaging.model.keywords import (
+    Properties,
+    QueueSettings,
+    ScheduleHeaders,
+)
 from openmessaging.model.message import Message
 from openmessaging.model.replay import CopyInfo
 from openmessaging.model.routing import Explanation, Operator, Route, RouteInfo
@@ -34,6 +38,7 @@ from openmessaging.model.spi import (
     QueueInfo,
     missing_capability,
 )
+from openmessaging.model.timing import Seconds
 from openmessaging.model.transaction import InDoubt
 from openmessaging.routing.text import read_operator
 from openmessaging.runtime.packer import encode_single
@@ -98,19 +103,19 @@ class ResourceManager:
         driver = self._access_point.get_driver()
         return set(driver.list_namespaces())
 
-    def create_queue(self, queue: str, partitions: int = 1, **config: Any) -> None:
+    def create_queue(self, queue: str, partitions: int = 1, **config: Unpack[QueueSettings]) -> None:
         """Create a queue; `config` are its settings, such as `retention="keep"`.
 
         Raises OMSDestinationException 1406 if it exists, 1405 when its namespace is missing; OMSRuntimeException
         1418 for a wrong name, number of partitions or setting.
         """
         driver = self._access_point.get_driver()
-        driver.create_queue(self._access_point.full(queue), partitions, config)
+        driver.create_queue(self._access_point.full(queue), partitions, dict(config))
 
-    def update_queue(self, queue: str, **config: Any) -> None:
+    def update_queue(self, queue: str, **config: Unpack[QueueSettings]) -> None:
         """Change the given settings of a queue. Raises OMSDestinationException 1404 when missing."""
         driver = self._access_point.get_driver()
-        driver.update_queue(self._access_point.full(queue), config)
+        driver.update_queue(self._access_point.full(queue), dict(config))
 
     def delete_queue(self, queue: str) -> None:
         """Delete a queue with its messages and groups. Raises OMSDestinationException 1404 when missing."""
@@ -233,8 +238,8 @@ class ResourceManager:
                 stored at or after it; `key:<k>` or `last-key:<k>` for the first or last message with a key (only its
                 partition moves); or a mapping from partition to offset.
 
-        A key is found by scanning, starting with the partition it hashes to. Measured: 1.7 million messages a second if
-        they were sent in batches of 500; if sent singly, 100,000 forwards and 60,000 backwards (`last-key`).
+        A key is found by scanning, starting with the partition it hashes to. Messages that were sent in batches are
+        scanned much faster than those sent singly.
 
         Raises OMSDestinationException 1404 for a missing queue or group, OMSRuntimeException 1418 for an invalid
         position or a key that no message has.
@@ -483,10 +488,10 @@ class ResourceManager:
         self,
         name: str,
         queue: str,
-        body: bytes,
+        body: object,
         *,
         cron: str | None = None,
-        every: float | None = None,
+        every: Seconds | None = None,
         growth: float | None = None,
         zone: str = "UTC",
         start: datetime | float | None = None,
@@ -494,9 +499,10 @@ class ResourceManager:
         count: int | None = None,
         catch_up: int = 1_000,
         replace: bool = False,
+        key: str | None = None,
         message_key: str | None = None,
-        properties: dict[str, PropertyValue] | None = None,
-        **headers: Any,
+        properties: Properties | None = None,
+        **headers: Unpack[ScheduleHeaders],
     ) -> ScheduleInfo:
         """Create a schedule, which sends a message to a queue repeatedly and survives restarts.
 
@@ -505,7 +511,7 @@ class ResourceManager:
         Args:
             name: the schedule's name; the rules for queue names apply.
             queue: bare or full name; created on first use.
-            body: the body of each message, at most 64 KiB.
+            body: the body of each message, as for `send`; at most 64 KiB.
             cron: five fields (minute, hour, day of month, month, day of week) as in Debian's cron, or six with seconds
                 first. Needs the extra `openmessaging[cron]`.
             every: instead of `cron`, the interval in seconds, from 0.1 to a century.
@@ -519,7 +525,8 @@ class ResourceManager:
             catch_up: how many missed messages (the newest, at most 10,000) are sent after the store was closed or its
                 clock jumped forward. With 1 they collapse into one.
             replace: update an existing schedule of this name; identical settings change nothing.
-            message_key: the key of each message.
+            key: the key of each message.
+            message_key: the standard's name for `key`.
             properties: the properties of each message.
             **headers: as in `create_message`, except delay, expiry and partition.
 
@@ -527,7 +534,7 @@ class ResourceManager:
         range; OMSDestinationException 1404, 1405, 1416 for the queue; OMSMessageFormatException for the message;
         OMSUnsupportException if the system has no schedules or the extra is not installed.
         """
-        message = scheduled_message(queue, body, message_key, properties, headers)
+        message = scheduled_message(queue, body, message_key, properties, {"key": key, **headers})
         rule = Rule(cron, every, zone, start, end, count, catch_up, growth)
         spec = spec_of(name, self._access_point.full(queue), message, rule)
         return (self._driver_with(Capability.SCHEDULE)).create_schedule(spec, replace)

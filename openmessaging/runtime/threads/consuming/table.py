@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from openmessaging.model.message import Message
 from openmessaging.model.offset_table import OffsetTable
 from openmessaging.model.spi import Capability
+from openmessaging.model.timing import Seconds, seconds
 from openmessaging.runtime.positions import READ_MESSAGES, end_of, messages_of, partitions_of
 from openmessaging.runtime.requirements import require
 from openmessaging.runtime.threads.admin.replay import before, between
@@ -37,8 +38,8 @@ class Table:
     def get(self, key: str) -> Message | None:
         """Return the newest message with a key, or None if there is none or its body is empty.
 
-        Scans backwards, starting with the partition that the key hashes to. Measured: 1.8 million messages a second if
-        they were sent in batches of 500, 60,000 if sent singly. For many keys, use `follow`.
+        Scans backwards, starting with the partition that the key hashes to. Messages that were sent in batches are
+        scanned much faster than those sent singly. For many keys, use `follow`.
 
         Raises OMSDestinationException 1404; OMSUnsupportException.
         """
@@ -129,9 +130,9 @@ class LiveTable:
                 sleep(0)
         return changes
 
-    def changes(self, timeout: float | None = None) -> list[Message]:
+    def changes(self, timeout: Seconds | None = None) -> list[Message]:
         """Wait for changes and return them; an empty list after `timeout` seconds (None: no limit)."""
-        deadline = None if timeout is None else monotonic() + timeout
+        deadline = None if timeout is None else monotonic() + seconds(timeout, "timeout")
         while not (found := self.refresh()):
             left = ROUND_ROBIN_WAIT if deadline is None else deadline - monotonic()
             if left <= 0:

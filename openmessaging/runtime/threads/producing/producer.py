@@ -9,11 +9,15 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, cast, overload
+from typing import TYPE_CHECKING, Any, Unpack, cast, overload
 
 from openmessaging.model.errors import OMSRuntimeException, error, transaction_error, unsupported
 from openmessaging.model.headers import LONG_MAX
-from openmessaging.model.key_value import PropertyValue
+from openmessaging.model.keywords import (
+    MessageFields,
+    MessageHeaders,
+    Properties,
+)
 from openmessaging.model.message import Message, Record, body_too_large
 from openmessaging.model.rpc import ServiceInfo
 from openmessaging.model.spi import Capability
@@ -95,17 +99,19 @@ class Producer(Service):
         queue: str,
         body: object,
         *,
+        key: str | None = None,
         message_key: str | None = None,
-        properties: dict[str, PropertyValue] | None = None,
+        properties: Properties | None = None,
         delay_time: int | None = None,
-        **headers: Any,
+        **headers: Unpack[MessageHeaders],
     ) -> Message:
         """Create a message without sending it.
 
         Args:
             queue: bare or full name.
             body: bytes, text (sent as UTF-8), or a dict, list, dataclass, Struct or pydantic model (sent as JSON).
-            message_key: messages with the same key go to the same partition, in order. `key` is an alias.
+            key: messages with the same key go to the same partition, in order.
+            message_key: the standard's name for `key`.
             properties: your own fields.
             delay_time: the standard's delay field, in ms.
             **headers: header fields by their Python names, such as `correlation_id` or `priority`. Also `delay`
@@ -117,6 +123,7 @@ class Producer(Service):
         """
         if (
             type(body) is bytes
+            and key is None
             and message_key is None
             and properties is None
             and not headers
@@ -126,9 +133,12 @@ class Producer(Service):
                 return Message(Record(body), queue)
             if type(delay_time) is int and 0 <= delay_time <= LONG_MAX:
                 return Message(Record(body, None, None, {"delayTime": delay_time}), queue)
+        fields: Any = headers
+        if key is not None:
+            fields["key"] = key
         if delay_time is not None:
-            headers["delay_time"] = delay_time
-        message = new_message(queue, body, message_key, properties, headers)
+            fields["delay_time"] = delay_time
+        message = new_message(queue, body, message_key, properties, fields)
         if len(message.data) > self._max_body:
             raise body_too_large(len(message.data), self._max_body)
         return message
@@ -138,7 +148,7 @@ class Producer(Service):
     @overload
     def send(self, message: Sequence[Message]) -> Sequence[SendResult]: ...
     @overload
-    def send(self, queue: str, body: object, *, key: str | None = None, **fields: Any) -> SendResult: ...
+    def send(self, queue: str, body: object, **fields: Unpack[MessageFields]) -> SendResult: ...
     def send(  # type: ignore[misc]  # `queue=` arrives in `fields`
         self, message: Any = None, body: object = NO_BODY, **fields: Any
     ) -> SendResult | Sequence[SendResult]:
@@ -182,7 +192,7 @@ class Producer(Service):
     @overload
     def send_async(self, message: Sequence[Message]) -> Future[SendResults]: ...
     @overload
-    def send_async(self, queue: str, body: object, *, key: str | None = None, **fields: Any) -> Future[SendResult]: ...
+    def send_async(self, queue: str, body: object, **fields: Unpack[MessageFields]) -> Future[SendResult]: ...
     def send_async(  # type: ignore[misc]  # `queue=` arrives in `fields`
         self, message: Any = None, body: object = NO_BODY, **fields: Any
     ) -> Future[SendResult] | Future[SendResults]:
@@ -204,7 +214,13 @@ class Producer(Service):
             future.add_listener(lambda done: None if done.is_cancelled() else hooks.finish(done.get_throwable()))
         return future
 
-    def send_oneway(self, message: Any = None, body: object = NO_BODY, **fields: Any) -> None:
+    @overload
+    def send_oneway(self, message: Message | Sequence[Message]) -> None: ...
+    @overload
+    def send_oneway(self, queue: str, body: object, **fields: Unpack[MessageFields]) -> None: ...
+    def send_oneway(  # type: ignore[misc]  # `queue=` arrives in `fields`
+        self, message: Any = None, body: object = NO_BODY, **fields: Any
+    ) -> None:
         """Fire and forget: never raises, and drops the message if the buffer is full.
 
         A permanent error, such as a message that is too large, is logged as a warning.
