@@ -1,6 +1,5 @@
 """Writes the tables of docs/reference/ from the code. With --check: fails if a page is not what would be written."""
 
-import ast
 import inspect
 import json
 import re
@@ -13,6 +12,7 @@ from typing import Any, Literal, get_args, get_origin, get_type_hints
 
 import click
 import msgspec
+from docstrings import attribute_docs
 from http_tables import http_reference
 from limits import LIMITS
 from systems import systems_table
@@ -37,12 +37,21 @@ MARKED = re.compile(r"(<!-- written by scripts/reference\.py: (\w+) -->\n).*?(<!
 
 def error_table() -> Iterator[str]:
     """A row per code."""
-    yield "| code | meaning | class | retryable | indefinite |"
-    yield "|---|---|---|---|---|"
-    for code, meaning in errors.CODES.items():
+    yield "| code | name in `Code` | class | usual kind | retryable | indefinite |"
+    yield "|---|---|---|---|---|---|"
+    for code in errors.Code:
         error = errors.error(code, "")
         marks = ("yes" if flag else "" for flag in (error.retryable, error.indefinite))
-        yield f"| {code} | {meaning} | `{type(error).__name__}` | {' | '.join(marks)} |"
+        yield f"| {code} | `{code.name}` | `{type(error).__name__}` | `{error.kind}` | {' | '.join(marks)} |"
+
+
+def kind_table() -> Iterator[str]:
+    """A row per kind of error."""
+    yield "| kind | meaning |"
+    yield "|---|---|"
+    meanings = attribute_docs(errors.ErrorKind)
+    for kind in errors.ErrorKind:
+        yield f"| `{kind}` | {meanings[kind.name]} |"
 
 
 def number(value: int) -> str:
@@ -63,26 +72,9 @@ def header_table() -> Iterator[str]:
         )
 
 
-def meanings(struct: type[msgspec.Struct]) -> dict[str, str]:
-    """The description of each field: from the "Attributes" of the class, or the text after the field."""
-    definition = ast.parse(inspect.getsource(struct)).body[0]
-    assert isinstance(definition, ast.ClassDef)
-    found = {}
-    for field, after in zip(definition.body, definition.body[1:], strict=False):
-        if isinstance(field, ast.AnnAssign) and isinstance(after, ast.Expr) and isinstance(after.value, ast.Constant):
-            assert isinstance(field.target, ast.Name)
-            found[field.target.id] = str(after.value.value)
-    listed = (inspect.getdoc(struct) or "").partition("Attributes:")[2]
-    for base in struct.__bases__:
-        if base is not msgspec.Struct and issubclass(base, msgspec.Struct):
-            found |= meanings(base)
-    found.update(re.findall(r"^ {4}(\w+): (.*(?:\n {8}.*)*)", listed, re.MULTILINE))
-    return {name: " ".join(text.split()) for name, text in found.items()}
-
-
 def settings(struct: type[msgspec.Struct]) -> Iterator[str]:
     """A row per field of a structure of settings."""
-    texts = meanings(struct)
+    texts = attribute_docs(struct)
     for field in msgspec.structs.fields(struct):
         if not isinstance(field.default, msgspec.Struct):
             default = f"{field.default:,}" if type(field.default) is int else field.default
@@ -178,7 +170,7 @@ def sample() -> Iterator[str]:
     yield "# Every option of oms serve, with its default; written by scripts/reference.py. Uncomment what you change,"
     yield "# and check it with: oms serve --check --config FILE"
     for section, kind in get_type_hints(Config).items():
-        texts = meanings(kind)
+        texts = attribute_docs(kind)
         yield ""
         yield from (
             f"# {line}" for line in (inspect.getdoc(kind) or "").partition("Attributes:")[0].strip().split("\n")
@@ -225,7 +217,7 @@ def case_table() -> Iterator[str]:
     """A row per key of a pipeline's test case."""
     yield "| key | meaning |"
     yield "|---|---|"
-    for key, meaning in meanings(Case).items():
+    for key, meaning in attribute_docs(Case).items():
         yield f"| `{key}` | {meaning} |"
 
 
@@ -256,6 +248,7 @@ def size(count: int) -> str:
 
 TABLES: dict[str, Callable[[], Iterator[str]]] = {
     "errors": error_table,
+    "kinds": kind_table,
     "headers": header_table,
     "limits": limits_tables,
     "urls": url_table,

@@ -213,6 +213,10 @@ class Settled(Body):
 
     failures: list[tuple[int, Refusal]] = []
 
+    def encoded(self) -> bytes:
+        """Encode as MessagePack."""
+        return _encode([[(place, refusal.written()) for place, refusal in self.failures]])
+
 
 class Started(Body):
     """The messages the application is processing. Their delivery attempts count if the client dies."""
@@ -235,15 +239,14 @@ class Result(Body):
     value: msgspec.Raw
 
 
-class Refusal(Body, omit_defaults=True):
+class Refusal(Body):
     """An error response."""
 
     code: int
     class_name: str
     reason: str
-    # Defaults from these factories are not omitted, so the two fields are always written.
-    next_step: str = msgspec.field(default_factory=str)
-    field: str | None = msgspec.field(default_factory=lambda: None)
+    next_step: str = ""
+    field: str | None = None
     kind: str | None = None
     """An `ErrorKind`; left out if it is the one that code, class and field imply."""
 
@@ -258,6 +261,15 @@ class Refusal(Body, omit_defaults=True):
             step = "Try later, or with less at once; its log says more"
             return cls(1502, "OMSRuntimeException", "the server has no memory left for this", step)
         return cls(1500, "OMSRuntimeException", "the server failed", "Check the server's log")
+
+    def written(self) -> tuple[Any, ...]:
+        """Its fields as they are sent: `kind` only if it is stated."""
+        fields = msgspec.structs.astuple(self)
+        return fields[:-1] if self.kind is None else fields
+
+    def encoded(self) -> bytes:
+        """Encode as MessagePack."""
+        return _encode(self.written())
 
     def error(self) -> OMSRuntimeException:
         """Rebuild the exception that the peer raised. A kind of a later version reads as the implied one."""
