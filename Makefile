@@ -6,14 +6,20 @@ SEEDS ?= 1000
 SIMULATIONS ?= storage broker order filters transactions time clock_jumps routing calls durable_calls tables backups sizes interrupts listeners cluster
 FAULTS ?= leader-kill random-kill leader-suspend random-suspend leader-partition random-partition bridge partition-majorities-ring random-loss random-delay
 SYSTEMS ?= embedded oms http redis nats rabbitmq kafka
+NIGHTLY := nightly-tests nightly-pythons nightly-coverage nightly-conformance nightly-durability nightly-simulation nightly-chaos
+# Tests of the repository, not of the product: `make check` runs them.
+RULES := tests/test_tidy.py tests/test_docs_names.py
+# More workers than two cores: many tests wait for a server or a timer.
+WORKERS ?= 3
+PYTEST := $(PY) -m pytest -n $(WORKERS) --dist loadgroup $(addprefix --ignore=,$(RULES))
 # Tests start hundreds of processes: without stored bytecode each compiles every module again, a second at a time.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup check format test dashboard pictures demo simulate conformance nightly soak bench docs site lock clean
+.PHONY: help setup check format test test-slow test-systems dashboard pictures demo simulate conformance nightly $(NIGHTLY) bench docs site lock clean
 
 help: ## show this list
-	@sed -n 's/^\([a-z]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 12
+	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 22
 
 setup: $(STAMP) ## make .venv with the locked dependencies and this package
 	@# Again after each commit, which has a version of its own.
@@ -23,29 +29,29 @@ $(STAMP): requirements/dev.lock pyproject.toml scripts/setup.sh
 	@scripts/setup.sh
 	@touch $@
 
-check: $(STAMP) ## format, lint, types, layers, generated code, rules of the repository, examples in the docs
+check: $(STAMP) ## format, lint, types, layers, generated code, rules of the repository
 	@echo "check: format";         .venv/bin/ruff format --check .
 	@echo "check: lint";           .venv/bin/ruff check .
 	@echo "check: types";          .venv/bin/mypy
 	@echo "check: layers";         .venv/bin/lint-imports
-	@echo "check: generated code"; $(PY) scripts/unasync.py --check
-	@echo "check: repository rules, documentation"; $(PY) -m pytest -n 2 tests/test_tidy.py tests/test_docs.py
+	@echo "check: generated code"; $(PY) scripts/unasync.py --check && $(PY) scripts/operations.py --check && $(PY) scripts/reference.py --check
+	@echo "check: repository rules"; $(PY) -m pytest $(RULES)
 
-format: $(STAMP) ## rewrite the code in its format, with the lint rules that mend themselves
+format: $(STAMP) ## format the code, apply the lint rules that have a fix, and write what is generated
 	.venv/bin/ruff check --fix .
 	.venv/bin/ruff format .
 	$(PY) scripts/unasync.py
+	$(PY) scripts/operations.py
+	$(PY) scripts/reference.py
 
-# More workers than cores: many tests wait for a server or a timer.
-test: $(STAMP) ## the test suite; FULL=1 adds the brokers on Java and Erlang, and the coverage check
-ifdef FULL
-	@echo "test: with all brokers and coverage, about half an hour on two cores"
-	$(PY) -m pytest -n 3 --dist loadfile --cache-clear --durations=25 --cov --cov-report=term:skip-covered \
-		|| { [ $$? = 1 ] && $(PY) scripts/rerun.py; }
-else
-	@echo "test: about ten minutes on two cores. FULL=1 adds Kafka, RocketMQ, Pulsar, RabbitMQ and Artemis; make check runs the examples in the docs"
-	$(PY) -m pytest -n 4 --dist loadfile -m "not soak and not heavy_broker" --ignore=tests/test_docs.py
-endif
+test: $(STAMP) ## the tests for every commit: they need nothing but .venv, and five minutes on two cores
+	$(PYTEST) -m "not slow and not system and not soak"
+
+test-slow: $(STAMP) ## the costly tests: earlier releases, more seeds, the programs in the docs
+	$(PYTEST) -m "slow and not system and not soak"
+
+test-systems: $(STAMP) ## the tests on real brokers, databases and a browser, as far as they are installed; SYSTEM=kafka for one
+	$(PYTEST) -m "system and not soak" $(addprefix --system=,$(SYSTEM))
 
 dashboard: ## build the page at /ui/ (dashboard/) into the package; needs Node.js 18 or newer with npm
 	@scripts/dashboard.sh
@@ -65,19 +71,35 @@ simulate: $(STAMP) ## seeded fault simulations: SEEDS=1000, or SEED=n to replay 
 conformance: $(STAMP) ## the kit against each system, its real server started for it; writes docs/reference/conformance.md: SYSTEMS="embedded redis"
 	$(PY) scripts/conformance.py $(SYSTEMS)
 
-nightly: $(STAMP) ## the kit against every system there is a driver for, then the long loops
-	$(PY) scripts/conformance.py $(SYSTEMS) memory mosquitto artemis pulsar rocketmq
-	$(MAKE) soak
+nightly: ## what takes hours: all of the parts below, also after one has failed
+	@$(MAKE) --keep-going $(NIGHTLY)
 
-soak: $(STAMP) ## what takes hours: brokers on Java and Erlang, kill -9, 10,000 simulated clusters, and a real one for 40 minutes under each of FAULTS
+nightly-tests: $(STAMP) ## the long tests, and the property tests with fresh examples
+	$(PY) -m pytest -m soak
+	$(PYTEST) -m "hypothesis and not soak" --hypothesis-profile fresh
+
+nightly-pythons: $(STAMP) ## the wheel in a fresh environment of every supported Python
+	$(PY) -m tests.installed 3.11 3.12 3.13 3.14
+
+# Measuring is nearly free from Python 3.12 on, and triples the time on 3.11.
+nightly-coverage: $(STAMP) ## the tests of CI again, which must cover 95 % of the lines
+	$(if $(shell $(PY) -c 'import sys; sys.monitoring; print(1)' 2>/dev/null),COVERAGE_CORE=sysmon) $(PYTEST) --cov --cov-report=term:skip-covered
+
+nightly-conformance: $(STAMP) ## the kit against every system there is a driver for
+	$(PY) scripts/conformance.py $(SYSTEMS) memory mosquitto artemis pulsar rocketmq
+
+nightly-durability: $(STAMP) ## loops of kill -9 and cut connections
 	$(PY) -m tests.durability.kill_loop --kills 200
 	$(PY) -m tests.durability.mixed_faces --seconds 60
 	$(PY) -m tests.durability.broker_kills --rounds 100
 	$(PY) -m tests.durability.joining kafka
 	unshare --map-root-user --net $(PY) -m tests.durability.cuts
-	$(PY) -m tests.filters.agreement
-	$(PY) -m pytest -m "soak or heavy_broker"
+
+nightly-simulation: simulate ## 1,000 seeds of each simulation, 10,000 simulated clusters, and filters beside SQLite
 	$(PY) -m tests.simulation.cluster --seeds 10000
+	$(PY) -m tests.filters.agreement
+
+nightly-chaos: $(STAMP) ## a real cluster for 40 minutes under each of FAULTS
 	.venv/bin/oms chaos --rounds 100 --interval 0 --rate 1000 --max-rto 2s
 	for fault in $(FAULTS); do \
 		.venv/bin/oms chaos --nodes 5 --clients 4 --interval 100s --rounds 12 --max-rto 2s --fault $$fault || exit; done

@@ -141,8 +141,13 @@ def run_blocks(root: Path, page: Path, directory: Path) -> None:
         before = language
 
 
-@pytest.mark.timeout(300)  # some pages start many processes
-@pytest.mark.parametrize("page", PAGES, ids=page_id)
+def tier(page: Path) -> list[pytest.MarkDecorator]:
+    if page_id(page) in WITH_NATS:
+        return [pytest.mark.system("nats")]
+    return [] if page.name == "README.md" else [pytest.mark.slow]
+
+
+@pytest.mark.parametrize("page", [pytest.param(page, marks=tier(page)) for page in PAGES], ids=page_id)
 def test_blocks_run_as_pasted(page: Path, tmp_path: Path, request: pytest.FixtureRequest) -> None:
     if page_id(page) in WITH_NATS:
         request.getfixturevalue("nats_server")  # skipped if it is not installed
@@ -161,7 +166,7 @@ def test_blocks_are_of_a_known_kind(page: Path) -> None:
             used = rf"(?:python|pytest\b.*) {name}\.py|from {name} import|\b{name}:\w"
             assert re.search(used, later), f"{where}: nothing further down runs {saved[1]}"
         if language == "sh":
-            targets = re.findall(r"^make (\w+)", text, re.MULTILINE)
+            targets = re.findall(r"^make ([\w-]+)", text, re.MULTILINE)
             assert all(f"\n{target}:" in makefile for target in targets), f"{where}: no such make target: {targets}"
         later += text
 
@@ -188,7 +193,3 @@ def test_every_page_is_reached_from_the_index() -> None:
         links = re.findall(r"\]\(([^)#\s]+)", page.read_text())
         waiting += [(page.parent / link).resolve() for link in links if "://" not in link]
     assert not set(PAGES) - reached - {ROOT / "README.md"}
-
-
-def test_reference_tables_agree_with_the_code() -> None:
-    run([sys.executable, str(ROOT / "scripts" / "reference.py"), "--check"], ROOT, "docs/reference")

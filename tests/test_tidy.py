@@ -75,13 +75,42 @@ def files_touched(tree: ast.AST) -> Iterator[str]:
 TREES = {path: ast.parse(path.read_text()) for path in MODULES}
 
 
-@pytest.mark.parametrize("path", [path for path in MODULES if name_of(path) not in SHELLS], ids=name_of)
-def test_pure_modules_do_no_io(path: Path) -> None:
-    banned = next((names for folder, names in PURE.items() if name_of(path).startswith(folder)), set())
-    found = {name.partition(".")[0] for name in imports(TREES[path], dotted(path)) if not name.startswith("os.path")}
-    assert not found & banned, "hand it in: this module decides without I/O"
-    if banned:
-        assert not list(files_touched(TREES[path])), "go through the disk that was handed in"
+def test_pure_modules_do_no_io() -> None:
+    found = []
+    for path, tree in TREES.items():
+        banned = next((names for folder, names in PURE.items() if name_of(path).startswith(folder)), None)
+        if banned and name_of(path) not in SHELLS:
+            used = {name.partition(".")[0] for name in imports(tree, dotted(path)) if not name.startswith("os.path")}
+            found += [f"{name_of(path)}: {each}" for each in (*used & banned, *files_touched(tree))]
+    assert not found, "these modules decide without I/O: hand in the clock, the randomness or the disk"
+
+
+IMPORTS_BY_NAME = {
+    "__init__.py": "public names, on first use",
+    "blocking.py": "likewise",
+    "_moved.py": "old paths of modules",
+    "app/loader.py": "the user's app",
+    "cli/root.py": "the commands of its own folder",
+    "connectors/builtin/files/formats.py": "optional libraries",
+    "connectors/plugins.py": "the connectors that a pipeline names",
+    "drivers/embedded/factory.py": "its own modules, before a fork",
+    "runtime/drivers.py": "the driver that a URL names",
+    "schemas/formats/protobuf/compiler.py": "Google's well-known types",
+}
+"""The modules that may import by a name, which the check of the layers cannot see, and what they import so."""
+
+
+def test_no_import_by_name_evades_the_layers() -> None:
+    by_name = {name_of(path) for path in MODULES if re.search(r"import_module|__import__", path.read_text())}
+    assert by_name == IMPORTS_BY_NAME.keys()
+
+
+def test_every_folder_is_a_layer_without_an_exception() -> None:
+    contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
+    (layers,) = [contract for contract in contracts if contract["type"] == "layers"]
+    folders = {path.parent.name for path in PACKAGE.glob("*/__init__.py")}
+    assert set(re.findall(r"\w+", " ".join(layers["layers"]))) == folders
+    assert "ignore_imports" not in layers
 
 
 def test_folders_are_packages() -> None:
@@ -185,5 +214,6 @@ def test_at_most_six_dependencies_each_with_its_reason() -> None:
 
 def test_make_help_names_every_target() -> None:
     lines = (ROOT / "Makefile").read_text().splitlines()
-    targets = next(line for line in lines if line.startswith(".PHONY:")).split()[1:]
+    listed = " ".join(line.partition(":")[2] for line in lines if line.startswith((".PHONY:", "NIGHTLY :=")))
+    targets = re.findall(r"[a-z-]+", listed)
     assert [target for target in targets if not any(re.match(rf"{target}:.* ## ", line) for line in lines)] == []

@@ -1,16 +1,19 @@
 """The order system: its pages show the programs of examples/orders/, all of them and as they are; and it survives."""
 
 import csv
+import operator
 import shutil
 import subprocess
 import sys
-import time
+from functools import partial
 from pathlib import Path
 
 import msgspec
+import pytest
 
 from openmessaging import blocking as oms
 from tests.test_docs import PAGES, ROOT, SERIES, environment, programs, run
+from tests.waiting import until
 
 FOLDER = ROOT / "examples" / "orders"
 
@@ -24,6 +27,7 @@ def test_the_pages_show_the_programs_as_they_are() -> None:
     assert shown == {path.name: path.read_text() for path in FOLDER.glob("*.py")}
 
 
+@pytest.mark.slow
 def test_each_order_has_each_effect_once_however_often_the_system_is_killed(tmp_path: Path) -> None:
     shutil.copytree(FOLDER, tmp_path, dirs_exist_ok=True)
     run([sys.executable, "load.py"], tmp_path, "load")
@@ -32,13 +36,12 @@ def test_each_order_has_each_effect_once_however_often_the_system_is_killed(tmp_
     command = [sys.executable, "-m", "openmessaging.cli", "run", "system:app", "--quiet"]
     for moment in (30, 100, 170):
         process = subprocess.Popen(command, cwd=tmp_path, env=environment(tmp_path))
-        end = time.monotonic() + 60
-        while letters.read_text().count("\n") < moment:
+        try:
+            until(lambda: letters.read_text().count("\n"), partial(operator.le, moment))
             assert process.poll() is None
-            assert time.monotonic() < end, letters.read_text()
-            time.sleep(0.005)
-        process.kill()
-        process.wait()
+        finally:
+            process.kill()
+            process.wait()
     run([*command, "--once"], tmp_path, "run")
     with open(tmp_path / "cdnow.csv", encoding="utf-8") as file:
         right = [row for row in csv.DictReader(file) if float(row["total"]) > 0]

@@ -1,4 +1,4 @@
-# What takes too long for every change: the conformance kit against every system, and the long loops.
+# What takes too long for every change: the parts of `make nightly`, and `make test` on every supported Python.
 name: Nightly
 on:
   schedule: [{ cron: "17 2 * * *" }]
@@ -6,15 +6,30 @@ on:
 permissions:
   contents: read
 jobs:
-  all:
+  parts:
     runs-on: ubuntu-latest
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [tests, pythons, coverage, conformance, durability, simulation, chaos]
     steps:
       - uses: actions/checkout@v4
-        with: { fetch-depth: 0 } # tests take the first release from the history
+        with: { fetch-depth: 0 } # tests take the releases from the history
       - uses: actions/setup-python@v5
-        with: { python-version: "3.11" }
-      - run: sudo apt-get update && sudo apt-get install --yes redis-server rabbitmq-server mosquitto default-jre-headless maven
-      - run: make nightly FAULTS=leader-kill  # each fault takes 40 minutes
-      - uses: actions/upload-artifact@v4
-        if: always()
-        with: { name: conformance, path: docs/reference/conformance* }
+        with: { python-version: "3.11\n3.12\n3.14\n3.13" } # the last one is the default
+      - run: sudo apt-get update && sudo apt-get install --yes redis-server rabbitmq-server mosquitto postgresql mariadb-server nginx-light apache2-utils maven
+      - run: make setup && scripts/nats.sh
+      - run: make nightly-${{ matrix.part }} FAULTS=leader-kill # each fault takes 40 minutes
+
+  pythons:
+    runs-on: ubuntu-latest
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.12", "3.13", "3.14"]
+    steps:
+      - uses: actions/checkout@v4
+        with: { fetch-depth: 0 }
+      - uses: actions/setup-python@v5
+        with: { python-version: "${{ matrix.python }}" }
+      - run: make test PYTHON=python
