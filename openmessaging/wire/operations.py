@@ -1,8 +1,9 @@
-"""The table of driver operations that are plain calls: arguments in, result out.
+"""The operations of the protocol that are plain calls: arguments in, result out.
 
 The network driver sends them as CALL frames and the embedded driver forwards them to the store. Their types are read
-from the driver interface's annotations, so client, server and interface cannot disagree. Permissions depend on server
-state, and are in `openmessaging/serving/security/operations.py` under the same names.
+from the driver interface's annotations, so client, server and interface cannot disagree, and
+`spec/operations.json` pins them. Permissions depend on server state, and are in
+`openmessaging/serving/security/operations.py` under the same names.
 """
 
 from __future__ import annotations
@@ -10,12 +11,14 @@ from __future__ import annotations
 import inspect
 import typing
 from collections.abc import Awaitable
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 
 from openmessaging.model import rpc, spi, transaction
 from openmessaging.model.errors import error
+from openmessaging.model.replay import Refused
+from openmessaging.wire.cluster import ClusterStatus
 from openmessaging.wire.frames import ProtocolError
 
 
@@ -30,6 +33,8 @@ class Operation(msgspec.Struct, frozen=True):
     """For a write: whether repeating it has no further effect."""
     done_before: tuple[int, str | None] | None = None
     """For a write without a result: the error code and field with which a repeat is refused."""
+    errors: tuple[int, ...] = ()
+    """The codes with which it may fail, beside `COMMON_ERRORS`."""
 
     @property
     def repeatable(self) -> bool:
@@ -37,52 +42,55 @@ class Operation(msgspec.Struct, frozen=True):
         return not self.writes or self.idempotent or self.done_before is not None
 
 
+COMMON_ERRORS = (1400, 1401, 1403, 1410, 1413, 1418, 1500, 1501, 1502, 1503, 1504)
+"""The codes with which any operation may fail."""
+
 OPERATIONS = {
-    "partition_count": Operation(),
-    "create_namespace": Operation(writes=True, blocks=True, done_before=(1407, None)),
-    "delete_namespace": Operation(writes=True, blocks=True, done_before=(1405, None)),
+    "partition_count": Operation(errors=(1404, 1405, 1416)),
+    "create_namespace": Operation(writes=True, blocks=True, done_before=(1407, None), errors=(1407, 1417)),
+    "delete_namespace": Operation(writes=True, blocks=True, done_before=(1405, None), errors=(1405,)),
     "list_namespaces": Operation(),
-    "create_queue": Operation(writes=True, blocks=True, done_before=(1406, None)),
-    "update_queue": Operation(writes=True, blocks=True, idempotent=True),
-    "delete_queue": Operation(writes=True, blocks=True, done_before=(1404, None)),
-    "purge_queue": Operation(writes=True, blocks=True),
-    "list_queues": Operation(),
-    "describe_queue": Operation(),
-    "describe_queues": Operation(blocks=True),
-    "list_groups": Operation(),
-    "describe_group": Operation(),
-    "delete_group": Operation(writes=True, blocks=True, done_before=(1404, None)),
-    "read": Operation(),
-    "read_before": Operation(),
-    "find_time": Operation(),
-    "seek_group": Operation(writes=True, blocks=True, idempotent=True),
+    "create_queue": Operation(writes=True, blocks=True, done_before=(1406, None), errors=(1405, 1406, 1416)),
+    "update_queue": Operation(writes=True, blocks=True, idempotent=True, errors=(1404,)),
+    "delete_queue": Operation(writes=True, blocks=True, done_before=(1404, None), errors=(1404,)),
+    "purge_queue": Operation(writes=True, blocks=True, errors=(1404,)),
+    "list_queues": Operation(errors=(1405,)),
+    "describe_queue": Operation(errors=(1404,)),
+    "describe_queues": Operation(blocks=True, errors=(1405,)),
+    "list_groups": Operation(errors=(1404,)),
+    "describe_group": Operation(errors=(1404,)),
+    "delete_group": Operation(writes=True, blocks=True, done_before=(1404, None), errors=(1404,)),
+    "read": Operation(errors=(1404,)),
+    "read_before": Operation(errors=(1404,)),
+    "find_time": Operation(errors=(1404,)),
+    "seek_group": Operation(writes=True, blocks=True, idempotent=True, errors=(1404,)),
     "open_producer": Operation(writes=True, blocks=True, idempotent=True),
-    "prepare": Operation(writes=True, blocks=True, done_before=(1418, "transactionId")),
-    "end_transaction": Operation(writes=True, blocks=True, idempotent=True),
+    "prepare": Operation(writes=True, blocks=True, done_before=(1418, "transactionId"), errors=(1404, 1405, 1416)),
+    "end_transaction": Operation(writes=True, blocks=True, idempotent=True, errors=(1404,)),
     "check_transactions": Operation(),
     "list_transactions": Operation(),
-    "cancel_delayed": Operation(writes=True, blocks=True),
-    "reschedule_delayed": Operation(writes=True, blocks=True, idempotent=True),
-    "list_delayed": Operation(blocks=True),
-    "peek": Operation(),
-    "begin_copy": Operation(writes=True, blocks=True, idempotent=True),
-    "advance_copy": Operation(writes=True, blocks=True, idempotent=True),
+    "cancel_delayed": Operation(writes=True, blocks=True, errors=(1404,)),
+    "reschedule_delayed": Operation(writes=True, blocks=True, idempotent=True, errors=(1404,)),
+    "list_delayed": Operation(blocks=True, errors=(1404,)),
+    "peek": Operation(errors=(1404,)),
+    "begin_copy": Operation(writes=True, blocks=True, idempotent=True, errors=(1404, 1405, 1416)),
+    "advance_copy": Operation(writes=True, blocks=True, idempotent=True, errors=(1404,)),
     "list_copies": Operation(),
-    "end_copy": Operation(writes=True, blocks=True, done_before=(1404, None)),
-    "open_view": Operation(writes=True, idempotent=True),
+    "end_copy": Operation(writes=True, blocks=True, done_before=(1404, None), errors=(1404,)),
+    "open_view": Operation(writes=True, idempotent=True, errors=(1404,)),
     "renew_view": Operation(),
     "close_view": Operation(writes=True, idempotent=True),
-    "create_route": Operation(writes=True, blocks=True, done_before=(1406, None)),
-    "delete_route": Operation(writes=True, blocks=True, done_before=(1404, None)),
-    "pause_route": Operation(writes=True, blocks=True, idempotent=True),
-    "seen_by_route": Operation(),
-    "list_routes": Operation(),
-    "describe_route": Operation(),
-    "explain_route": Operation(blocks=True),
-    "create_schedule": Operation(writes=True, blocks=True),
+    "create_route": Operation(writes=True, blocks=True, done_before=(1406, None), errors=(1404, 1405, 1406, 1416)),
+    "delete_route": Operation(writes=True, blocks=True, done_before=(1404, None), errors=(1404,)),
+    "pause_route": Operation(writes=True, blocks=True, idempotent=True, errors=(1404,)),
+    "seen_by_route": Operation(errors=(1404,)),
+    "list_routes": Operation(errors=(1405,)),
+    "describe_route": Operation(errors=(1404,)),
+    "explain_route": Operation(blocks=True, errors=(1404,)),
+    "create_schedule": Operation(writes=True, blocks=True, errors=(1404, 1405, 1416)),
     "list_schedules": Operation(),
-    "pause_schedule": Operation(writes=True, blocks=True, idempotent=True),
-    "delete_schedule": Operation(writes=True, blocks=True, done_before=(1404, None)),
+    "pause_schedule": Operation(writes=True, blocks=True, idempotent=True, errors=(1404,)),
+    "delete_schedule": Operation(writes=True, blocks=True, done_before=(1404, None), errors=(1404,)),
     "begin_backup": Operation(writes=True, blocks=True),
     "read_backup": Operation(blocks=True),
     "end_backup": Operation(writes=True),
@@ -91,6 +99,67 @@ OPERATIONS = {
     "has_mailbox": Operation(),
     "services": Operation(),
 }
+"""The operations on a store: methods of the driver interface."""
+
+
+class ConnectionCalls(Protocol):
+    """The operations on a connection's own subscriptions and mailboxes, which end with it."""
+
+    def subscribe(self, spec: spi.SubscriptionSpec) -> int:
+        """Join a consumer group, creating it if needed, and return the number of the subscription."""
+
+    def unsubscribe(self, subscription: int) -> None:
+        """Leave the group. Open leases last until they expire."""
+
+    def flush(self, subscription: int) -> None:
+        """Return once all settlements of the subscription are on disk."""
+
+    def move(
+        self, subscription: int, lease_id: int, offsets: list[int] | None, target: str | None, max_redrives: int
+    ) -> list[Refused]:
+        """Redrive leased dead letters to `target` (None: each one's original queue), and return those that stayed."""
+
+    def open_mailbox(self, address: str, serves: tuple[str, str] | None = None, concurrency: int = 0) -> None:
+        """Open a mailbox whose address is 32 random hexadecimal digits. A service names the queue and group that it
+        `serves`, and how many direct requests it takes at once."""
+
+    def close_mailbox(self, address: str) -> None:
+        """Close a mailbox and stop its direct requests."""
+
+
+CONNECTION_OPERATIONS = {
+    "subscribe": Operation(writes=True, idempotent=True, errors=(1404, 1405, 1416)),
+    "unsubscribe": Operation(),
+    "flush": Operation(),
+    "move": Operation(writes=True, errors=(1404, 1405, 1416)),
+    "open_mailbox": Operation(),
+    "close_mailbox": Operation(),
+}
+
+
+class ClusterCalls(Protocol):
+    """The operations of a connection for the administration of a cluster. Each returns the node's status."""
+
+    def cluster_status(self) -> ClusterStatus:
+        """Return this node's view of its cluster."""
+
+    def cluster_transfer(self, node: str | None) -> ClusterStatus:
+        """Transfer the leadership to a node (None: any), and return once it leads."""
+
+    def cluster_add(self, node: str, peer: str, tcp: str, http: str) -> ClusterStatus:
+        """Add a node with its addresses (`http` may be empty). Return once it votes, or after a second."""
+
+    def cluster_remove(self, node: str) -> ClusterStatus:
+        """Remove a node. A leader that is named transfers its leadership and answers `not_leader`: ask the new one."""
+
+
+CLUSTER_OPERATIONS = {
+    "cluster_status": Operation(),
+    "cluster_transfer": Operation(writes=True),
+    "cluster_add": Operation(writes=True, idempotent=True),
+    "cluster_remove": Operation(writes=True),
+}
+_DECLARED_IN = (ConnectionCalls, ClusterCalls, spi.Driver, rpc.Mailboxes)
 
 
 class OperationCodec:
@@ -98,17 +167,17 @@ class OperationCodec:
 
     def __init__(self, name: str) -> None:
         self.name = name
-        method = getattr(spi.Driver, name, None) or getattr(rpc.Mailboxes, name)
-        hints = typing.get_type_hints(method, {**vars(rpc), **vars(transaction), **vars(spi)})
-        result = _awaited(hints.pop("return"))
+        self.method = method = next(getattr(each, name) for each in _DECLARED_IN if hasattr(each, name))
+        hints = typing.get_type_hints(method, {**vars(rpc), **vars(transaction), **vars(spi), **globals()})
+        self.result_type = _awaited(hints.pop("return"))
         fields: list[Any] = []
         for each in inspect.signature(method).parameters.values():
             if each.name != "self":
                 default = () if each.default is each.empty else (each.default,)
                 fields.append((each.name, hints[each.name], *default))
-        arguments = msgspec.defstruct(f"{name}_arguments", fields, array_like=True, forbid_unknown_fields=True)
-        self._arguments: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(arguments)
-        self._result: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(result)
+        self.arguments_type = msgspec.defstruct("Arguments", fields, array_like=True, forbid_unknown_fields=True)
+        self._arguments: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(self.arguments_type)
+        self._result: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(self.result_type)
 
     def read_arguments(self, data: bytes | msgspec.Raw) -> tuple[Any, ...]:
         """Decode the arguments and fill in defaults. Raises OMSRuntimeException 1418 if they do not match."""
@@ -129,7 +198,7 @@ _known: dict[str, OperationCodec] = {}
 
 
 def operation(name: str) -> OperationCodec:
-    """Return an operation's codec. Raises OMSRuntimeException 1418 for an unknown name."""
+    """Return the codec of an operation on a store. Raises OMSRuntimeException 1418 for an unknown name."""
     found = _known.get(name)
     if found is None:
         if name not in OPERATIONS:
