@@ -1,4 +1,4 @@
-"""The broker on the network: the native protocol over TCP, TLS and Unix sockets, on any driver."""
+"""`oms serve`: a node with its listeners. `Server` serves a driver by the native protocol inside another program."""
 
 from openmessaging.serving.native.server import Server
 from openmessaging.serving.native.settings import Limits

@@ -22,7 +22,7 @@ from openmessaging.server.http.settings import HttpLimits
 from openmessaging.server.logs import LogSection
 from openmessaging.server.tracing import TracingSection
 from openmessaging.serving.native.settings import Limits
-from openmessaging.serving.security import SecurityConfig, TlsConfig
+from openmessaging.serving.security import Security, SecurityConfig, TlsConfig
 
 PREFIX = "OMS_SERVE_"
 _MANUAL = "docs/reference/configuration.md"
@@ -140,6 +140,20 @@ def address(text: str) -> tuple[str, int]:
     if not port.isdecimal() or int(port) > 65535:
         raise ValueError(f"{text!r} is not an address; write HOST:PORT")
     return host.strip("[]") or "127.0.0.1", int(port)
+
+
+def listen_address(config: Config, security: Security, text: str, option: str) -> tuple[str, int]:
+    """Parse a listen address. Raises OMSRuntimeException 1418 if it is invalid, or reachable from other machines
+    without users and TLS."""
+    try:
+        host, port = address(text)
+    except ValueError as cause:
+        raise error(1418, f"{option}: {cause}", field=option) from cause
+    try:
+        security.check_listen(host, config.tls)
+    except OMSRuntimeException as cause:
+        raise cause.located(option) from None
+    return host, port
 
 
 def join_address(where: tuple[str, int]) -> str:

@@ -6,11 +6,11 @@ import asyncio
 import shutil
 from collections import deque
 from collections.abc import Callable
-from typing import Any
 
 import msgspec
 
 from openmessaging.broker.maintenance.disk_log import FULL_BYTES
+from openmessaging.broker.runner import Runner
 
 BEAT = 0.5
 """Seconds between lag samples."""
@@ -67,14 +67,14 @@ class Health(msgspec.Struct, frozen=True):
 
 
 def problems(
-    section: HealthSection, *, draining: bool, runner: Any, path: str, lag: float, stalled: float = 0.0
+    section: HealthSection, *, draining: bool, runner: Runner | None, path: str, lag: float, stalled: float = 0.0
 ) -> dict[str, str]:
     """Return the reasons why a node is not ready, keyed by short name.
 
     Args:
         section: the thresholds.
         draining: whether the node is shutting down.
-        runner: the store's runner; None if the store is in another process.
+        runner: the store's runner; None if this node serves no store.
         path: the store's directory; empty if it is in memory.
         lag: event-loop lag, seconds.
         stalled: seconds for which the disk has not responded.

@@ -4,57 +4,67 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import importlib
 import os
 import time
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, cast
 
-from openmessaging.broker.runner import Runner
+import msgspec
+
+from openmessaging.broker.maintenance.figures import StoreFigures
+from openmessaging.drivers import embedded
 from openmessaging.model.access_point import parse
-from openmessaging.model.errors import OMSRuntimeException, error
-from openmessaging.server import tracing
-from openmessaging.server.config import Config, address
-from openmessaging.server.disk_watch import DiskWatch, ProbeResponder
+from openmessaging.model.errors import error
+from openmessaging.server import native, tracing
+from openmessaging.server.config import Config, address, join_address
+from openmessaging.server.disk_watch import DiskWatch
 from openmessaging.server.health import Health, LagMonitor, problems
+from openmessaging.server.http import configure as http
 from openmessaging.server.notify import Notifier
 from openmessaging.server.tracing import TracedDriver, Tracing
 from openmessaging.serving.exposition import Family, single
+from openmessaging.serving.listener import Listener
 from openmessaging.serving.metrics import Metrics
 from openmessaging.serving.native.connection import Connection
-from openmessaging.serving.native.server import Server
 from openmessaging.serving.native.state import ConnectionState
+from openmessaging.serving.process_limits import SocketBudget, open_files
 from openmessaging.serving.security import Security
 from openmessaging.serving.spi import Driver
+from openmessaging.serving.throttle import ReadThrottle
 
 if TYPE_CHECKING:
     from openmessaging.ledger.proofs.signer import Signer
     from openmessaging.server.cluster.node import ClusterNode
+    from openmessaging.server.http.listener import HttpListener
+
+Configure = Callable[[Config, Security], Callable[["Node"], Listener] | None]
+"""Checks a protocol's settings before the store opens, and returns what creates its listener; None if it is off."""
+
+PROTOCOLS: tuple[Configure, ...] = (
+    http.configure,
+    native.configure,
+)
+"""Listeners start in this order and close in the reverse one. HTTP is first since it carries native clients too."""
 
 _POLL_INTERVAL = 0.02
 """Seconds between checks for in-flight messages during shutdown."""
 
 
-def now_ms() -> int:
-    """The wall clock, ms."""
-    return time.time_ns() // 1_000_000
-
-
 class Node:
     """Serves the configured store in the running event loop.
 
-    `start` sets `driver`, `security`, the native `server`, and `http` (None if HTTP is off).
+    `start` sets `driver` and `security`, and fills `listeners` with those of `protocols` that are on.
     """
 
     driver: Driver
     security: Security
-    server: Server
     cluster: ClusterNode | None = None
     """This node as a member of a cluster; None for a single server."""
     _signer: Signer | None = None
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, protocols: Sequence[Configure] = PROTOCOLS) -> None:
         self.config = config
+        self._protocols = protocols
         path = config.store.path
         self.store_url = path if path.startswith("oms:") else f"oms:embedded://{path}"
         """The store's URL. For experiments the path may also be `oms:memory:NAME`."""
@@ -63,31 +73,54 @@ class Node:
         self.metrics.gauges.append(self._gauges)
         self.notifier = Notifier(os.environ)
         self.lag_monitor = LagMonitor(self.notifier.alive)
-        self.http: Any = None
-        self.port: int | None = None
-        """The bound TCP port."""
+        self.listeners: list[Listener] = []
+        self.sockets = SocketBudget(open_files())
+        """The client sockets of all listeners together."""
+        self.throttle = ReadThrottle()
+        """What all listeners together may read from the store at once."""
         self.draining = False
-        self._disk_watch = DiskWatch(self._problems, self.notifier.alive)
+        self.disk_watch = DiskWatch(self._problems, self.notifier.alive)
         self._watching: asyncio.Task[None] | None = None
         self._tracing: Tracing | None = None
-        self.started_ms = now_ms()
+        self.started_ms = self.now_ms()
+
+    @staticmethod
+    def now_ms() -> int:
+        """The wall clock, ms."""
+        return time.time_ns() // 1_000_000
+
+    def listener(self, protocol: str) -> Listener | None:
+        """Return the listener of a protocol; None if it is off."""
+        return next((each for each in self.listeners if each.protocol == protocol), None)
+
+    @property
+    def server(self) -> native.NativeListener:
+        """The listener of the native protocol, which is always on."""
+        found = self.listener("native")
+        assert isinstance(found, native.NativeListener)
+        return found
+
+    @property
+    def http(self) -> HttpListener | None:
+        """The listener of HTTP; None if it is off."""
+        return cast("HttpListener | None", self.listener("http"))
+
+    @property
+    def port(self) -> int | None:
+        """The TCP port of the native protocol; None if TCP is off, or before `start`."""
+        return self.server.port if self.listeners else None
 
     @property
     def url(self) -> str | None:
         """The URL for local programs; None if TCP is off."""
         if self.port is None:
             return None
-        host = address(self.config.listen.tcp)[0]
-        return f"oms:oms://{f'[{host}]' if ':' in host else host}:{self.port}/local"
+        return f"oms:oms://{join_address((address(self.config.listen.tcp)[0], self.port))}/local"
 
     @property
     def http_url(self) -> str | None:
         """The HTTP base URL without a trailing slash; None if HTTP is off."""
-        if self.http is None:
-            return None
-        host = address(self.config.http.listen)[0]
-        scheme = "https" if self.config.tls.certificate else "http"
-        return f"{scheme}://{f'[{host}]' if ':' in host else host}:{self.http.port}"
+        return None if self.http is None else self.http.url
 
     async def start(self) -> None:
         """Open the store and listen. On failure, everything opened so far is closed.
@@ -96,12 +129,14 @@ class Node:
         forbidden listen address; 10000 if binding fails.
         """
         config = self.config
-        self.security = load_security(config)
+        wanted = self._configure()
         self._tracing = tracing.opened(config.tracing)
         self._use(await self._open_store())
-        self.server = Server(self.driver, now_ms, config.limits, self.metrics, self.security, "", self._connection)
         try:
-            await self._listen()
+            for create in wanted:
+                self.listeners.append(create(self))
+            for listener in self.listeners:
+                await listener.start()
         except BaseException as cause:
             await self.close()
             if isinstance(cause, OSError | ValueError):
@@ -109,45 +144,47 @@ class Node:
                 raise error(10000, f"cannot listen: {cause}", next_step=step) from cause
             raise
         self._watching = asyncio.get_running_loop().create_task(self.security.watch())
-        self.started_ms = now_ms()
+        self.started_ms = self.now_ms()
         self.lag_monitor.start()
-        self._disk_watch.start()
+        self.disk_watch.start()
         self.notifier.ready(f"serving {self.store_url}")
 
+    def check(self) -> None:
+        """Validate the configuration without opening the store. Raises OMSRuntimeException 1418."""
+        self._configure()
+        self.security.tls(self.config.tls)
+        if self.config.store.proof_key:
+            from openmessaging.ledger.proofs.keys import read_private
+
+            read_private(self.config.store.proof_key)
+
+    def _configure(self) -> list[Callable[[Node], Listener]]:
+        """Load the users, and return what creates each listener that is on. Raises OMSRuntimeException 1418."""
+        store = parse(self.store_url)
+        self.security = Security.of_store(store.path if store.driver == "embedded" else None, self.config.security)
+        return [create for configure in self._protocols if (create := configure(self.config, self.security))]
+
     async def _open_store(self) -> Driver:
-        store = self.config.store
-        options = {name: getattr(store, name) for name in type(store).__struct_fields__ if name != "path"}
-        driver: Driver = await _factory().hold(parse(self.store_url), options)
-        self._signer = getattr(driver, "signer", None)
+        options = msgspec.structs.asdict(self.config.store)
+        del options["path"]
+        driver = await embedded.driver.hold(parse(self.store_url), options)
+        self._signer = driver.signer
         return driver
 
     async def _close_store(self) -> None:
         await self.driver.close()
 
-    def _use(self, driver: Any) -> None:
+    def _use(self, driver: Driver) -> None:
         """Make `driver` the one that is traced, measured and guarded."""
-        self.driver = driver if self._tracing is None else TracedDriver(driver, self._tracing.tracer)
-        self._runner: Runner | None = getattr(self.driver, "runner", None)
-        """None unless this process serves the store."""
-        self.metrics.watch(self._runner, self._directory)
-        self.security.stored_bytes = getattr(self.driver, "stored_bytes", None)
+        self.driver = driver if self._tracing is None else cast(Driver, TracedDriver(driver, self._tracing.tracer))
+        self._figures = None if driver.runner is None else StoreFigures(driver.runner)
+        self.metrics.watch(self._figures, self._directory)
+        self.security.stored_bytes = driver.stored_bytes
         self.security.drop_guards()
 
-    def _connection(self, broker: ConnectionState) -> Connection:
-        return Connection(broker)
-
-    async def _listen(self) -> None:
-        config, security = self.config, self.security
-        if config.http.listen:
-            host, port = listen_address(config, security, config.http.listen, "http.listen")
-            tls = security.tls(config.tls, ("h2", "http/1.1"))
-            self.http = await _http().start(self, host, port, tls)
-            self._disk_watch.responder = ProbeResponder(self.http.sockets, tls)
-        if config.listen.unix:
-            await self.server.listen_unix(config.listen.unix)
-        if config.listen.tcp:
-            host, port = listen_address(config, security, config.listen.tcp, "listen.tcp")
-            self.port = await self.server.listen(host, port, security.tls(config.tls))
+    def native_connection(self, state: ConnectionState) -> Connection:
+        """Create the server side of a connection of the native protocol."""
+        return Connection(state)
 
     def health(self) -> Health:
         """Return the node's readiness."""
@@ -158,10 +195,10 @@ class Node:
         return problems(
             self.config.health,
             draining=self.draining,
-            runner=self._runner,
+            runner=self.driver.runner,
             path=self._directory,
             lag=self.lag_monitor.lag,
-            stalled=self._disk_watch.stalled,
+            stalled=self.disk_watch.stalled,
         )
 
     def _gauges(self) -> Iterable[Family]:
@@ -169,16 +206,15 @@ class Node:
         yield single("oms_start_time_seconds", "gauge", "Start time of the node", self.started_ms / 1000)
         yield single("oms_loop_lag_seconds", "gauge", "Maximum event-loop lag in the last 10 s", self.lag_monitor.lag)
         connections = Family("oms_connections", "gauge", "Clients")
-        connections.add(self.server.connections, {"protocol": "native"})
-        if self.http is not None:
-            connections.add(self.http.connections, {"protocol": "http"})
+        for listener in self.listeners:
+            connections.add(listener.connections, {"protocol": listener.protocol})
         yield connections
         if self._signer is not None:  # not a matter of readiness, since messages still flow
             yield single("oms_proofs_failed", "gauge", "1 while no head can be signed", bool(self._signer.problem))
 
     async def drain(self) -> None:
-        """Begin shutdown: report not ready, stop accepting clients and delivering after `shutdown.delay`, then give
-        consumers `shutdown.grace` seconds to settle their in-flight messages."""
+        """Begin shutdown: report not ready, stop delivering after `shutdown.delay`, then give consumers
+        `shutdown.grace` seconds to settle their in-flight messages."""
         if self.draining:
             return
         self.draining = True
@@ -187,29 +223,27 @@ class Node:
         await self._drain_clients()
 
     async def _drain_clients(self) -> None:
-        self.server.drain()
+        for listener in self.listeners:
+            listener.drain()
         deadline = time.monotonic() + self.config.shutdown.grace
         while self._in_flight() and time.monotonic() < deadline:  # noqa: ASYNC110 - there is no event for this
             await asyncio.sleep(_POLL_INTERVAL)
 
     def _in_flight(self) -> bool:
-        """Whether connected clients have unsettled messages."""
-        runner = self._runner
-        if runner is None or not self.server.connections:
+        """Whether connected clients wait for answers or have unsettled messages."""
+        if self._figures is None or not any(each.connections for each in self.listeners):
             return False
-        with runner.lock:
-            return any(not lease.group.is_route for lease in runner.engine.leases.values())
+        return any(each.busy for each in self.listeners) or self._figures.has_messages_in_flight()
 
     async def close(self) -> None:
         """Stop accepting clients, finish pending sends, disconnect and close the store. Idempotent."""
         self.draining = True
         self.lag_monitor.stop()
-        await asyncio.to_thread(self._disk_watch.stop)
-        grace = self.config.shutdown.grace
-        await self.server.close(grace)  # first, because native clients may be tunnelled through HTTP
-        if self.http is not None:
-            await self.http.close(grace)
-        await self.server.release_in_flight()
+        await asyncio.to_thread(self.disk_watch.stop)
+        for listener in self.listeners:  # so that none delivers what another releases as it closes
+            listener.drain()
+        for listener in reversed(self.listeners):
+            await listener.close(self.config.shutdown.grace)
         await self._close_store()
         if self._watching is not None:
             self._watching.cancel()
@@ -220,66 +254,17 @@ class Node:
             await asyncio.to_thread(self._tracing.close)
 
 
-def node_for(config: Config) -> Node:
+def node_for(config: Config, protocols: Sequence[Configure] = PROTOCOLS) -> Node:
     """Create a single server, or a node of the configured cluster. Raises OMSRuntimeException 1418."""
     if config.cluster.file:
         from openmessaging.server.cluster.node import ClusterNode  # a single server does not load the ledger
 
-        return ClusterNode(config)
+        return ClusterNode(config, protocols)
     if config.cluster.node:
         raise error(1418, "a node is named, but no cluster", next_step="Add --cluster FILE", field="cluster.file")
-    return Node(config)
+    return Node(config, protocols)
 
 
 def check(config: Config) -> None:
     """Validate a configuration without opening the store. Raises OMSRuntimeException 1418."""
-    node = node_for(config)
-    config, security = node.config, load_security(config)
-    if config.store.proof_key:
-        from openmessaging.ledger.proofs.keys import read_private
-
-        read_private(config.store.proof_key)
-    if node.cluster is not None:
-        node.cluster.file.secret(security)
-        node.cluster.file.tls(config, security)
-    if config.listen.tcp:
-        listen_address(config, security, config.listen.tcp, "listen.tcp")
-    if config.http.listen:
-        listen_address(config, security, config.http.listen, "http.listen")
-        _http().check(config)
-    security.tls(config.tls)
-
-
-def listen_address(config: Config, security: Security, text: str, option: str) -> tuple[str, int]:
-    """Parse a listen address. Raises OMSRuntimeException 1418 if it is invalid, or reachable from other machines
-    without users and TLS."""
-    try:
-        host, port = address(text)
-    except ValueError as cause:
-        raise error(1418, f"{option}: {cause}", field=option) from cause
-    try:
-        security.check_listen(host, config.tls)
-    except OMSRuntimeException as cause:
-        raise cause.located(option) from None
-    return host, port
-
-
-def load_security(config: Config) -> Security:
-    """Load the store's users and permissions. Raises OMSRuntimeException 1418 for an invalid users file."""
-    path = config.store.path
-    store = parse(path if path.startswith("oms:") else f"oms:embedded://{path}")
-    return Security.of_store(store.path if store.driver == "embedded" else None, config.security)
-
-
-def _factory() -> Any:
-    """Import the embedded driver lazily: it uses the server itself, so it is in a higher layer."""
-    return importlib.import_module("openmessaging.drivers.embedded").driver
-
-
-def _http() -> Any:
-    """Import the HTTP listener. Raises OMSRuntimeException 1418 if its extra is not installed."""
-    try:
-        return importlib.import_module("openmessaging.server.http.listener")
-    except ImportError as cause:
-        step = 'Install it: pip install "openmessaging[http]"'
-        raise error(1418, f"HTTP is not installed here ({cause})", next_step=step, field="http.listen") from cause
+    node_for(config).check()

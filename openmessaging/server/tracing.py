@@ -51,8 +51,10 @@ class TracedDriver:
         self._driver = driver
         self._tracer = tracer
 
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._driver, name)
+    if not TYPE_CHECKING:  # it is used as a `Driver`, whose names the type checker knows
+
+        def __getattr__(self, name: str) -> Any:
+            return getattr(self._driver, name)
 
     async def send(self, batches: Sequence[OutgoingBatch]) -> list[Placement]:
         """Store all batches or none."""
@@ -130,7 +132,7 @@ class TracedDriver:
 class Tracing(msgspec.Struct, frozen=True):
     """The tracer of a server and its shutdown function."""
 
-    tracer: Any
+    tracer: Tracer
     close: Callable[[], object]
     """Exports the remaining spans; blocks until done."""
 

@@ -1,4 +1,4 @@
-"""Prometheus metrics of a node. Most are read from the broker's state at scrape time; only the rest are counted.
+"""Prometheus metrics of a node. Most are read from the store at scrape time; only the rest are counted.
 
 Cardinality is bounded: queues and groups beyond the oldest `max_series` are summed as `(others)`.
 """
@@ -9,17 +9,13 @@ import asyncio
 import os
 import shutil
 import sys
+import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from typing import Literal
 
-from openmessaging.broker.admin import describe_group
-from openmessaging.broker.group import Group
-from openmessaging.broker.maintenance.counters import Count, GroupCounters
-from openmessaging.broker.queue import Queue
-from openmessaging.broker.runner import Runner
-from openmessaging.model.spi import GroupInfo
+from openmessaging.broker.maintenance.figures import GroupCounts, StoreFigures
 from openmessaging.serving.exposition import Counters, Family, Histogram, labels, single, text
 from openmessaging.wire import software
 
@@ -47,22 +43,21 @@ class Metrics:
         """Requests refused, by code."""
         self.gauges: list[Callable[[], Iterable[Family]]] = []
         """Additional collectors, called on each scrape."""
-        self._runner: Runner | None = None
-        self._group_counts = GroupCounters(self._ending)
+        self._figures: StoreFigures | None = None
+        self._lock = threading.Lock()
+        """Guards the groups' counters and labels: any thread may delete a group. Taken after the store's lock."""
         self._queue_counters, self._group_counters = Counters(), Counters()
         self._broadcast: dict[str, str] = {}
         """Labels of the broadcast groups, by queue."""
         self._path = ""
 
-    def watch(self, runner: Runner | None, path: str) -> None:
+    def watch(self, figures: StoreFigures | None, path: str) -> None:
         """Report on a store, or with None on its disk alone. `path` is its directory; empty if it is in memory."""
-        self._runner, self._path = runner, path
-        self._group_counts = GroupCounters(self._ending)
+        self._figures, self._path = figures, path
         self._queue_counters, self._group_counters = Counters(), Counters()
         self._broadcast = {}
-        if runner is not None:
-            runner.counters = self._group_counts
-            runner.observe_flushes(self.syncs.observe)
+        if figures is not None:
+            figures.observe(self.syncs.observe, self._ending)
 
     async def text(self) -> str:
         """Render a scrape, in short slices so that clients are not blocked."""
@@ -86,11 +81,11 @@ class Metrics:
         if self._path:
             free = shutil.disk_usage(self._path).free
             yield single("oms_store_disk_free_bytes", "gauge", "Bytes that are free on the disk of the store", free)
-        if (runner := self._runner) is not None:
+        if (figures := self._figures) is not None:
             yield self.syncs.family("oms_sync_seconds", "Time that a write of the log with its sync took")
-            yield from self._store(runner)
-            yield from self._queues(runner)
-            yield from self._groups(runner)
+            yield from _store(figures)
+            yield from self._queues(figures)
+            yield from self._groups(figures)
 
     def _errors(self) -> Family:
         family = Family("oms_errors_total", "counter", "Requests refused, by the code of the standard")
@@ -98,92 +93,78 @@ class Metrics:
             family.add(count, {"code": str(code)})
         return family
 
-    def _store(self, runner: Runner) -> Iterable[Family]:
-        storage = runner.storage
-        with runner.lock:
-            engine = runner.engine
-            counts = (len(engine.queues), len(engine.groups), len(engine.prepared.waiting))
-            written = storage.max_position()
-            stored = written - storage.min_position()
-            segments = len(storage.segments())
-        yield single("oms_queues", "gauge", "Queues", counts[0])
-        yield single("oms_groups", "gauge", "Consumer groups", counts[1])
-        yield single("oms_prepared_transactions", "gauge", "Prepared messages without a decision", counts[2])
-        yield single("oms_store_bytes", "gauge", "Bytes of the log", stored)
-        yield single("oms_store_segments", "gauge", "Files of the log", segments)
-        yield single("oms_store_written_bytes_total", "counter", "Bytes ever written to the log", written)
-        failed = int(runner.failure is not None)
-        yield single("oms_store_failed", "gauge", "1 when the log no longer accepts writes", failed)
-
-    def _queues(self, runner: Runner) -> Iterator[Family | None]:
-        with runner.lock:
-            queues = list(runner.engine.queues.values())
-        rows = [
-            _Sums("oms_queue_messages", "Messages that can be read"),
-            _Sums("oms_queue_delayed_messages", "Messages that are not due yet"),
-        ]
+    def _queues(self, figures: StoreFigures) -> Iterator[Family | None]:
+        queues = figures.queue_ids()
+        readable = _Sums("oms_queue_messages", "Messages that can be read")
+        delayed = _Sums("oms_queue_delayed_messages", "Messages that are not due yet")
         counters = self._queue_counters
-        counters.only({queue.id for queue in queues})
-        for number, queue in enumerate(queues):
-            named = number < self._max_series
-            label_set = labels({"queue": queue.name if named else OTHERS})
-            with runner.lock:
-                *values, stored = _sizes(queue)
-            for sums, value in zip(rows, values, strict=True):
-                sums.add(label_set, value)
-            counters.count(queue.id, label_set, (stored,), shared=not named)
+        counters.only(set(queues.values()))
+        for number, name in enumerate(queues):
+            if (queue := figures.queue(name)) is not None:
+                named = number < self._max_series
+                label_set = labels({"queue": name if named else OTHERS})
+                readable.add(label_set, queue.readable)
+                delayed.add(label_set, queue.delayed)
+                counters.count(queue.id, label_set, (queue.ever_stored,), shared=not named)
             yield None
-        for sums in rows:
-            yield sums.family()
+        yield readable.family()
+        yield delayed.family()
         help = "Messages ever stored, dead letters included"
         yield Family("oms_queue_stored_messages_total", "counter", help, list(counters.samples(0)))
 
-    def _groups(self, runner: Runner) -> Iterator[Family | None]:
-        by_group, contents, counters = self._group_counts.by_group, runner.contents, self._group_counters
-        with runner.lock:
-            groups = list(runner.engine.groups.values())
-            for name in self._broadcast.keys() - runner.engine.queues.keys():
+    def _groups(self, figures: StoreFigures) -> Iterator[Family | None]:
+        counters, queues = self._group_counters, figures.queue_ids()
+        with self._lock:
+            for name in self._broadcast.keys() - queues.keys():
                 counters.drop(self._broadcast.pop(name))
         rows = [_Sums(*each, worst=each[0].endswith("seconds")) for each in _GROUP]
-        now_ms = runner.clock.now_ms()
         counted = 0
-        for group in groups:
-            counted += not group.config.broadcast
-            with runner.lock:
-                label_set, shared = self._labels(group, named=counted <= self._max_series)
-                if group.id not in runner.engine.groups:
-                    continue
-                values = _group(describe_group(group, contents), now_ms)
-                counters.count(group.id, label_set, _counts(group, by_group[group.id]), shared=shared)
-            for sums, value in zip(rows, values, strict=True):
+
+        def record(group: GroupCounts) -> str:
+            nonlocal counted
+            counted += not group.broadcast
+            with self._lock:
+                return self._count(counters, group, named=counted <= self._max_series)
+
+        for label_set, backlog in figures.groups(record):
+            for sums, value in zip(rows, backlog, strict=True):
                 sums.add(label_set, value)
             yield None
         for sums in rows:
             yield sums.family()
-        with runner.lock:
+        with self._lock:
             families = [Family(*each, list(counters.samples(index))) for index, each in enumerate(_GROUP_COUNTERS)]
         yield from families
 
-    def _labels(self, group: Group, *, named: bool) -> tuple[str, bool]:
-        """Return a group's labels, and whether they are shared."""
-        name = group.queue.name
-        if group.config.broadcast:
-            return self._broadcast.setdefault(name, labels({"queue": name, "group": BROADCAST})), True
-        if named:
-            return labels({"queue": name, "group": group.name}), False
-        return labels({"queue": OTHERS, "group": OTHERS}), True
+    def _count(self, counters: Counters, group: GroupCounts, *, named: bool) -> str:
+        """Record a group's counts, and return its labels."""
+        if group.broadcast:
+            label_set = self._broadcast.setdefault(group.queue, labels({"queue": group.queue, "group": BROADCAST}))
+        else:
+            queue, name = (group.queue, group.name) if named else (OTHERS, OTHERS)
+            label_set = labels({"queue": queue, "group": name})
+        counters.count(group.id, label_set, group.totals, shared=group.broadcast or not named)
+        return label_set
 
-    def _ending(self, group: Group, count: Count) -> None:
-        """Record the final counts of a group about to be deleted. Called under the runner's lock."""
-        label_set, shared = self._labels(group, named=not self._group_counters.is_shared(group.id))
-        self._group_counters.count(group.id, label_set, _counts(group, count), shared=shared)
-        self._group_counters.end(group.id)
+    def _ending(self, group: GroupCounts) -> None:
+        """Record the final counts of a group about to be deleted."""
+        counters = self._group_counters
+        with self._lock:
+            self._count(counters, group, named=not counters.is_shared(group.id))
+            counters.end(group.id)
 
 
-def _sizes(queue: Queue) -> tuple[int, int, int]:
-    stored = sum(partition.end for partition in queue.partitions)
-    messages = sum(partition.visible - partition.start - partition.holes for partition in queue.partitions)
-    return messages, sum(delayed.pending for delayed in queue.delayed_partitions.values()), stored
+def _store(figures: StoreFigures) -> Iterable[Family]:
+    store = figures.totals()
+    yield single("oms_queues", "gauge", "Queues", store.queues)
+    yield single("oms_groups", "gauge", "Consumer groups", store.groups)
+    yield single(
+        "oms_prepared_transactions", "gauge", "Prepared messages without a decision", store.prepared_transactions
+    )
+    yield single("oms_store_bytes", "gauge", "Bytes of the log", store.stored_bytes)
+    yield single("oms_store_segments", "gauge", "Files of the log", store.segments)
+    yield single("oms_store_written_bytes_total", "counter", "Bytes ever written to the log", store.written_bytes)
+    yield single("oms_store_failed", "gauge", "1 when the log no longer accepts writes", int(store.failed))
 
 
 class _Sums:
@@ -209,6 +190,7 @@ _GROUP = (
     ("oms_group_retrying_messages", "Messages that wait for another attempt"),
     ("oms_group_oldest_message_age_seconds", "Age of the oldest message that is not settled"),
 )
+"""In the order of `Backlog`."""
 _GROUP_COUNTERS: tuple[tuple[str, Literal["counter"], str], ...] = (
     ("oms_group_expired_messages_total", "counter", "Messages that expired undelivered"),
     ("oms_group_received_messages_total", "counter", "Deliveries"),
@@ -216,17 +198,7 @@ _GROUP_COUNTERS: tuple[tuple[str, Literal["counter"], str], ...] = (
     ("oms_group_acknowledged_messages_total", "counter", "Messages acknowledged"),
     ("oms_group_dead_letters_total", "counter", "Messages that became dead letters"),
 )
-
-
-def _group(info: GroupInfo, now_ms: int) -> tuple[float, ...]:
-    """Values in the order of `_GROUP`."""
-    age = 0.0 if info.oldest_ms is None else max(now_ms - info.oldest_ms, 0) / 1000
-    return info.lag, info.in_flight, info.retrying, age
-
-
-def _counts(group: Group, count: Count) -> tuple[float, ...]:
-    """Values in the order of `_GROUP_COUNTERS`."""
-    return group.expired, count.received, count.redelivered, count.acknowledged, count.dead
+"""In the order of `GroupCounts.totals`."""
 
 
 def _process() -> Iterable[Family]:

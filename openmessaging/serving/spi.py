@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Sequence
-from typing import Protocol
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, Protocol
 
 from openmessaging.broker.calls.mailboxes import Mailboxes
 from openmessaging.broker.maintenance.statistics import QueueTotals
@@ -12,6 +12,10 @@ from openmessaging.model.rpc import RpcMessage
 from openmessaging.model.spi import Delivery, Done, OutgoingBatch, Placement, SubscriptionSpec
 from openmessaging.model.spi import Driver as AnyDriver
 from openmessaging.model.spi import Subscription as AnySubscription
+
+if TYPE_CHECKING:
+    from openmessaging.broker.runner import Runner
+    from openmessaging.ledger.proofs.signer import Signer
 
 
 class Subscription(AnySubscription, Protocol):
@@ -31,7 +35,26 @@ class Subscription(AnySubscription, Protocol):
         ...
 
 
-class Driver(AnyDriver, Protocol):
+class LocalStore(Protocol):
+    """What a driver shows of a store in this process. The defaults are those of a driver without one."""
+
+    @property
+    def runner(self) -> Runner | None:
+        """The store's runner."""
+        return None
+
+    @property
+    def signer(self) -> Signer | None:
+        """What signs the store's tree heads; None also if it keeps no proofs."""
+        return None
+
+    @property
+    def stored_bytes(self) -> Callable[[Callable[[str], bool]], int] | None:
+        """Returns the bytes stored in the queues whose names pass a test. Not thread-safe."""
+        return None
+
+
+class Driver(AnyDriver, LocalStore, Protocol):
     """A driver that can detect retried sends and open mailboxes at client-chosen addresses."""
 
     mailboxes: Mailboxes

@@ -92,11 +92,11 @@ class Edge:
 
     def native(self, data: bytes) -> bytes:
         """A client of the native protocol that has said HELLO; what it is answered."""
-        return self._drive(lambda node: Connection(node.server.broker), HELLO, data)
+        return self._drive(lambda node: Connection(node.server.state), HELLO, data)
 
     def greeting(self, data: bytes) -> bytes:
         """A client of the native protocol that has said nothing."""
-        return self._drive(lambda node: Connection(node.server.broker), b"", data)
+        return self._drive(lambda node: Connection(node.server.state), b"", data)
 
     def http(self, data: bytes) -> bytes:
         """A client of HTTP. Raises AssertionError when it is told that the server failed."""

@@ -29,7 +29,7 @@ def test_clients_leave_files_to_the_store(caplog: pytest.LogCaptureFixture) -> N
 @pytest.mark.parametrize("kind", ["oms", "http"])
 def test_idle_connections_are_refused_when_there_is_no_room(kind: str) -> None:
     with serving(f"oms:memory:{uuid.uuid4().hex}", http={"listen": "127.0.0.1:0"}) as server:
-        server.server.broker.sockets.limit = 2
+        server.server.state.sockets.limit = 2
         with blocking.connect(server.url) as access_point:
             access_point.resource_manager().create_queue("orders")
             port = server.port if kind == "oms" else server.node.http.port

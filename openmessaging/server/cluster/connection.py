@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.server.cluster.administration import execute
 from openmessaging.server.cluster.leadership import ELECTION_WAIT
 from openmessaging.serving.native.connection import Connection
@@ -17,7 +17,7 @@ from openmessaging.serving.native.in_flight import RECONNECT_GRACE
 from openmessaging.serving.native.state import ConnectionState
 from openmessaging.serving.security import Credentials, Identity
 from openmessaging.wire import Call, Frame, Hello, Kind, ProtocolError, Refusal, Welcome
-from openmessaging.wire.bodies import NOT_LEADER, decode_body
+from openmessaging.wire.bodies import decode_body
 
 if TYPE_CHECKING:
     from openmessaging.server.cluster.node import ClusterNode
@@ -29,8 +29,8 @@ _REFUSALS = (Kind.ERROR, Kind.SETTLED)
 class ClusterConnection(Connection):
     """The server side of one connection to a node."""
 
-    def __init__(self, node: ClusterNode, broker: ConnectionState) -> None:
-        super().__init__(broker)
+    def __init__(self, node: ClusterNode, state: ConnectionState) -> None:
+        super().__init__(state)
         self._node = node
         self._leadership = node.leadership
         self._admin_call: asyncio.Task[None] | None = None
@@ -39,7 +39,7 @@ class ClusterConnection(Connection):
         self._admit_later(partial(self._admit_to_cluster, request, hello))
 
     async def _admit_to_cluster(self, request: int, hello: Hello) -> None:
-        leadership, security = self._leadership, self._broker.security
+        leadership, security = self._leadership, self._state.security
         if hello.probe_ms is not None:
             known = None, leadership.other_leader
             seconds = min(hello.probe_ms / 1000, ELECTION_WAIT)
@@ -100,4 +100,4 @@ class ClusterConnection(Connection):
 def _blames_leadership(kind: int, body: bytes) -> bool:
     decoded = decode_body(kind, body)
     refusals = [decoded] if kind == Kind.ERROR else [refusal for _, refusal in decoded.failures]
-    return any(each.field == NOT_LEADER for each in refusals)
+    return any(each.error().kind == ErrorKind.NOT_LEADER for each in refusals)

@@ -10,9 +10,12 @@ from typing import NoReturn
 from openmessaging.ledger.leader_storage import LeaderStorage
 from openmessaging.ledger.replica import Replica
 from openmessaging.ledger.status import MemberStatus
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
+from openmessaging.model.rpc import Mailboxes
+from openmessaging.model.spi import DriverDefaults
 from openmessaging.server.cluster.file import ClusterFile, NodeAddresses
 from openmessaging.server.config import address
+from openmessaging.serving.spi import Driver, LocalStore
 from openmessaging.wire.bodies import NOT_LEADER, ClusterView
 
 ELECTION_WAIT = 2.0
@@ -28,7 +31,7 @@ class Leadership:
         """The log of the term whose store is being served."""
         self.serving_since = 0.0
         """Loop time at which that store began to be served."""
-        self.handing_over = False
+        self.transferring = False
         self._file = file
         self._scheme = scheme
         self._changed = asyncio.Event()
@@ -42,7 +45,7 @@ class Leadership:
     @property
     def serving(self) -> bool:
         """Whether new clients are served."""
-        return self.writable and not self.handing_over
+        return self.writable and not self.transferring
 
     @property
     def other_leader(self) -> str | None:
@@ -104,15 +107,15 @@ class Leadership:
         else:
             reason = f"node {node} is not the leader; node {leader} is, at {addresses.tcp}"
             step = "Connect to the leader, or list all nodes in the URL"
-        return error(1503, reason, next_step=step, field=NOT_LEADER)
+        return error(1503, reason, next_step=step, field=NOT_LEADER, kind=ErrorKind.NOT_LEADER)
 
 
-class FollowerDriver:
+class FollowerDriver(DriverDefaults, LocalStore):
     """The driver of a node that does not lead. It has no queues, and every operation raises `refusal()`."""
 
     capabilities: frozenset[str] = frozenset()
     max_body_bytes = 0
-    mailboxes = runner = stored_bytes = None
+    mailboxes = None
 
     def __init__(self, refusal: Callable[[], OMSRuntimeException]) -> None:
         self._refusal = refusal
@@ -122,6 +125,8 @@ class FollowerDriver:
         return ()
 
     def __getattr__(self, name: str) -> Callable[..., NoReturn]:
+        if not hasattr(Driver, name) and not hasattr(Mailboxes, name):
+            raise AttributeError(f"a driver has no {name!r}")
         return self._refuse
 
     def _refuse(self, *_: object, **__: object) -> NoReturn:

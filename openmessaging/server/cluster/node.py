@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import importlib
 import logging
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import cast
 
@@ -15,6 +14,8 @@ import msgspec
 
 from openmessaging.broker.replicated import ReplicatedStore
 from openmessaging.broker.store import Store
+from openmessaging.drivers.embedded.aio import EmbeddedDriver
+from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.ledger.node import Node as LedgerNode
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.server.cluster.administration import can_take_over
@@ -24,7 +25,7 @@ from openmessaging.server.cluster.leadership import FollowerDriver, Leadership
 from openmessaging.server.cluster.monitoring import EventLog, cluster_problems, families
 from openmessaging.server.cluster.store_thread import StoreThread
 from openmessaging.server.config import Config
-from openmessaging.server.node import Node
+from openmessaging.server.node import PROTOCOLS, Configure, Node
 from openmessaging.serving.exposition import Family
 from openmessaging.serving.native.connection import Connection
 from openmessaging.serving.native.state import ConnectionState
@@ -33,7 +34,7 @@ from openmessaging.wire import software
 from openmessaging.wire.cluster import ClusterStatus, MemberStatus
 
 logger = logging.getLogger("openmessaging.cluster")
-_HAND_OVER_GRACE = 0.3
+_TRANSFER_GRACE = 0.3
 """Seconds for pending requests before a transfer. Clients repeat what is left."""
 _REPORT_INTERVAL = 0.25
 """Seconds between looks at what raises no event: the members' health, and a transfer that was given up."""
@@ -44,17 +45,15 @@ class ClusterNode(Node):
 
     leadership: Leadership
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, protocols: Sequence[Configure] = PROTOCOLS) -> None:
         self.file = read_cluster_file(config.cluster.file)
-        super().__init__(self.file.applied_to(config))
+        super().__init__(self.file.applied_to(config), protocols)
         for peer in (self.config.cluster.listen, *(each.peer for each in self.file.nodes.values())):
             self.file.check_peer(peer, config)
         self.cluster = self
         self.change_timeout = max(5.0, 3 * self.file.election_timeout)
         """Seconds to wait for the outcome of a transfer or a removal."""
         self._following: asyncio.Task[None] | None = None
-        self._closing: set[asyncio.Task[None]] = set()
-        """The HTTP applications of past terms that are being closed."""
 
     @property
     def url(self) -> str:
@@ -67,9 +66,14 @@ class ClusterNode(Node):
         self._following = asyncio.create_task(self._follow_leadership())
         self._following.add_done_callback(self._give_way)
 
+    def check(self) -> None:
+        """Validate the configuration, and what the nodes prove themselves with. Raises OMSRuntimeException 1418."""
+        super().check()
+        self.file.secret(self.security)
+        self.file.tls(self.config, self.security)
+
     async def _open_store(self) -> Driver:
         config, file = self.config, self.file
-        self._embedded = importlib.import_module("openmessaging.drivers.embedded.aio")  # a higher layer
         self._ledger = await asyncio.to_thread(
             LedgerNode,
             file.for_ledger(),
@@ -90,8 +94,9 @@ class ClusterNode(Node):
     def _follower_driver(self) -> Driver:
         return cast(Driver, FollowerDriver(self.leadership.refusal))
 
-    def _connection(self, broker: ConnectionState) -> Connection:
-        return ClusterConnection(self, broker)
+    def native_connection(self, state: ConnectionState) -> Connection:
+        """Create a connection that also serves probes and administrators."""
+        return ClusterConnection(self, state)
 
     # ---- terms -------------------------------------------------------------------------------------------------------
 
@@ -110,9 +115,8 @@ class ClusterNode(Node):
                 await leadership.changed(_REPORT_INTERVAL)
             else:
                 served = store
-                self._switch_to(self._follower_driver() if store is None else self._driver_of(store))
+                await self._switch_to(self._follower_driver() if store is None else self._driver_of(store))
                 if store is not None:
-                    await self._start_callbacks()
                     leadership.storage, leadership.serving_since = storage, asyncio.get_running_loop().time()
                     logger.info("serving clients in term %d", replica.term)
             leadership.notify()
@@ -126,44 +130,27 @@ class ClusterNode(Node):
     def _driver_of(self, store: Store) -> Driver:
         if store.maintenance.disk_log is not None:  # a server reports disk problems itself
             store.maintenance.disk_log.stop()
-        driver: Driver = self._embedded.EmbeddedDriver(self._embedded.BlockingEmbeddedDriver(store, lambda: None))
-        return driver
+        return EmbeddedDriver(BlockingEmbeddedDriver(store, lambda: None))
 
-    def _switch_to(self, driver: Driver) -> None:
+    async def _switch_to(self, driver: Driver) -> None:
         """Drop the clients and the caches of the previous driver: another leader may have changed anything."""
         self.leadership.storage = None
         self._use(driver)
-        self.server.broker.switch_to(self.driver)
-        if self.http is not None:
-            task = asyncio.create_task(self.http.renew().close())
-            self._closing.add(task)
-            task.add_done_callback(self._closing.discard)
-
-    async def _start_callbacks(self) -> None:
-        try:
-            if self.http is not None:
-                await self.http.app.start()
-        except OMSRuntimeException as failure:
-            logger.warning("callbacks do not run in this term: %s", failure)
+        await asyncio.gather(*(each.switch_to(self.driver) for each in self.listeners))
 
     async def transfer_leadership(self, target: str | None) -> None:
         """Let clients finish their requests, then transfer the leadership. Raises as `Replica.transfer`.
 
         Clients leave first, so that no delivery is committed and then lost on its way, to stay hidden for its lease.
         """
-        leadership, broker = self.leadership, self.server.broker
-        leadership.handing_over = True
+        leadership = self.leadership
+        leadership.transferring = True
         try:
-            clients = [each for each in broker.connections if each.uses_store]
-            for each in clients:
-                each.drain()
-            await broker.until(lambda: not any(each.busy for each in clients), _HAND_OVER_GRACE)
-            for each in clients:
-                each.disconnect()
+            await asyncio.gather(*(each.dismiss(_TRANSFER_GRACE) for each in self.listeners))
             logger.info("handing the leadership to %s", f"node {target}" if target else "the most advanced follower")
             await asyncio.to_thread(leadership.replica.transfer, target, self.change_timeout)
         finally:
-            leadership.handing_over = False
+            leadership.transferring = False
             leadership.notify()
 
     # ---- status ------------------------------------------------------------------------------------------------------
@@ -227,7 +214,6 @@ class ClusterNode(Node):
         if self._following is not None:
             self._following.cancel()
             await asyncio.wait([self._following])
-        await asyncio.gather(*self._closing)
         await super().close()
 
     async def _close_store(self) -> None:

@@ -59,7 +59,7 @@ class UserList(msgspec.Struct):
 async def connections(request: Request) -> Connections:
     """GET /v1/connections"""
     require(request, Action.ADMIN, "see connections")
-    node: Any = request.app.node
+    node = request.app.node
     return Connections(node.http.connections if node.http else 0, node.server.clients())
 
 

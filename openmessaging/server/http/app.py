@@ -6,12 +6,11 @@ import asyncio
 import contextlib
 import time
 from collections.abc import AsyncGenerator, Coroutine, Iterable
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.spi import Delivery, Subscription
 from openmessaging.schemas.log import ChangeLog
-from openmessaging.server.config import Config
-from openmessaging.server.health import Health
 from openmessaging.server.http.auth import credentials_of
 from openmessaging.server.http.clients import ClientCache, RequestAccessPoint
 from openmessaging.server.http.cluster import to_leader
@@ -25,14 +24,12 @@ from openmessaging.server.http.settings import HttpLimits
 from openmessaging.server.http.streams import UserStream
 from openmessaging.server.rates import RateSampler
 from openmessaging.serving.exposition import Family
-from openmessaging.serving.metrics import Metrics
-from openmessaging.serving.native.server import Server
-from openmessaging.serving.security import Identity, Security
-from openmessaging.serving.spi import Driver
+from openmessaging.serving.security import Identity
 
 if TYPE_CHECKING:
     from openmessaging.server.cluster.node import ClusterNode
     from openmessaging.server.http.callbacks.manager import Callbacks
+    from openmessaging.server.node import Node
 
 T = TypeVar("T")
 
@@ -47,42 +44,6 @@ _COMPRESSIBLE = (
 )
 
 
-class ServedNode(Protocol):
-    """The parts of a node that the application uses."""
-
-    started_ms: int
-    cluster: ClusterNode | None
-
-    @property
-    def driver(self) -> Driver:
-        """The driver that is served."""
-        ...
-
-    @property
-    def security(self) -> Security:
-        """Users and their rights."""
-        ...
-
-    @property
-    def config(self) -> Config:
-        """The configuration."""
-        ...
-
-    @property
-    def server(self) -> Server:
-        """The native-protocol server, for clients tunnelled through HTTP."""
-        ...
-
-    @property
-    def metrics(self) -> Metrics:
-        """The metrics registry."""
-        ...
-
-    def health(self) -> Health:
-        """Return the node's readiness."""
-        ...
-
-
 class Application:
     """Handles HTTP requests.
 
@@ -92,7 +53,7 @@ class Application:
         limits: request limits.
     """
 
-    def __init__(self, node: ServedNode, routes: Iterable[Route | SocketRoute], limits: HttpLimits) -> None:
+    def __init__(self, node: Node, routes: Iterable[Route | SocketRoute], limits: HttpLimits) -> None:
         self.node = node
         self.table = Table(routes)
         self.limits = limits
@@ -107,6 +68,8 @@ class Application:
         """Local identities by address. They have all permissions while the server has no users."""
         self._polls: set[asyncio.Task[Any]] = set()
         self._stopping = False
+        self.pending = 0
+        """Number of requests to the store that are being handled."""
         self.callbacks: Callbacks | None = None
         """None unless callbacks are enabled."""
 
@@ -132,12 +95,16 @@ class Application:
             if cluster is not None and not route.any_node and not cluster.leadership.serving:
                 return await self._after_election(cluster, request)
             await self.authenticate(request, route.public)
-            response = await call(route, request)
+            self.pending += not route.any_node
+            try:
+                response = await call(route, request)
+            finally:
+                self.pending -= not route.any_node
             if isinstance(response.body, AsyncGenerator) and request.identity is not None:
                 response.body = stream = UserStream(self.node.security, request.identity, response.body)
                 response.undelivered = stream.leave
         except Exception as failure:
-            self.node.metrics.errors[getattr(failure, "code", 1500)] += 1
+            self.node.metrics.errors[failure.code if isinstance(failure, OMSRuntimeException) else 1500] += 1
             response = problem(failure)
         return await self._compressed(request, response)
 
@@ -147,8 +114,8 @@ class Application:
         await cluster.leadership.elected()
         if not cluster.leadership.serving:
             raise to_leader(cluster.leadership, request)
-        current: Application = cluster.http.app
-        return await current.respond(request)
+        assert cluster.http is not None
+        return await cluster.http.app.respond(request)  # that of the new term
 
     async def authenticate(self, request: Request, public: bool) -> None:
         """Set the request's identity and driver. Raises OMSSecurityException 1401, or 1403 if it is cross-site."""
@@ -195,18 +162,34 @@ class Application:
             raise
         return response
 
+    async def fetch(self, subscription: Subscription, max_messages: int, max_bytes: int, wait: float) -> list[Delivery]:
+        """Fetch a group's messages under the node's read throttle. Returns none once the server stops."""
+        if self.stopping:
+            return []
+        fetching = self._throttled(subscription, max_messages, max_bytes, wait)
+        return await (self.long_poll(fetching) if wait > 0 else fetching)
+
+    async def _throttled(
+        self, subscription: Subscription, max_messages: int, max_bytes: int, wait: float
+    ) -> list[Delivery]:
+        throttle = self.node.throttle
+        await throttle.acquire()
+        deliveries = await subscription.fetch(max_messages, max_bytes, wait)
+        throttle.take(deliveries)
+        return deliveries
+
     async def long_poll(self, waiting: Coroutine[Any, Any, list[T]]) -> list[T]:
         """Await `waiting`; return an empty list if the server stops first."""
         task = asyncio.current_task()
         assert task is not None
-        if self._stopping:
+        if self.stopping:
             waiting.close()
             return []
         self._polls.add(task)
         try:
             return await waiting
         except asyncio.CancelledError:
-            if not self._stopping or task.uncancel():
+            if not self.stopping or task.uncancel():
                 raise
             return []
         finally:
@@ -214,8 +197,9 @@ class Application:
 
     @property
     def stopping(self) -> bool:
-        """Whether the server is stopping: streams end."""
-        return self._stopping
+        """Whether the server is stopping, or its leadership is moving: streams end."""
+        cluster = self.node.cluster
+        return self._stopping or (cluster is not None and cluster.leadership.transferring)
 
     def is_waiting(self, task: asyncio.Task[Any]) -> bool:
         """Whether a task is in a long poll."""
@@ -225,8 +209,12 @@ class Application:
         """End all long polls and streams, because the server stops or its store is replaced."""
         self.sampler.stop()
         self._stopping = True
-        for task in list(self._polls):
-            task.cancel()
+        self.end_polls()
+
+    def end_polls(self) -> None:
+        """Make the waiting long polls return nothing. Call while `stopping`."""
+        while self._polls:  # each is cancelled once: a second time would be taken for its client's leaving
+            self._polls.pop().cancel()
 
     async def close(self) -> None:
         """Stop the callbacks and release cached client resources."""
@@ -239,7 +227,7 @@ class Application:
         await self.connect.close()
 
 
-def create(node: ServedNode) -> Application:
+def create(node: Node) -> Application:
     """The application with all its routes."""
     from openmessaging.server.http.routes import all_routes
 

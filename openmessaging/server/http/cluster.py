@@ -29,7 +29,9 @@ def to_leader(leadership: Leadership, request: Request) -> OMSRuntimeException:
     target = f"/{request.path.partition('/')[2]}{'?' if request.query_string else ''}{request.query_string}"
     headers = [("location", base + quote(target, "/?%&=+:@,;$!*'()", errors="replace")), ("cache-control", "no-store")]
     step = f"Send it to {base}; curl does with --location-trusted"
-    return HttpError(307, refusal.code, refusal.reason, next_step=step, field=refusal.field, headers=headers)
+    return HttpError(
+        307, refusal.code, refusal.reason, next_step=step, field=refusal.field, kind=refusal.kind, headers=headers
+    )
 
 
 ROUTES = [

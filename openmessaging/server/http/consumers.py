@@ -117,9 +117,8 @@ async def receive(request: Request) -> Response:
     wait = min(options.wait, app.limits.max_wait)
     for again in (True, False):
         subscription = await _subscription(request, queue, group, options.group or GroupConfig())
-        fetch = subscription.fetch(options.max_messages, options.max_bytes, wait)
         try:
-            deliveries = await (app.long_poll(fetch) if wait else fetch)
+            deliveries = await app.fetch(subscription, options.max_messages, options.max_bytes, wait)
             break
         except OMSDestinationException:  # the cached subscription's group was deleted
             app.clients.forget(queue, group)

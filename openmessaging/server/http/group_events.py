@@ -85,7 +85,7 @@ async def _group_events(request: Request, subscription: Subscription, body: Body
     try:
         yield KEEP_ALIVE
         while not request.app.stopping:
-            deliveries = await request.app.long_poll(subscription.fetch(READ, MAX_BYTES, QUIET))
+            deliveries = await request.app.fetch(subscription, READ, MAX_BYTES, QUIET)
             views = await _views(subscription, deliveries, body)
             yield b"".join(event(msgspec.json.encode(view).decode()) for view in views) or KEEP_ALIVE
     except (asyncio.CancelledError, GeneratorExit):
@@ -115,8 +115,7 @@ class SocketConsumer:
             if credit <= 0:
                 await self._wait_for_credit(loop)
                 continue
-            fetch = self._subscription.fetch(min(credit, READ), MAX_BYTES, QUIET)
-            deliveries = await self._request.app.long_poll(fetch)
+            deliveries = await self._request.app.fetch(self._subscription, min(credit, READ), MAX_BYTES, QUIET)
             views = await _views(self._subscription, deliveries, self._query.body)
             ends = {delivery.lease_id: delivery.deadline_ms for delivery in deliveries}
             now, now_ms = loop.time(), time.time() * 1000

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import httptools
 
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.server.http.flow_control import FlowControl
 from openmessaging.server.http.problem import HttpError, logger, problem
 from openmessaging.server.http.request import Body, Request, Response
@@ -204,7 +204,9 @@ class Http1(FlowControl):
             return  # read again, see `_parse`
         if headers.get("transfer-encoding", "chunked").lower() != "chunked":
             step = "Use Content-Encoding for a compressed body"
-            raise HttpError(501, 1400, "only the chunked transfer coding is supported", next_step=step)
+            raise HttpError(
+                501, 1400, "only the chunked transfer coding is supported", next_step=step, kind=ErrorKind.UNSUPPORTED
+            )
         host = headers.get("host")
         if (host is None and not http10) or (host is not None and "," in host):
             raise error(1400, "exactly one Host header is required", next_step="Send one Host header", field="host")
@@ -271,7 +273,7 @@ class Http1(FlowControl):
                     if response.undelivered is not None:
                         response.undelivered()
                     return
-                last = not keep_alive or not request.body.complete or self._listener.draining
+                last = not keep_alive or not request.body.complete or self._listener.closing
                 if http10:
                     last = last or not isinstance(response.body, bytes)
                     if not last:

@@ -4,17 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import ssl
 from collections.abc import Mapping
 from typing import Any, Protocol
 
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.server.config import Config
-from openmessaging.server.http.app import Application, ServedNode, create
+from openmessaging.server.config import join_address
+from openmessaging.server.disk_watch import ProbeResponder
+from openmessaging.server.http.app import Application, create
 from openmessaging.server.http.http1 import Http1
 from openmessaging.server.http.request import Request
+from openmessaging.serving.listener import Listener
 from openmessaging.serving.security.identity import peer_of
+from openmessaging.serving.spi import Driver
 
+logger = logging.getLogger("openmessaging.server.http")
+_DISMISS_POLL = 0.005
+"""Seconds between looks at the pending requests before a transfer of the leadership."""
 _SWEEP = 1.0
 """Seconds between deadline checks."""
 
@@ -37,17 +44,25 @@ class Client(Protocol):
         ...
 
 
-class HttpListener:
-    """Accepts connections for an application."""
+class HttpListener(Listener):
+    """Accepts connections for an application, which it replaces in each term of a cluster."""
 
-    def __init__(self, app: Application) -> None:
+    protocol = "http"
+
+    def __init__(
+        self, app: Application, host: str = "127.0.0.1", port: int = 0, tls: ssl.SSLContext | None = None
+    ) -> None:
         self.app = app
-        self._sockets = app.node.server.broker.sockets
+        self._host, self._tls = host, tls
+        self._sockets = app.node.sockets
+        self._drained = False
+        self._past: set[asyncio.Task[None]] = set()
+        """The applications of past terms that are being closed."""
         self.body_bytes = 0
         """Total bytes of buffered request bodies."""
-        self.draining = False
-        self.port = 0
-        """The bound TCP port."""
+        self.closing = False
+        self.port = port
+        """The TCP port; once it listens, the bound one."""
         self._clients: set[Client] = set()
         self._servers: list[asyncio.Server] = []
         self._loop = asyncio.get_running_loop()
@@ -60,9 +75,24 @@ class HttpListener:
         return len(self._clients)
 
     @property
-    def sockets(self) -> list[Any]:
-        """The listening sockets."""
-        return [each for server in self._servers for each in server.sockets]
+    def busy(self) -> bool:
+        """Whether requests to the store are being handled."""
+        return self.app.pending > 0
+
+    @property
+    def url(self) -> str:
+        """The base URL, without a trailing slash."""
+        return f"{'https' if self._tls else 'http'}://{join_address((self._host, self.port))}"
+
+    async def start(self) -> None:
+        """Resume the callbacks and listen. Raises OSError."""
+        node = self.app.node
+        self.app.sampler.start()
+        if node.driver.runner is not None:  # otherwise when it leads
+            await self.app.start()
+        await self.listen(self._host, self.port, self._tls)
+        listening = [each for server in self._servers for each in server.sockets]
+        node.disk_watch.responder = ProbeResponder(listening, self._tls)
 
     async def listen(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> int:
         """Listen on TCP; returns the port. Raises OSError."""
@@ -71,12 +101,33 @@ class HttpListener:
         port = self.port = int(server.sockets[0].getsockname()[1])
         return port
 
-    def renew(self) -> Application:
-        """Switch to a new application for the node's current driver. Returns the old one, for the caller to close."""
+    def drain(self) -> None:
+        """End long polls and streams. It goes on accepting, since probes and settlements come on new connections."""
+        self._drained = True
+        self.app.stop_waiting()
+
+    async def dismiss(self, grace: float) -> None:
+        """End long polls and streams, and wait up to `grace` seconds for the other requests."""
+        self.app.end_polls()
+        deadline = self._loop.time() + grace
+        while self.busy and self._loop.time() < deadline:  # noqa: ASYNC110 - an event would cost each request
+            await asyncio.sleep(_DISMISS_POLL)
+
+    async def switch_to(self, store: Driver) -> None:
+        """Replace the application with one for the node's new driver, and run the callbacks if it has a store."""
         old, self.app = self.app, create(self.app.node)
         old.stop_waiting()
+        task = self._loop.create_task(old.close())
+        self._past.add(task)
+        task.add_done_callback(self._past.discard)
         self.app.sampler.start()
-        return old
+        if self._drained:
+            self.app.stop_waiting()
+        if store.runner is not None:
+            try:
+                await self.app.start()
+            except OMSRuntimeException as failure:
+                logger.warning("callbacks do not run in this term: %s", failure)
 
     # ---- called by connections ---------------------------------------------------------------------------------------
 
@@ -88,7 +139,7 @@ class HttpListener:
 
     def admit(self, client: Client) -> bool:
         """Register a connection; return False if the server is full or stopping."""
-        if self.draining or len(self._clients) >= self.app.limits.max_connections or not self._sockets.enter():
+        if self.closing or len(self._clients) >= self.app.limits.max_connections or not self._sockets.enter():
             return False
         self._clients.add(client)
         return True
@@ -132,11 +183,11 @@ class HttpListener:
 
     async def close(self, grace: float = 5.0) -> None:
         """Stop accepting, wait up to `grace` seconds for pending requests, then disconnect."""
-        self.draining = True
+        self.closing = True
         self._sweeping.cancel()
         for server in self._servers:
             server.close()
-        self.app.stop_waiting()
+        self.drain()
         for client in list(self._clients):
             client.drain()
         self._gone.clear()
@@ -146,26 +197,6 @@ class HttpListener:
                     await self._gone.wait()
         for client in list(self._clients):
             client.abort()
+        await asyncio.gather(*self._past)
         with contextlib.suppress(OMSRuntimeException):
             await self.app.close()
-
-
-def check(config: Config) -> None:
-    """Validate the configuration. Raises OMSRuntimeException 1418."""
-    from openmessaging.server.http.callbacks.manager import rules_of
-
-    rules_of(config.callbacks)
-
-
-async def start(node: ServedNode, host: str, port: int, tls: ssl.SSLContext | None = None) -> HttpListener:
-    """Start serving HTTP for a node. Raises OSError if binding fails."""
-    listener = HttpListener(create(node))
-    listener.app.sampler.start()
-    try:
-        if node.cluster is None:  # otherwise when it leads
-            await listener.app.start()
-        await listener.listen(host, port, tls)
-    except BaseException:
-        await listener.close(0)
-        raise
-    return listener

@@ -9,7 +9,7 @@ import logging
 
 import msgspec
 
-from openmessaging.model.errors import CODES, OMSRuntimeException, error
+from openmessaging.model.errors import CODES, ErrorKind, OMSRuntimeException, error
 from openmessaging.server.http.compression import UnsupportedMedia
 from openmessaging.server.http.request import Response
 
@@ -62,9 +62,10 @@ class HttpError(OMSRuntimeException):
         *,
         next_step: str = "",
         field: str | None = None,
+        kind: ErrorKind | None = None,
         headers: list[tuple[str, str]] | None = None,
     ) -> None:
-        super().__init__(code, reason, next_step=next_step, field=field)
+        super().__init__(code, reason, next_step=next_step, field=field, kind=kind)
         self.status = status
         self.headers = headers or []
 

@@ -12,7 +12,7 @@ from urllib.parse import unquote
 
 import msgspec
 
-from openmessaging.model.errors import error
+from openmessaging.model.errors import ErrorKind, error
 from openmessaging.server.http.compression import UnsupportedMedia
 from openmessaging.server.http.problem import HttpError
 from openmessaging.server.http.request import JSON, MSGPACK, Request, Response, invalid_body, preferred, respond
@@ -139,7 +139,8 @@ class Table:
                 break
             node = following
         if node is None or not (node.routes or node.socket):
-            raise HttpError(404, 1400, f"there is nothing at {path:.200}", next_step="See /v1/openapi.json")
+            step = "See /v1/openapi.json"
+            raise HttpError(404, 1400, f"there is nothing at {path:.200}", next_step=step, kind=ErrorKind.NOT_FOUND)
         return node
 
     def socket(self, request: Request) -> SocketRoute | None:

@@ -91,7 +91,8 @@ async def ask(request: Request) -> Answer:
     try:
         answer = await requester.request(message, query.timeout, query.idempotent)
     except OMSRemoteException as failure:
-        raise HttpError(502, failure.code, failure.reason, next_step="The service answered with an error") from failure
+        step = "The service answered with an error"
+        raise HttpError(502, failure.code, failure.reason, next_step=step, kind=failure.kind) from failure
     except OMSRuntimeException as failure:
         if failure.code != Code.REQUEST_TIMEOUT:
             raise

@@ -12,7 +12,7 @@ from wsproto.connection import Connection, ConnectionType
 from wsproto.events import BytesMessage, CloseConnection, Event, Ping, TextMessage
 from wsproto.utilities import LocalProtocolError, RemoteProtocolError
 
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.server.http.flow_control import FlowControl
 from openmessaging.server.http.http1 import head_of
 from openmessaging.server.http.problem import HttpError, logger, problem
@@ -183,7 +183,9 @@ class WebSocket(FlowControl):
         headers = request.headers
         route = app.socket_route(request)
         if route is None:
-            raise HttpError(400, 1400, f"there is no WebSocket endpoint at {request.path:.200}")
+            raise HttpError(
+                400, 1400, f"there is no WebSocket endpoint at {request.path:.200}", kind=ErrorKind.NOT_FOUND
+            )
         if headers.get("sec-websocket-version") != "13" or "sec-websocket-key" not in headers:
             reason = "no handshake of WebSocket version 13"
             raise HttpError(426, 1400, reason, headers=[("sec-websocket-version", "13"), ("upgrade", "websocket")])

@@ -45,10 +45,10 @@ _AWAITED = frozenset((Kind.DELIVERED, Kind.STORED))
 class Connection(FramedConnection):
     """The server side of one client connection."""
 
-    def __init__(self, broker: ConnectionState) -> None:
+    def __init__(self, state: ConnectionState) -> None:
         super().__init__(_FIRST_FRAME_BYTES, logger)
-        self._broker = broker
-        self._limits = broker.limits
+        self._state = state
+        self._limits = state.limits
         self._requests: Requests | None = None
         self.client = ""
         self.identity: Identity | None = None
@@ -93,20 +93,20 @@ class Connection(FramedConnection):
         """Accept the client unless the server is full or stopping."""
         super().connection_made(transport)
         self._transport.set_write_buffer_limits(self._limits.unread_bytes)
-        broker = self._broker
-        if broker.draining:
+        state = self._state
+        if state.draining:
             self._hang_up(error(1503, "the server is stopping", next_step="Try again later, or another host"))
             return
-        if len(broker.connections) >= self._limits.max_connections or not self._enter():
-            self._hang_up(full(len(broker.connections)))
+        if len(state.connections) >= self._limits.max_connections or not self._enter():
+            self._hang_up(full(len(state.connections)))
             return
-        self.since_ms = self._broker.now_ms()
-        self._broker.connections.add(self)
+        self.since_ms = self._state.now_ms()
+        self._state.connections.add(self)
         self._timer = self._loop.call_later(self._limits.handshake, self._handshake_timeout)
 
     def _enter(self) -> bool:
         """Take a slot of the socket budget. Clients tunnelled through HTTP already have one."""
-        self._has_slot = self.fileno() >= 0 and self._broker.sockets.enter()
+        self._has_slot = self.fileno() >= 0 and self._state.sockets.enter()
         return self._has_slot or self.fileno() < 0
 
     def pause_writing(self) -> None:
@@ -129,21 +129,21 @@ class Connection(FramedConnection):
         """Release the client's resources."""
         super().connection_lost(failure)
         self._backlog.clear()  # unconfirmed, so the client resends them
-        self._broker.connections.discard(self)
+        self._state.connections.discard(self)
         if self._has_slot:
             self._has_slot = False
-            self._broker.sockets.leave()
+            self._state.sockets.leave()
         if self._authenticating is not None:
             self._authenticating.cancel()
         if self.identity is not None:
-            self._broker.security.leave(self.identity, self._hang_up)
+            self._state.security.leave(self.identity, self._hang_up)
         if self._requests is not None:
             requests, self._requests = self._requests, None
             self._tracker.leave()
             task = self._loop.create_task(requests.close())
-            self._broker.ending.add(task)
-            task.add_done_callback(self._broker.ended)
-        self._broker.changed.set()
+            self._state.ending.add(task)
+            task.add_done_callback(self._state.ended)
+        self._state.changed.set()
         logger.debug("%s disconnected: %s", self._peer, failure or "closed")
 
     # ---- frames ----------------------------------------------------------------------------------------------------
@@ -151,7 +151,7 @@ class Connection(FramedConnection):
     def _take(self, frames: list[Frame]) -> None:
         if len(frames) == 1 and self._reading and not self._backlog:
             self._dispatch(frames[0])
-            self._broker.busy_poll.expect()
+            self._state.busy_poll.expect()
             return
         first = frames if len(frames) <= _FRAMES_PER_ITERATION else frames[:_FRAMES_PER_ITERATION]
         for frame in first:
@@ -176,7 +176,7 @@ class Connection(FramedConnection):
         elif kind == Kind.SEND:
             arrived = monotonic()
             if requests.send(frame.request, decode_body(kind, frame.body), len(frame.body), arrived):
-                self._broker.metrics.sends.observe(monotonic() - arrived)
+                self._state.metrics.sends.observe(monotonic() - arrived)
         elif kind == Kind.CALL:
             requests.call(frame.request, decode_body(kind, frame.body))
         elif kind == Kind.FETCH:
@@ -212,7 +212,7 @@ class Connection(FramedConnection):
         """Authenticate a client and answer its HELLO."""
         credentials = Credentials.of(self._transport.get_extra_info, hello.account, hello.key)
         try:
-            identity = self._broker.security.recognise(credentials)
+            identity = self._state.security.recognise(credentials)
             if identity is not None:
                 self._welcome(request, identity, hello.channel)
                 return
@@ -221,7 +221,7 @@ class Connection(FramedConnection):
             return
 
         async def authenticate() -> None:
-            self._welcome(request, await self._broker.security.authenticate(credentials), hello.channel)
+            self._welcome(request, await self._state.security.authenticate(credentials), hello.channel)
 
         self._admit_later(authenticate)
 
@@ -247,29 +247,29 @@ class Connection(FramedConnection):
             self._transport.resume_reading()
 
     def _welcome(self, request: int, identity: Identity, channel: str) -> None:
-        security = self._broker.security
+        security = self._state.security
         security.enter(identity, self._hang_up)
         self.identity = identity
         self._reader.max_bytes = self._limits.max_frame_bytes
-        broker = self._broker
-        driver = security.guard(broker.driver, identity)
-        order = broker.order_of(identity.name, channel)
+        state = self._state
+        driver = security.guard(state.driver, identity)
+        order = state.order_of(identity.name, channel)
         order.switch_to(self.abort)
-        self._tracker = broker.in_flight_tracker.of(identity.name, channel)
+        self._tracker = state.in_flight_tracker.of(identity.name, channel)
         self._tracker.enter()
-        written = None if self.client == broker.own else broker.driver.written
+        written = None if self.client == state.own else state.driver.written
         self._requests = Requests(
             driver,
             self._answer,
             self.send_urgent,
             self._begin_storing,
             self._ready,
-            broker.throttle,
-            broker.metrics.errors,
+            state.throttle,
+            state.metrics.errors,
             written,
-            broker.changed.set,
+            state.changed.set,
             order,
-            broker.returned,
+            state.returned,
             self._limits.max_frame_bytes - HEAD.size,
             self._tracker,
         )
@@ -277,7 +277,7 @@ class Connection(FramedConnection):
         self._beat_every(self._limits.heartbeat)
 
     def _greeting(self) -> Welcome:
-        return self._broker.welcome()
+        return self._state.welcome()
 
     # ---- flow control ------------------------------------------------------------------------------------------------
 
@@ -298,10 +298,10 @@ class Connection(FramedConnection):
         return partial(self._stored, size, arrived)
 
     def _stored(self, size: int, arrived: float) -> None:
-        self._broker.metrics.sends.observe(monotonic() - arrived)
+        self._state.metrics.sends.observe(monotonic() - arrived)
         self._storing -= size
         if not self._storing:
-            self._broker.changed.set()
+            self._state.changed.set()
         if not self._reading:
             self._update_flow_control()
 
@@ -341,7 +341,7 @@ class Connection(FramedConnection):
             ):
                 self._unblocked.clear()
                 await self._unblocked.wait()
-            await self._broker.throttle.acquire()
+            await self._state.throttle.acquire()
 
     def _handshake_timeout(self) -> None:
         self._hang_up(error(1410, f"no HELLO within {self._limits.handshake} s"))
@@ -374,7 +374,7 @@ class Connection(FramedConnection):
     def _goaway_received(self) -> None:
         if self._goaway_pending:
             self._goaway_pending = False
-            self._broker.changed.set()
+            self._state.changed.set()
 
     @property
     def busy(self) -> bool:

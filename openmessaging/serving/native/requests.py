@@ -24,8 +24,9 @@ from openmessaging.serving.native.acknowledgements import Confirmations, Release
 from openmessaging.serving.native.batches import OVERHEAD_BYTES, fitting, last_fitting, validate_prepared, validate_send
 from openmessaging.serving.native.in_flight import GroupMember, InFlightTracker
 from openmessaging.serving.native.mailboxes import ConnectionMailboxes
-from openmessaging.serving.native.state import ReadThrottle, SendOrder
+from openmessaging.serving.native.state import SendOrder
 from openmessaging.serving.spi import Driver
+from openmessaging.serving.throttle import ReadThrottle
 from openmessaging.system.loops import is_awaitable
 from openmessaging.wire import Call, Fetch, Kind, Refusal, Send, Settle, Started, Stored
 from openmessaging.wire.bodies import LARGE_BYTES, delivered_pieces

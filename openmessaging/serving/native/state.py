@@ -4,31 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 import msgspec
 
-from openmessaging.model.replay import Delivery
 from openmessaging.serving.metrics import Metrics
 from openmessaging.serving.native.acknowledgements import ReleasedLeases
 from openmessaging.serving.native.busy_poll import BusyPoll
 from openmessaging.serving.native.in_flight import InFlightTrackers
 from openmessaging.serving.native.settings import Limits
-from openmessaging.serving.process_limits import SocketBudget, open_files
+from openmessaging.serving.process_limits import SocketBudget
 from openmessaging.serving.security import Security
 from openmessaging.serving.spi import Driver
+from openmessaging.serving.throttle import ReadThrottle
 from openmessaging.wire import VERSION, Welcome, software
 
 if TYPE_CHECKING:
     from openmessaging.serving.native.connection import Connection
-
-BATCHES_PER_ITERATION = 100
-"""Approximate number of batches read per event-loop iteration."""
-BYTES_PER_BATCH = 8 << 10
-"""Bytes that cost as much time as one batch."""
 
 
 class SendOrder:
@@ -81,46 +75,6 @@ def as_address(peername: object) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-class ReadThrottle:
-    """Limits how much all clients together read from the store per event-loop iteration.
-
-    Reads over the limit wait for a later iteration, so that other requests are served in between.
-    """
-
-    def __init__(self) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._taken = 0
-        self._waiting: deque[asyncio.Future[None]] = deque()
-        self._ticking = False
-
-    async def acquire(self) -> None:
-        """Wait, in FIFO order, until a read is allowed. Returns at once if this iteration has budget left."""
-        if self._taken >= BATCHES_PER_ITERATION or self._waiting:
-            mine = self._loop.create_future()
-            self._waiting.append(mine)
-            await mine
-
-    def take(self, deliveries: Sequence[Delivery]) -> int:
-        """Charge deliveries to the budget and return their size in bytes."""
-        size = sum([len(each.data) for each in deliveries])
-        self._taken += len(deliveries) + size // BYTES_PER_BATCH
-        if not self._ticking:
-            self._ticking = True
-            self._loop.call_soon(self._next)
-        return size
-
-    def _next(self) -> None:
-        """Reset the budget and wake one waiter; a single one may use it all."""
-        self._taken = 0
-        while self._waiting:
-            first = self._waiting.popleft()
-            if not first.done():  # else it was cancelled
-                first.set_result(None)
-                self._loop.call_soon(self._next)
-                return
-        self._ticking = False
-
-
 class ConnectionState:
     """State shared by all connections of a server."""
 
@@ -131,7 +85,9 @@ class ConnectionState:
         now_ms: Callable[[], int],
         metrics: Metrics,
         security: Security,
-        own: str = "",
+        own: str,
+        sockets: SocketBudget,
+        throttle: ReadThrottle,
     ) -> None:
         self.driver = driver
         self.metrics = metrics
@@ -141,23 +97,19 @@ class ConnectionState:
         self.own = own
         self.connections: set[Connection] = set()
         self.draining = False
-        self.throttle = ReadThrottle()
+        self.sockets = sockets
+        self.throttle = throttle
         self.busy_poll = BusyPoll(limits.busy_poll)
         self.changed = asyncio.Event()
         """Set whenever a connection has no unconfirmed sends left, or has closed."""
         self.ending: set[asyncio.Task[None]] = set()
         """Cleanup tasks of disconnected clients."""
         self.returned = ReleasedLeases()
-        self.sockets = SocketBudget(open_files())
-        """Shared with HTTP clients."""
         self.in_flight_tracker = InFlightTrackers(driver.is_leased, self.returned)
         self._orders: WeakValueDictionary[tuple[str, str], SendOrder] = WeakValueDictionary()
 
     def switch_to(self, driver: Driver) -> None:
-        """Serve another driver, and disconnect the clients of the previous one."""
-        for connection in list(self.connections):
-            if connection.uses_store:
-                connection.disconnect()
+        """Serve another driver, and forget what the clients of the previous one held."""
         self.driver = driver
         self.in_flight_tracker = InFlightTrackers(driver.is_leased, self.returned)
         self._orders.clear()

@@ -15,10 +15,18 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from openmessaging.broker.receiving.direct import OnDelivery
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.model.replay import Delivery, Refused
 from openmessaging.model.rpc import DirectRequest, Mailboxes, RequestSink, RpcMessage, ServiceInfo
-from openmessaging.model.spi import Done, OutgoingBatch, Placement, Subscription, SubscriptionSpec
+from openmessaging.model.spi import (
+    Done,
+    DriverDefaults,
+    OutgoingBatch,
+    Placement,
+    Subscription,
+    SubscriptionDefaults,
+    SubscriptionSpec,
+)
 from openmessaging.model.transaction import Preparation, Settlement
 from openmessaging.serving.security.grants import GRANTABLE, Action
 from openmessaging.serving.security.identity import Identity
@@ -36,7 +44,6 @@ _STORING = frozenset({"advance_copy", "begin_copy", "create_schedule", "create_r
 """Operations that store more data than they receive. Refused while a rate or storage quota is exhausted."""
 REFUSED_AFTER = 0.1
 """Seconds by which a quota error is delayed. Immediate retries would take server capacity from other users."""
-_QUOTA_EXCEEDED = 1502
 _SEND, _RECEIVE = int(Action.SEND), int(Action.RECEIVE)
 
 
@@ -56,7 +63,7 @@ class OpenResources:
             del self.views[next(iter(self.views))]
 
 
-class Guard:
+class Guard(DriverDefaults):
     """A driver for one identity. Raises OMSSecurityException 1403 for denied calls, 1401 once the identity ends."""
 
     def __init__(self, driver: Any, identity: Identity, open_resources: OpenResources, audit: Audit) -> None:
@@ -66,6 +73,7 @@ class Guard:
         self.identity = identity
         self.capabilities = driver.capabilities
         self.max_body_bytes = driver.max_body_bytes
+        self.in_process = driver.in_process
         self.mailboxes = GuardedMailboxes(self, driver.mailboxes)
         self._sendable = identity.passed[_SEND]
         self._usage = identity.usage
@@ -105,7 +113,7 @@ class Guard:
     def __getattr__(self, name: str) -> Any:
         rule = TABLE.get(name)
         if rule is None:
-            raise AttributeError(name)
+            raise AttributeError(f"a guarded driver has no {name!r}: an operation needs a rule in `operations.TABLE`")
         call = self._checked(name, rule)
         setattr(self, name, call)
         return call
@@ -154,7 +162,7 @@ class Guard:
         try:
             self._admit("send", batches)
         except OMSRuntimeException as failure:
-            if failure.code == _QUOTA_EXCEEDED:
+            if failure.kind == ErrorKind.QUOTA_EXCEEDED:
                 await asyncio.sleep(REFUSED_AFTER)
             raise
         return await self._driver.send(batches)  # type: ignore[no-any-return] # whichever driver
@@ -166,7 +174,7 @@ class Guard:
             try:
                 self._admit("submit", (batch,))
             except OMSRuntimeException as failure:
-                if failure.code != _QUOTA_EXCEEDED:
+                if failure.kind != ErrorKind.QUOTA_EXCEEDED:
                     raise
                 asyncio.get_running_loop().call_later(REFUSED_AFTER, done, None, failure)
                 return
@@ -246,7 +254,7 @@ class Guard:
         """Do nothing: the server owns the underlying driver."""
 
 
-class GuardedSubscription:
+class GuardedSubscription(SubscriptionDefaults):
     """A subscription that stops delivering when its permission is revoked. Received messages can still be settled."""
 
     def __init__(self, guard: Guard, inner: Any, resource: str) -> None:

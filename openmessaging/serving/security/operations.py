@@ -116,7 +116,7 @@ TABLE: dict[str, Rule] = {
     "ask": Rule(lambda _, given: [(SEND, given["batch"].destination)]),
     "send_now": Rule(lambda _, given: [(SEND, given["batch"].destination)]),
     "find_sent": Rule(lambda _, given: [(SEND, given["batch"].destination)]),
-    "hand_over": Rule(lambda _, given: [(SEND, given["request"].destination)]),
+    "deliver_direct": Rule(lambda _, given: [(SEND, given["request"].destination)]),
     "soon": Rule(_free),
     "partition_count": _on(USE),
     "open_producer": _on_named(SEND, "producer", "name"),

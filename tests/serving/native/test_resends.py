@@ -27,7 +27,7 @@ def test_a_new_send_never_overtakes_resends(monkeypatch: pytest.MonkeyPatch, ite
         await asyncio.sleep(0)
 
     async def arrive() -> None:
-        (connection,) = server.server.broker.connections
+        (connection,) = server.server.state.connections
         for number in range(SENDS):
             for _ in range(iterations if number == RESENDS else number > RESENDS):
                 await asyncio.sleep(0)

@@ -7,7 +7,8 @@ import pytest
 
 import openmessaging.blocking as oms
 from openmessaging.model.replay import Delivery
-from openmessaging.serving.native.state import BATCHES_PER_ITERATION, BYTES_PER_BATCH, ReadThrottle, as_address
+from openmessaging.serving.native.state import as_address
+from openmessaging.serving.throttle import BATCHES_PER_ITERATION, BYTES_PER_BATCH, ReadThrottle
 from tests.servers import serving
 
 

@@ -94,7 +94,7 @@ def test_many_requests_in_one_breath_and_their_end_share_the_loop(tmp_path) -> N
     waiting = Fetch(1, 1, 1, 60_000).encoded()
     with serving(f"oms:embedded://{tmp_path}/store", {"flush": "never"}) as server:
         raw = asks_for_all(server.port, 0, 0)
-        [connection] = server.server.broker.connections
+        [connection] = server.server.state.connections
         asyncio.BaseEventLoop._run_once = timed  # type: ignore[attr-defined]
         gc.disable()  # it would look through all that the tests have loaded
         try:

@@ -9,7 +9,7 @@ import pytest
 
 from openmessaging.model.errors import OMSSecurityException
 from openmessaging.model.rpc import Mailboxes
-from openmessaging.model.spi import Driver
+from openmessaging.model.spi import Driver, DriverDefaults
 from openmessaging.serving.security.audit import Audit
 from openmessaging.serving.security.grants import parse_grant
 from openmessaging.serving.security.guard import Guard, OpenResources
@@ -29,7 +29,7 @@ EXAMPLES: dict[str, tuple[dict[str, Any], list[str]]] = {
     "ask": ({"batch": BATCH, "done": print}, [f"send {Q}"]),
     "send_now": ({"batch": BATCH}, [f"send {Q}"]),
     "find_sent": ({"batch": BATCH, "since_ms": 1}, [f"send {Q}"]),
-    "hand_over": ({"request": Some(destination=Q)}, [f"send {Q}"]),
+    "deliver_direct": ({"request": Some(destination=Q)}, [f"send {Q}"]),
     "partition_count": ({"destination": Q}, [f"receive {Q}/{G}"]),
     "open_producer": ({"name": "till"}, ["send sales://tills"]),
     "prepare": ({"preparation": Some(batch=BATCH)}, [f"send {Q}"]),
@@ -107,7 +107,7 @@ class Result:
     ack = nack = reject = release = abandon = extend = flush = close = print
 
 
-class Anything:
+class Anything(DriverDefaults):
     """A driver that notes what it was asked, and knows where things with names belong."""
 
     capabilities: frozenset[str] = frozenset()
@@ -164,7 +164,7 @@ def spi() -> set[str]:
         for protocol in (Driver, Mailboxes, Served)
         for name, method in inspect.getmembers(protocol, inspect.isfunction)
         if not name.startswith("_")
-    } - {"is_leased", "queues_of", "written"}  # nothing that a client can call
+    } - {"begin_to_close", "is_leased", "queues_of", "recent_partition_count", "written"}  # no client can call these
 
 
 def test_every_operation_of_the_spi_stands_in_the_table() -> None:

@@ -92,8 +92,7 @@ async def subscription_of(request: Request) -> Subscription:
 
 async def poll(app: Application, subscription: Subscription, limit: int, wait: float) -> list[Delivery]:
     """Long-poll for deliveries. Returns none after `wait` seconds (at most `http.max_wait`) or at shutdown."""
-    fetch = subscription.fetch(limit, MAX_BYTES, min(wait, app.limits.max_wait))
-    return await (app.long_poll(fetch) if wait > 0 else fetch)
+    return await app.fetch(subscription, limit, MAX_BYTES, min(wait, app.limits.max_wait))
 
 
 async def to_messages(

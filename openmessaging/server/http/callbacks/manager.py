@@ -23,7 +23,7 @@ from openmessaging.serving.metrics import OTHERS
 from openmessaging.serving.spi import Driver
 
 if TYPE_CHECKING:
-    from openmessaging.server.http.app import ServedNode
+    from openmessaging.server.node import Node
 
 CHALLENGE = "x-oms-challenge"
 MIN_SECRET = 32
@@ -203,7 +203,7 @@ def rules_of(config: CallbacksSection) -> Rules:
     return rules
 
 
-async def callbacks_of(node: ServedNode) -> Callbacks:
+async def callbacks_of(node: Node) -> Callbacks:
     """Create and start the callbacks of a node."""
 
     def driver_of(user: str) -> Driver:

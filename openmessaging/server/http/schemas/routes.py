@@ -79,7 +79,8 @@ def _failed(api: Api, request: Request, failure: OMSRuntimeException, as_problem
         code = 50001
     else:
         code = status_of(failure) * 100 + 1
-    response = problem(HttpError(int(str(code)[:3]), failure.code, failure.reason, next_step=failure.next_step))
+    status = int(str(code)[:3])
+    response = problem(HttpError(status, failure.code, failure.reason, next_step=failure.next_step, kind=failure.kind))
     body = api.error(code, ". ".join(filter(None, (failure.reason, failure.next_step))))
     if as_problem:
         assert isinstance(response.body, bytes)

@@ -1,0 +1,131 @@
+"""A store's figures for monitoring. Each is read under the lock, which is held for one queue or group at a time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import NamedTuple, TypeVar
+
+from openmessaging.broker.admin import describe_group
+from openmessaging.broker.group import Group
+from openmessaging.broker.maintenance.counters import Count, GroupCounters
+from openmessaging.broker.runner import Runner
+
+T = TypeVar("T")
+
+
+class StoreTotals(NamedTuple):
+    """The figures of a whole store."""
+
+    queues: int
+    groups: int
+    prepared_transactions: int
+    stored_bytes: int
+    segments: int
+    written_bytes: int
+    failed: bool
+
+
+class QueueFigures(NamedTuple):
+    """The messages of a queue."""
+
+    id: int
+    readable: int
+    delayed: int
+    ever_stored: int
+
+
+class GroupCounts(NamedTuple):
+    """A group, and what has happened to its messages."""
+
+    id: int
+    queue: str
+    name: str
+    broadcast: bool
+    totals: tuple[int, int, int, int, int]
+    """Messages expired, received, redelivered, acknowledged and dead-lettered."""
+
+
+class Backlog(NamedTuple):
+    """The messages that a group has not settled."""
+
+    lag: int
+    in_flight: int
+    retrying: int
+    oldest_age: float
+    """Seconds."""
+
+
+class StoreFigures:
+    """Reads the figures of a store. Thread-safe."""
+
+    def __init__(self, runner: Runner) -> None:
+        self._runner = runner
+        self._counters = GroupCounters()
+
+    def observe(self, synced: Callable[[float], None], deleting: Callable[[GroupCounts], object]) -> None:
+        """Begin to count deliveries. `synced` gets the seconds of each write with its sync, and `deleting` the final
+        counts of each group, under the store's lock."""
+        self._runner.counters = self._counters = GroupCounters(lambda group, count: deleting(_counts(group, count)))
+        self._runner.observe_flushes(synced)
+
+    def totals(self) -> StoreTotals:
+        """Return the figures of the whole store."""
+        runner = self._runner
+        with runner.lock:
+            engine, storage = runner.engine, runner.storage
+            written = storage.max_position()
+            return StoreTotals(
+                len(engine.queues),
+                len(engine.groups),
+                len(engine.prepared.waiting),
+                written - storage.min_position(),
+                len(storage.segments()),
+                written,
+                runner.failure is not None,
+            )
+
+    def has_messages_in_flight(self) -> bool:
+        """Whether consumers, other than routes, hold messages that they have not settled."""
+        with self._runner.lock:
+            return any(not lease.group.is_route for lease in self._runner.engine.leases.values())
+
+    def queue_ids(self) -> dict[str, int]:
+        """Return the id of each queue by its full name, oldest first."""
+        with self._runner.lock:
+            return {queue.name: queue.id for queue in self._runner.engine.queues.values()}
+
+    def queue(self, name: str) -> QueueFigures | None:
+        """Return a queue's figures; None if it was deleted."""
+        with self._runner.lock:
+            queue = self._runner.engine.queues.get(name)
+            if queue is None:
+                return None
+            return QueueFigures(
+                queue.id,
+                sum(each.visible - each.start - each.holes for each in queue.partitions),
+                sum(each.pending for each in queue.delayed_partitions.values()),
+                sum(each.end for each in queue.partitions),
+            )
+
+    def groups(self, record: Callable[[GroupCounts], T]) -> Iterator[tuple[T, Backlog]]:
+        """Yield for each group, oldest first, what `record` returns for its counts, and its backlog.
+
+        `record` runs under the store's lock, so it never sees a group after `deleting` has.
+        """
+        runner = self._runner
+        with runner.lock:
+            groups = list(runner.engine.groups.values())
+        now_ms = runner.clock.now_ms()
+        for group in groups:
+            with runner.lock:
+                if group.id not in runner.engine.groups:
+                    continue
+                info = describe_group(group, runner.contents)
+                recorded = record(_counts(group, self._counters.by_group[group.id]))
+            age = 0.0 if info.oldest_ms is None else max(now_ms - info.oldest_ms, 0) / 1000
+            yield recorded, Backlog(info.lag, info.in_flight, info.retrying, age)
+
+
+def _counts(group: Group, count: Count) -> GroupCounts:
+    totals = group.expired, count.received, count.redelivered, count.acknowledged, count.dead
+    return GroupCounts(group.id, group.queue.name, group.name, group.config.broadcast, totals)

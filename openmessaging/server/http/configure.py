@@ -1,0 +1,36 @@
+"""Whether and where a node serves HTTP. Nothing of the HTTP server is imported unless it does."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from openmessaging.model.errors import error
+from openmessaging.server.config import Config, listen_address
+from openmessaging.serving.listener import Listener
+from openmessaging.serving.security import Security
+
+if TYPE_CHECKING:
+    from openmessaging.server.node import Node
+
+
+def configure(config: Config, security: Security) -> Callable[[Node], Listener] | None:
+    """Check `[http]` and `[callbacks]`, and return what creates the listener; None if HTTP is off.
+
+    Raises OMSRuntimeException 1418, also if the extra is not installed.
+    """
+    if not config.http.listen:
+        return None
+    host, port = listen_address(config, security, config.http.listen, "http.listen")
+    tls = security.tls(config.tls, ("h2", "http/1.1"))
+    try:
+        from openmessaging.server.http.app import create
+        from openmessaging.server.http.listener import HttpListener
+    except ImportError as cause:
+        step = 'Install it: pip install "openmessaging[http]"'
+        raise error(1418, f"HTTP is not installed here ({cause})", next_step=step, field="http.listen") from cause
+    if config.callbacks.hosts:
+        from openmessaging.server.http.callbacks.manager import rules_of  # an HTTP client, which few need
+
+        rules_of(config.callbacks)
+    return lambda node: HttpListener(create(node), host, port, tls)

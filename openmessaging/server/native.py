@@ -1,0 +1,55 @@
+"""The native protocol as a listener of a node."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from openmessaging.server.config import Config, listen_address
+from openmessaging.serving.listener import Listener
+from openmessaging.serving.native.server import Server
+from openmessaging.serving.security import Security
+
+if TYPE_CHECKING:
+    from openmessaging.server.node import Node
+
+
+class NativeListener(Server, Listener):
+    """The native server on a node's addresses. Without any, it serves the clients that are tunnelled through HTTP."""
+
+    protocol = "native"
+
+    def __init__(self, node: Node, tcp: tuple[str, int] | None, tls: ssl.SSLContext | None) -> None:
+        super().__init__(
+            node.driver,
+            node.now_ms,
+            node.config.limits,
+            node.metrics,
+            node.security,
+            connection=node.native_connection,
+            sockets=node.sockets,
+            throttle=node.throttle,
+        )
+        self._unix, self._tcp, self._tls = node.config.listen.unix, tcp, tls
+        self.port: int | None = None
+        """The bound TCP port."""
+
+    async def start(self) -> None:
+        """Listen on the Unix socket and on TCP, as configured. Raises OSError."""
+        if self._unix:
+            await self.listen_unix(self._unix)
+        if self._tcp is not None:
+            self.port = await self.listen(*self._tcp, self._tls)
+
+    async def close(self, grace: float = 5.0) -> None:
+        """Disconnect, and release the messages in flight: no other process takes over the clients."""
+        await super().close(grace)
+        await self.release_in_flight()
+
+
+def configure(config: Config, security: Security) -> Callable[[Node], Listener]:
+    """Check the section `[listen]`, and return what creates the listener. Raises OMSRuntimeException 1418."""
+    tcp = listen_address(config, security, config.listen.tcp, "listen.tcp") if config.listen.tcp else None
+    return partial(NativeListener, tcp=tcp, tls=security.tls(config.tls) if tcp else None)
