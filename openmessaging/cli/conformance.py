@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from openmessaging.conformance.report import Report
 
 
-def _into(option: str, what: str) -> Callable[[Any], Any]:
+def _file_option(option: str, what: str) -> Callable[[Any], Any]:
     return click.option(option, type=click.Path(dir_okay=False, path_type=Path), metavar="FILE", help=what)
 
 
@@ -37,9 +37,9 @@ def _into(option: str, what: str) -> Callable[[Any], Any]:
 @click.option("--adapter", metavar="COMMAND", help="Drive an implementation in another process by the kit's protocol.")
 @click.option("--jobs", type=click.IntRange(1, 100), default=12, show_default=True, help="Cases run in parallel.")
 @click.option("--list", "listing", is_flag=True, help="List the cases and run none.")
-@_into("--junit", "Write the outcomes as JUnit's XML.")
-@_into("--json", "Write the outcomes as JSON.")
-@_into("--html", "Write the outcomes as one HTML page.")
+@_file_option("--junit", "Write the outcomes as JUnit's XML.")
+@_file_option("--json", "Write the outcomes as JSON.")
+@_file_option("--html", "Write the outcomes as one HTML page.")
 def command(
     systems: tuple[str, ...],
     sections: tuple[str, ...],

@@ -161,7 +161,7 @@ def filter_queue(queue: str, sql: str | None, url: str | None, as_json: bool) ->
         info = manager.describe_queue(queue)
     found = info.config.get("filter") or ""
     text = f"what matches: {found}" if found else "every message"
-    _say(
+    _print_result(
         as_json,
         {"queue": info.name, "filter": found},
         found if sql is None else f"{info.name} gives its consumers {text}",
@@ -179,7 +179,7 @@ def delete(queue: str, yes: bool, url: str | None, as_json: bool) -> None:
         info = manager.describe_queue(queue)
         confirm(f"Delete {info.name} with {info.messages:,} messages and {len(info.groups)} groups?", yes)
         manager.delete_queue(queue)
-    _say(as_json, {"queue": info.name, "deleted": True}, f"deleted {info.name}")
+    _print_result(as_json, {"queue": info.name, "deleted": True}, f"deleted {info.name}")
 
 
 @command.command("purge")
@@ -193,10 +193,10 @@ def purge(queue: str, yes: bool, url: str | None, as_json: bool) -> None:
         info = manager.describe_queue(queue)
         confirm(f"Drop all {info.messages:,} messages of {info.name}?", yes)
         dropped = manager.purge_queue(queue)
-    _say(as_json, {"queue": info.name, "purged": dropped}, f"dropped {dropped:,} messages of {info.name}")
+    _print_result(as_json, {"queue": info.name, "purged": dropped}, f"dropped {dropped:,} messages of {info.name}")
 
 
-def _say(as_json: bool, document: dict[str, Any], text: str) -> None:
+def _print_result(as_json: bool, document: dict[str, Any], text: str) -> None:
     if as_json:
         print_json(document)
     else:

@@ -105,7 +105,7 @@ def pause(route: str, url: str | None, as_json: bool) -> None:
     """Pause ROUTE until it is resumed; messages wait in its source meanwhile."""
     with connected(url) as access_point:
         info = access_point.resource_manager().pause_routing(route)
-    _say(info, f"paused {info.route.name}", as_json)
+    _print_result(info, f"paused {info.route.name}", as_json)
 
 
 @command.command("resume")
@@ -115,7 +115,7 @@ def resume(route: str, url: str | None, as_json: bool) -> None:
     """Resume ROUTE where it was paused."""
     with connected(url) as access_point:
         info = access_point.resource_manager().resume_routing(route)
-    _say(info, f"{info.route.name} goes on, {info.lag:,} messages behind", as_json)
+    _print_result(info, f"{info.route.name} goes on, {info.lag:,} messages behind", as_json)
 
 
 @command.command("delete")
@@ -220,7 +220,7 @@ def _lines(found: Sequence[Explanation], indent: str) -> Iterator[str]:
         yield from _lines(each.then, indent + "    ")
 
 
-def _say(info: RouteInfo, text: str, as_json: bool) -> None:
+def _print_result(info: RouteInfo, text: str, as_json: bool) -> None:
     if as_json:
         print_json(info)
     else:

@@ -74,7 +74,7 @@ def create(
             zone=zone, start=start, end=end, count=count, catch_up=catch_up, replace=replace,
             message_key=key, priority=priority,
         )  # fmt: skip
-    _say(info, f"{info.name} sends to {info.queue} {_rule(info)}, next at {as_time(info.next_ms)}", as_json)
+    _print_result(info, f"{info.name} sends to {info.queue} {_rule(info)}, next at {as_time(info.next_ms)}", as_json)
 
 
 @command.command("list")
@@ -121,7 +121,7 @@ def pause(name: str, url: str | None, as_json: bool) -> None:
     """Pause the schedule NAME until it is resumed."""
     with connected(url) as access_point:
         info = access_point.resource_manager().pause_schedule(name)
-    _say(info, f"paused {info.name}", as_json)
+    _print_result(info, f"paused {info.name}", as_json)
 
 
 @command.command("resume")
@@ -131,7 +131,7 @@ def resume(name: str, url: str | None, as_json: bool) -> None:
     """Resume the schedule NAME. Messages that were due during the pause are not sent."""
     with connected(url) as access_point:
         info = access_point.resource_manager().resume_schedule(name)
-    _say(info, f"{info.name} goes on, {_state(info)}", as_json)
+    _print_result(info, f"{info.name} goes on, {_state(info)}", as_json)
 
 
 @command.command("delete")
@@ -151,7 +151,7 @@ def delete(name: str, yes: bool, url: str | None, as_json: bool) -> None:
         print(f"deleted the schedule {info.name}")
 
 
-def _say(info: ScheduleInfo, text: str, as_json: bool) -> None:
+def _print_result(info: ScheduleInfo, text: str, as_json: bool) -> None:
     if as_json:
         print_json(info)
     else:

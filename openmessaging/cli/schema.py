@@ -234,7 +234,7 @@ def check(
             raise click.UsageError(f"Name the subject of the type, as in orders-value={source}.")
         else:
             subject, definition = subject or Path(source).stem, _definition(source, format, references)
-            with _about(source):
+            with _naming_source(source):
                 found = {subject: asyncio.run(_check_registry(url, subject, definition))}
         for against, reasons in found.items():
             result = "new" if reasons is None else "incompatible" if reasons else "compatible"
@@ -259,11 +259,11 @@ def _check_git(source: str, ref: str, mode: str, format: str | None, references:
     files = {name: file or name for name, _, file in (text.partition("=") for text in references)}
     files = {name: file for name, file in files.items() if Path(file) != Path(source)}
     now, before = read(source), revision.read(source)
-    with _about(source):
+    with _naming_source(source):
         new = formats.parse(format, now, {name: read(file) for name, file in files.items()})
     if before is None:
         return None
-    with _about(f"{source} at {ref}"):
+    with _naming_source(f"{source} at {ref}"):
         old = formats.parse(format, before, {name: text for name in files if (text := revision.read(files[name]))})
     return [
         f"{each.path}: {each.rule} ({each.direction}): {each.explanation}" for each in formats.check(mode, new, [old])
@@ -271,7 +271,7 @@ def _check_git(source: str, ref: str, mode: str, format: str | None, references:
 
 
 @contextmanager
-def _about(source: str) -> Iterator[None]:
+def _naming_source(source: str) -> Iterator[None]:
     try:
         yield
     except OMSRuntimeException as failure:

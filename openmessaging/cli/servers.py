@@ -51,7 +51,7 @@ def list_servers(as_json: bool) -> None:
         print_json(rows)
         return
     table = [
-        (row["name"], row["missing"] or row["url"] or "can be started", _mega(row["memory_bytes"])) for row in rows
+        (row["name"], row["missing"] or row["url"] or "can be started", _megabytes(row["memory_bytes"])) for row in rows
     ]
     print_table(("system", "state", "MB"), table)
 
@@ -96,5 +96,5 @@ def stop(names: tuple[str, ...], as_json: bool) -> None:
             print(f"ended {name}" if server else f"{name} does not run")
 
 
-def _mega(size: object) -> object:
+def _megabytes(size: object) -> object:
     return round(size / 1e6) if isinstance(size, int) and size else None

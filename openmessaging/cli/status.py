@@ -41,8 +41,8 @@ def command(url: str | None, key: str | None, seconds: float, ready: bool, as_js
     """
     import time
 
-    where = (url or _here(os.environ)).rstrip("/")
-    health = _asked(f"{where}/readyz", None)
+    where = (url or _local_address(os.environ)).rstrip("/")
+    health = _http_get(f"{where}/readyz", None)
     if ready:
         if not health["ready"]:
             click.echo("; ".join(health["reasons"]), err=True)
@@ -121,7 +121,7 @@ def overview(health: dict[str, Any], first: Values, second: Values, seconds: flo
     return {"server": server, "queues": queues, "groups": groups}
 
 
-def _here(environment: Mapping[str, str]) -> str:
+def _local_address(environment: Mapping[str, str]) -> str:
     """The local server's HTTP address, from the environment. Raises click.UsageError if it is not set."""
     port = environment.get("OMS_SERVE_HTTP_LISTEN", "").rpartition(":")[2]
     if not port.isdecimal():
@@ -129,7 +129,7 @@ def _here(environment: Mapping[str, str]) -> str:
     return f"http{'s' if environment.get('OMS_SERVE_TLS_CERTIFICATE') else ''}://127.0.0.1:{port}"
 
 
-def _asked(url: str, key: str | None) -> Any:
+def _http_get(url: str, key: str | None) -> Any:
     import json
 
     return json.loads(_text(url, key))

@@ -116,7 +116,7 @@ def list_users(store: str | None, users: str | None, as_json: bool) -> None:
 
     read = read_users(_path(store, users)) or Users()
     if as_json:
-        print_json({"users": {name: _shown(user) for name, user in read.users.items()}, "roles": read.roles})
+        print_json({"users": {name: _without_secrets(user) for name, user in read.users.items()}, "roles": read.roles})
         return
     rows: list[tuple[Any, ...]] = []
     for name, user in sorted(read.users.items()):
@@ -223,7 +223,7 @@ def grant(name: str, grants: tuple[str, ...], store: str | None, users: str | No
         if name == f"@{ADMIN}":
             raise error(1418, "@admin may do everything already")
         grantee: User | Role = read.roles.setdefault(name[1:], Role()) if name.startswith("@") else _user(read, name)
-        _each(grantee, grants, lambda held, one: held.append(one) if one not in held else None)
+        _change_grants(grantee, grants, lambda held, one: held.append(one) if one not in held else None)
     _print({"name": name, "granted": list(grants)}, as_json, f"{name} may {', '.join(grants)}")
 
 
@@ -245,7 +245,7 @@ def revoke(name: str, what: tuple[str, ...], store: str | None, users: str | Non
                 raise error(1404, f"{name} has no {one}", next_step="See `oms user list`", field="grant")
             held.remove(one)
 
-        _each(grantee, rest, take)
+        _change_grants(grantee, rest, take)
     _print({"name": name, "revoked": list(what)}, as_json, f"{name} has lost {', '.join(what)}")
 
 
@@ -284,7 +284,7 @@ def disable(name: str, undo: bool, store: str | None, users: str | None, as_json
     _print({"name": name, "disabled": not undo}, as_json, f"{name} is {'let in again' if undo else 'disabled'}")
 
 
-def _each(grantee: User | Role, texts: tuple[str, ...], change: Callable[[list[str], str], Any]) -> None:
+def _change_grants(grantee: User | Role, texts: tuple[str, ...], change: Callable[[list[str], str], Any]) -> None:
     """Change roles for `@ROLE`, grants for all else."""
     roles: list[str] | None = getattr(grantee, "roles", None)
     for text in texts:
@@ -319,7 +319,7 @@ def _ask_password() -> str:
     return typed
 
 
-def _shown(user: User) -> dict[str, Any]:
+def _without_secrets(user: User) -> dict[str, Any]:
     """A user's record without secrets."""
     tokens = {
         number: {"created_ms": each.created_ms, "expires_ms": each.expires_ms, "grants": each.grants, "note": each.note}

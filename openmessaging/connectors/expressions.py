@@ -75,7 +75,7 @@ class _Interpreter(TreeInterpreter):  # type: ignore[misc]
         left, right = self.visit(node["children"][0], value), self.visit(node["children"][1], value)
         name: str = node["value"]
         if type(left) is not type(right):
-            left, right = _like(left, right), _like(right, left)
+            left, right = _comparable(left, right), _comparable(right, left)
         if name in ("eq", "ne"):
             return bool(left == right and isinstance(left, bool) == isinstance(right, bool)) == (name == "eq")
         if left is None or right is None:
@@ -123,7 +123,7 @@ _ORDERS = {"lt": operator.lt, "lte": operator.le, "gt": operator.gt, "gte": oper
 _visit = _Interpreter(_OPTIONS).visit
 
 
-def _like(value: Any, other: Any) -> Any:
+def _comparable(value: Any, other: Any) -> Any:
     """A value in the form in which it can be compared with one of another type."""
     if isinstance(value, float) and isinstance(other, Decimal):
         return Decimal(repr(value))

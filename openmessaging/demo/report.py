@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from openmessaging.demo.data import Flight
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 
 
 class Plan(msgspec.Struct, frozen=True):
@@ -63,10 +63,11 @@ class Failed(msgspec.Struct, frozen=True, tag=True):
     code: int
     reason: str
     next_step: str = ""
+    kind: ErrorKind | None = None
 
     def exception(self) -> OMSRuntimeException:
         """The same as an exception."""
-        return error(self.code, self.reason, next_step=self.next_step)
+        return error(self.code, self.reason, next_step=self.next_step, kind=self.kind)
 
 
 class Begun(msgspec.Struct, frozen=True, tag=True):

@@ -91,10 +91,12 @@ class Row(msgspec.Struct, frozen=True):
 
 def rows(consumed: FlightCounts, file: FlightCounts) -> Iterator[Row]:
     """The comparison: the busiest origins and any that differs, all others together, and everything."""
-    names = sorted(file.origins.keys() | consumed.origins.keys(), key=lambda name: (-_of(file, name).flights, name))
+    names = sorted(
+        file.origins.keys() | consumed.origins.keys(), key=lambda name: (-_origin_counts(file, name).flights, name)
+    )
     others: list[Row] = []
     for place, name in enumerate(names):
-        row = Row(name, _of(consumed, name), _of(file, name))
+        row = Row(name, _origin_counts(consumed, name), _origin_counts(file, name))
         if place < BUSIEST or not row.equal:
             yield row
         else:
@@ -107,5 +109,5 @@ def rows(consumed: FlightCounts, file: FlightCounts) -> Iterator[Row]:
     yield Row("all", consumed.total, file.total)
 
 
-def _of(counts: FlightCounts, name: str) -> Origin:
+def _origin_counts(counts: FlightCounts, name: str) -> Origin:
     return counts.origins.get(name, Origin())

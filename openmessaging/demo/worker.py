@@ -23,7 +23,7 @@ import msgspec
 from openmessaging import blocking as oms
 from openmessaging.demo.data import Flight, read
 from openmessaging.demo.report import Failed, Finished, Opened, Plan, Received, Report, Sent
-from openmessaging.model.errors import Code, OMSRuntimeException
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 
 GROUP = "delays"
 MEMBERS = 3
@@ -141,7 +141,7 @@ def _acknowledge(consumer: oms.PullConsumer, messages: list[oms.ReceivedMessage]
     try:
         consumer.ack(messages)
     except OMSRuntimeException as failure:
-        if failure.code != Code.BAD_PARAMETER:  # 1418: the lease ended during an outage, and the flights come again
+        if failure.kind is not ErrorKind.LEASE_EXPIRED:  # as after an outage; then the flights come again
             raise
 
 
@@ -155,7 +155,7 @@ def connect(store: str, url: str | None = None) -> oms.AccessPoint:
 def failed(failure: Exception) -> Failed:
     """An exception as a report."""
     if isinstance(failure, OMSRuntimeException):
-        return Failed(failure.code, failure.reason, failure.next_step)
+        return Failed(failure.code, failure.reason, failure.next_step, failure.kind)
     return Failed(1500, f"unexpected {type(failure).__name__} in the worker process: {failure}")
 
 

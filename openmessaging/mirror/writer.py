@@ -69,7 +69,7 @@ SKEW_MS = 10_000
 """Allowed clock skew between the target and this machine."""
 READ_MESSAGES = 1_000
 
-Way = tuple[int, int | None]
+Placement = tuple[int, int | None]
 """Partition and priority of the messages of a batch."""
 
 
@@ -121,21 +121,21 @@ class Writer:
 
     def batches(self, messages: Sequence[Taken]) -> list[OutgoingBatch]:
         """Messages as batches: those of a partition in their order."""
-        ways: dict[Way, list[Record]] = {}
+        placed: dict[Placement, list[Record]] = {}
         for each in messages:
             if len(each.record.data) > self._driver.max_body_bytes:
                 where = f"{self._queue}, partition {each.partition}, offset {each.offset}"
                 raise body_too_large(len(each.record.data), self._driver.max_body_bytes).located(where)
-            ways.setdefault(self._way(each), []).append(each.record)
+            placed.setdefault(self._placement(each), []).append(each.record)
         now_ms = time.time_ns() // 1_000_000
         found: list[OutgoingBatch] = []
-        for (partition, priority), records in ways.items():
+        for (partition, priority), records in placed.items():
             for part in _parts(records):
                 timing = Timing(None, True) if self._expiry and any(map(_expires, part)) else None
                 found.append(OutgoingBatch(self._queue, partition, encode_own(part, now_ms), priority, timing))
         return found
 
-    def _way(self, message: Taken) -> Way:
+    def _placement(self, message: Taken) -> Placement:
         key = message.record.message_key
         if self._like_source:
             partition = message.partition

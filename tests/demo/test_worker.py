@@ -9,7 +9,7 @@ from openmessaging.demo import worker
 from openmessaging.demo.data import Flight, read
 from openmessaging.demo.job import prepare, reports
 from openmessaging.demo.report import Failed, Finished, Opened, Plan, Received, Report, Sent
-from openmessaging.model.errors import error
+from openmessaging.model.errors import ErrorKind, error
 
 COUNT = 450
 
@@ -89,6 +89,7 @@ def test_a_store_that_cannot_be_opened_is_reported(plan: Plan, tmp_path: Path) -
 
 
 def test_failed() -> None:
-    assert worker.failed(error(1501, "full", next_step="free")) == Failed(1501, "full", "free")
+    full = error(1501, "full", next_step="free", kind=ErrorKind.DISK_FULL)
+    assert worker.failed(full) == Failed(1501, "full", "free", ErrorKind.DISK_FULL)
     assert worker.failed(ValueError("x")).code == 1500
     assert Flight("d", 61, 1, "A", "B").late

@@ -121,7 +121,7 @@ def list_plugins(name: str | None, schema: bool, as_json: bool) -> None:
         entries = (_entry(*each) for each in chosen)
         print_table(("kind", "type", "about"), [(e["kind"], e["type"], e["error"] or e["summary"]) for e in entries])
     else:
-        print("\n\n".join("\n".join(_manual(plugins.find(*each))) for each in chosen))
+        print("\n\n".join("\n".join(_plugin_help(plugins.find(*each))) for each in chosen))
 
 
 def _entry(kind: Kind, name: str) -> dict[str, Any]:
@@ -133,7 +133,7 @@ def _entry(kind: Kind, name: str) -> dict[str, Any]:
     return entry | {"summary": plugin.summary, "settings": settings_schema(plugin)}
 
 
-def _manual(plugin: plugins.Plugin) -> Iterator[str]:
+def _plugin_help(plugin: plugins.Plugin) -> Iterator[str]:
     yield f"{plugin.kind} {plugin.name}: {plugin.description}"
     for name, setting in plugin.settings.items():
         default = "required" if setting.required else setting.default_text and f"default {setting.default_text}"

@@ -49,7 +49,7 @@ async def _warn_without_workers(control: Connect) -> None:
         note("No worker is running, so nothing moves yet. Start one with `oms connect worker` and the same --url.")
 
 
-def _done(as_json: bool, text: str, **fields: Any) -> None:
+def _print_result(as_json: bool, text: str, **fields: Any) -> None:
     if as_json:
         print_json(fields)
     else:
@@ -165,7 +165,7 @@ async def pause(pipeline: str, url: str | None, state: str | None, as_json: bool
     name = _name(pipeline)
     async with _control(url, state) as control:
         await control.pause(name)
-    _done(as_json, f"{name}: paused", name=name, paused=True)
+    _print_result(as_json, f"{name}: paused", name=name, paused=True)
 
 
 @click.command("resume", cls=Command)
@@ -176,7 +176,7 @@ async def resume(pipeline: str, url: str | None, state: str | None, as_json: boo
     name = _name(pipeline)
     async with _control(url, state) as control:
         await control.resume(name)
-        _done(as_json, f"{name}: resumed", name=name, paused=False)
+        _print_result(as_json, f"{name}: resumed", name=name, paused=False)
         if not as_json:
             await _warn_without_workers(control)
 
@@ -193,7 +193,7 @@ async def restart(
     name = _name(pipeline)
     async with _control(url, state) as control:
         tasks = await control.restart(name, task, only_failed=only_failed)
-    _done(as_json, f"{name}: restarting {', '.join(tasks) or 'no task'}", name=name, restarted=tasks)
+    _print_result(as_json, f"{name}: restarting {', '.join(tasks) or 'no task'}", name=name, restarted=tasks)
 
 
 @click.command("delete", cls=Command)
@@ -211,7 +211,7 @@ def delete(pipeline: str, yes: bool, url: str | None, state: str | None, as_json
             with suppress(OMSDestinationException):  # `delete` has the better message
                 source = (await control.get(name)).source
             await control.delete(name)
-        _done(as_json, f"{name}: deleted", name=name, deleted=True)
+        _print_result(as_json, f"{name}: deleted", name=name, deleted=True)
         if source and source.type == "postgres_cdc":
             note("Its replication slot keeps WAL. Find it in pg_replication_slots, and call pg_drop_replication_slot.")
 
@@ -284,7 +284,7 @@ async def replay(pipeline: str, url: str | None, state: str | None, as_json: boo
         checked(pipeline)
     async with _control(url, state) as control:
         replayed, left = await control.replay(given)
-    _done(as_json, f"{counted(replayed, 'dead letter')} replayed, {left:,} left", replayed=replayed, left=left)
+    _print_result(as_json, f"{counted(replayed, 'dead letter')} replayed, {left:,} left", replayed=replayed, left=left)
     return FAILED if left else 0 if replayed else NOTHING
 
 

@@ -83,7 +83,7 @@ def write_stdout(records: list[Record], *, format: Literal["jsonl", "text", "rec
         format: `jsonl` writes the data as JSON, `text` leaves text and bytes as they are, and `record` writes JSON
             with the key, offset and other metadata beside the data.
     """
-    values = [_whole(record) if format == "record" else record.data for record in records]
+    values = [_record_as_dict(record) if format == "record" else record.data for record in records]
     content = encode_lines(values, as_json=format != "text")
     try:
         sys.stdout.flush()
@@ -93,7 +93,7 @@ def write_stdout(records: list[Record], *, format: Literal["jsonl", "text", "rec
         raise ConnectException(f"Standard output: {error.strerror}. The remaining records stay in the queue") from None
 
 
-def _whole(record: Record) -> dict[str, Any]:
+def _record_as_dict(record: Record) -> dict[str, Any]:
     parts = msgspec.structs.asdict(record)
     return {name: part for name, part in parts.items() if name == "data" or (part is not None and "schema" not in name)}
 

@@ -97,12 +97,16 @@ class SchemaBuilder:
     @classmethod
     def array(cls, value_schema: Schema) -> Self:
         """A list."""
-        return cls(FieldType.ARRAY)._set("value_schema", _built(value_schema))
+        return cls(FieldType.ARRAY)._set("value_schema", _require_schema(value_schema))
 
     @classmethod
     def map(cls, key_schema: Schema, value_schema: Schema) -> Self:
         """A dict."""
-        return cls(FieldType.MAP)._set("key_schema", _built(key_schema))._set("value_schema", _built(value_schema))
+        return (
+            cls(FieldType.MAP)
+            ._set("key_schema", _require_schema(key_schema))
+            ._set("value_schema", _require_schema(value_schema))
+        )
 
     def name(self, name: str) -> Self:
         """Set the name."""
@@ -143,7 +147,7 @@ class SchemaBuilder:
             raise SchemaBuilderException(f"{self._type} has no fields. Start with SchemaBuilder.struct()")
         if not name or name in self._fields:
             raise SchemaBuilderException(f"the field name {name!r} is empty or already taken")
-        self._fields[name] = Field(len(self._fields), name, _built(schema))
+        self._fields[name] = Field(len(self._fields), name, _require_schema(schema))
         return self
 
     def build(self) -> Schema:
@@ -162,7 +166,7 @@ class SchemaBuilder:
         return self
 
 
-def _built(schema: object) -> Schema:
+def _require_schema(schema: object) -> Schema:
     if not isinstance(schema, Schema):
         raise SchemaBuilderException(f"a {type(schema).__name__} is not a Schema. End it with .build()")
     return schema

@@ -48,7 +48,7 @@ class SinkAdapter:
             self._next_task()
         positions = [position_of(record) for record in records]
         offsets = dict(positions)
-        wanted = [index for index, record in enumerate(records) if self._wants(positions[index][0], record.offset)]
+        wanted = [index for index, record in enumerate(records) if self._is_wanted(positions[index][0], record.offset)]
         with working():
             self._await_resume(offsets)
             given = [from_record(records[index]) for index in wanted]
@@ -84,7 +84,7 @@ class SinkAdapter:
             )
         self._running.check()
 
-    def _wants(self, partition: RecordPartition, offset: Any) -> bool:
+    def _is_wanted(self, partition: RecordPartition, offset: Any) -> bool:
         resumed_at = self._next.setdefault(partition, offset)
         if isinstance(offset, int) and offset < resumed_at:  # a redelivery
             resumed_at = self._next[partition] = offset
@@ -111,7 +111,7 @@ class SinkAdapter:
             safe = self._task.pre_commit(dict(offsets))
             if safe is None:
                 raise ConnectException(f"{type(self._task).__name__}.pre_commit returned None. Return the offsets")
-            if not safe or all(each in safe and _reaches(safe[each], last) for each, last in offsets.items()):
+            if not safe or all(each in safe and _covers_offset(safe[each], last) for each, last in offsets.items()):
                 return
             sleep(_PAUSE)
         raise FlowControlException(f"{type(self._task).__name__}.pre_commit does not release the whole batch")
@@ -122,6 +122,6 @@ class SinkAdapter:
         self._context.report(self._batch[id(record)], error)
 
 
-def _reaches(safe: RecordOffset, last: RecordOffset) -> bool:
+def _covers_offset(safe: RecordOffset, last: RecordOffset) -> bool:
     reached, needed = safe.offset.get("queueOffset"), last.offset["queueOffset"]
     return reached >= needed if isinstance(reached, int) and isinstance(needed, int) else bool(reached == needed)

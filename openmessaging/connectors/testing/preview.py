@@ -37,7 +37,7 @@ async def read_source(pipeline: Pipeline, count: int, timeout: float) -> list[Re
         source.limit = count
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout):
-                with _blaming("source"):
+                with _naming_failures("source"):
                     async for items in source:
                         records += (item for item in items if not isinstance(item, Checkpoint))
                         if len(records) >= count:
@@ -60,7 +60,7 @@ async def read_messages(pipeline: Pipeline, messages: Iterable[tuple[str, Messag
             return BadRecord(message.body, cause)
 
     try:
-        with _blaming("converter"):
+        with _naming_failures("converter"):
             return [await decode(queue, message) for queue, message in messages]
     finally:
         await converter.close()
@@ -89,7 +89,7 @@ async def try_sinks(pipeline: Pipeline, timeout: float) -> list[str]:
         context = _context(pipeline, SINK if path[0] == SINK else str(path[1]))
         try:
             async with asyncio.timeout(timeout):
-                with _blaming(place):
+                with _naming_failures(place):
                     async with Sink(plugins.bind(kind, step, pipeline.directory), context):
                         pass
         except TimeoutError:
@@ -104,7 +104,7 @@ def _context(pipeline: Pipeline, sink: str = "") -> Context:
 
 
 @contextmanager
-def _blaming(place: str) -> Iterator[None]:
+def _naming_failures(place: str) -> Iterator[None]:
     """Turn any exception into a ConnectException that names the connector."""
     try:
         yield

@@ -61,7 +61,7 @@ class Column:
         self._kinds: dict[str, str] = {}
         self._values: dict[str, Any] = {}
 
-    def _readings(self, text: str, kind: str | None) -> dict[str, Any]:
+    def _interpretations(self, text: str, kind: str | None) -> dict[str, Any]:
         if kind in NUMBERS:
             return cells.numbers(text)
         if kind in _DATES:
@@ -81,7 +81,7 @@ class Column:
         if known := self._kinds.get(text):
             self.counts[known] += 1
             return
-        readings = self._readings(text.strip(), self._declared)
+        readings = self._interpretations(text.strip(), self._declared)
         if not readings:
             kind = "missing" if text in self._missing else "code" if _CODE.fullmatch(text) else "string"
         elif len(readings) == 1:
@@ -164,7 +164,7 @@ class Column:
             return self._values[text]
         if text in self._missing:
             return None
-        readings = self._readings(text.strip(), kind)
+        readings = self._interpretations(text.strip(), kind)
         value = readings.get(ANY, readings.get(self._convention))
         if value is not None and (value := _exactly(value, kind)) is not None:
             if text in self._kinds:

@@ -216,7 +216,7 @@ class _Reader:
         """Yield the records after an offset. Returns False, with none yielded, if those before it have changed."""
         name, kind, skip = file.name, self.format_of(file), stored["records"]
         tail = self.tails.pop(name, None)
-        if tail and (time.monotonic() > tail.expires or _before(stream, tail.position) != tail.before):
+        if tail and (time.monotonic() > tail.expires or _bytes_before(stream, tail.position) != tail.before):
             tail = None
         content = stream if tail else decompressed(stream)
         if growing and content is not stream:
@@ -256,7 +256,7 @@ class _Reader:
             position = stream.tell() - len(text.rest)
             if position >= _TAIL_FROM_BYTES and self.context.total is None:
                 expires = tail.expires if tail else time.monotonic() + max(60, position >> 20)
-                self.tails[name] = _Tail(position, text.line, _before(stream, position), expires)
+                self.tails[name] = _Tail(position, text.line, _bytes_before(stream, position), expires)
         yield [*batch, Checkpoint(name, end)] if end != stored else batch
         return True
 
@@ -280,6 +280,6 @@ class _Reader:
         return read_lines(text, as_json=kind == "jsonl", raw=self.context.raw_json)
 
 
-def _before(stream: IO[bytes], position: int) -> bytes:
+def _bytes_before(stream: IO[bytes], position: int) -> bytes:
     stream.seek(position - 1024)
     return stream.read(1024)

@@ -90,7 +90,7 @@ class Comparison:
         return not any(self._case(reader, case))
 
     def _case(self, reader: Node, case: Case) -> Findings:
-        self._spend(reader, case)
+        self._charge_budget(reader, case)
         if any(self._same(reader, node) for node in case.nodes):
             return
         if not has_kind(reader, case.kind):
@@ -197,7 +197,7 @@ class Comparison:
     def _other_properties(self, reader: Node, case: Case) -> Findings:
         patterns = reader.get("patternProperties", {})
         for pattern, node in (*patterns.items(), (None, reader.get("additionalProperties", ANYTHING))):
-            self._spend(ANYTHING, case)
+            self._charge_budget(ANYTHING, case)
             found = self.compare(node, [_unnamed(each, pattern, patterns) for each in case.nodes], ".*")
             yield from [Incompatibility(".*", "closed-content", _CLOSED)] if found and node is NOTHING else found
         if "propertyNames" in reader:
@@ -235,7 +235,7 @@ class Comparison:
 
     def _excludes(self, reader: Node, case: Case, depth: int = _TAG_DEPTH) -> bool:
         """Whether `reader` is proved to refuse every value of a case."""
-        self._spend(reader, case)
+        self._charge_budget(reader, case)
         if not has_kind(reader, case.kind) or reader is NOTHING:
             return True
         if "enum" in reader:
@@ -283,7 +283,7 @@ class Comparison:
                 pairs += zip(children(left), children(right), strict=True)
         return True
 
-    def _spend(self, reader: Node, case: Case) -> None:
+    def _charge_budget(self, reader: Node, case: Case) -> None:
         lists = (n.get(k, ()) for n in (reader, *case.nodes) for k in ("required", "patternProperties"))
         self._budget.spend(2 + len(case.nodes) + sum(map(len, lists)) // 10)
 

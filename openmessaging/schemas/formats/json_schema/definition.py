@@ -72,7 +72,7 @@ class Definition:
             # A reference's name may be relative to the `$id` of the schema that uses it.
             resources |= {urljoin(base, name): each for name, each in resources.items()} | {base: root}
             registry: referencing.Registry[Any] = referencing.Registry().with_resources(resources.items())
-            self.root = self._target(document, _crawled(registry).resolver(base))
+            self.root = self._target(document, _indexed(registry).resolver(base))
         except ValueError as cause:
             raise invalid(f"an $id or a reference's name is not a URI: {cause}") from None
         except TooComplex:
@@ -201,7 +201,7 @@ def children(node: Node) -> Iterator[Node]:
             yield from (node[key][name] for name in sorted(node[key]))
 
 
-def _crawled(registry: referencing.Registry[Any]) -> referencing.Registry[Any]:
+def _indexed(registry: referencing.Registry[Any]) -> referencing.Registry[Any]:
     """Index `$id`s and anchors once, not at every look-up."""
     try:
         return registry.crawl()
