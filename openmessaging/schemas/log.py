@@ -22,6 +22,7 @@ from openmessaging.model.message import Message, Record
 from openmessaging.runtime.aio.access_point import AccessPoint
 from openmessaging.runtime.aio.admin.replay import between
 from openmessaging.runtime.packer import Packer
+from openmessaging.schemas.errors import ErrorCode, refusal
 from openmessaging.schemas.state import Change, State
 
 logger = logging.getLogger("openmessaging.schemas")
@@ -90,8 +91,7 @@ class ChangeLog:
                 change, result = await self.compute(decide, state)
                 if change is None:
                     return state, result
-                encoded = msgspec.Raw(msgspec.json.encode(change))
-                proposal = _Proposal(state.revision, uuid.uuid4().hex, time.time_ns() // 1_000_000, encoded)
+                proposal = _Proposal(state.revision, uuid.uuid4().hex, time.time_ns() // 1_000_000, _encode(change))
                 proposal.checksum = proposal.computed_checksum()
                 await self._append(proposal)
                 await self.read()
@@ -122,6 +122,17 @@ class ChangeLog:
         packer.capabilities = driver.capabilities
         batch, _ = packer.pack(QUEUE, 0, (Record(msgspec.json.encode(proposal)),), True)
         await driver.send((batch,))
+
+
+def _encode(change: Change) -> msgspec.Raw:
+    """A change as it is stored. Raises RegistryError if it could not be read back, which would stop every reader."""
+    try:
+        encoded = msgspec.json.encode(change)
+        msgspec.json.decode(encoded, type=Change)
+    except (TypeError, ValueError, RecursionError, msgspec.DecodeError) as cause:
+        step = "Give each field of the definition its documented type"
+        raise refusal(ErrorCode.INVALID_SCHEMA, f"this cannot be stored: {cause}", step) from None
+    return msgspec.Raw(encoded)
 
 
 def _replay(state: State, messages: list[Message]) -> tuple[State, list[str]]:

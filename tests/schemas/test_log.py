@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 import openmessaging as oms
-from openmessaging.schemas import connect
-from openmessaging.schemas.log import QUEUE, ChangeLog
+from openmessaging.schemas import Definition, Reference, RegistryError, connect
+from openmessaging.schemas.log import QUEUE, ChangeLog, _Proposal
 from tests.cli.conftest import ROOT, Oms
 from tests.schemas.samples import avro
 
@@ -89,8 +89,29 @@ async def test_the_queue_through_its_life(tmp_path):
             await connect(store).register(name, avro("a"))
         assert await registry.subjects() == list("wxyz")
 
+        newer = _Proposal(4, "", 0, msgspec.Raw(b'{"subject": "s", "novel": 1}'))
+        newer.checksum = newer.computed_checksum()
+        await store.send(QUEUE, msgspec.json.encode(newer))
         with pytest.raises(oms.errors.OMSRuntimeException, match="Upgrade"):
-            await ChangeLog(store).write(lambda _: ({"subject": "s", "novel": 1}, None))
+            await registry.subjects()
+
+
+@pytest.mark.parametrize(
+    "definition",
+    [
+        Definition("AVRO", '"int"', metadata=["owner"]),
+        Definition("AVRO", '"int"', rule_set="none"),
+        Definition("NONE", 17),
+        Definition("NONE", None),
+        Definition("NONE", "", (Reference(1, "s", 1),)),
+    ],
+)
+async def test_a_definition_that_could_not_be_read_back_is_refused(tmp_path, definition):
+    async with oms.connect(tmp_path) as store:
+        await connect(store).register("s", avro("a"))
+        with pytest.raises(RegistryError, match=r"cannot be stored: .*definition\.(metadata|rule_set|text|references)"):
+            await connect(store).register("t", definition)
+        assert await connect(store).subjects() == ["s"]
 
 
 async def test_a_long_decision_holds_up_neither_messages_nor_reads(tmp_path):

@@ -1,5 +1,6 @@
 import json
 import sys
+from collections import Counter
 from contextlib import suppress
 from random import Random
 
@@ -57,6 +58,7 @@ def test_findings_name_their_version():
 KEYS = "type name namespace aliases default logicalType size items $ref $id id $schema $defs $anchor"
 KEYS += " dependencies enum title minimum"
 JUNK = [None, True, -1, 1.5, 10**400, "", "a", "#", "#a", "record", "decimal", [], [[]], ["a"], {}, {"a": 1}]
+VALUES = [{"a": 1}, 1, "a", [], None]
 
 
 def damaged(node, random):
@@ -72,9 +74,19 @@ def damaged(node, random):
 @pytest.mark.parametrize("kit", [avro_evolutions, json_evolutions], ids=lambda kit: kit.FORMAT)
 def test_damaged_definitions_are_refused_or_work(kit, rounds):
     schemas = [parse(kit.FORMAT, each) for family in kit.FAMILIES.values() for each in family]
+    outcomes = Counter()
     for random in map(Random, range(rounds)):
         old = random.choice(schemas)
-        with suppress(OMSMessageFormatException):
+        try:
             new = parse(kit.FORMAT, json.dumps(damaged(json.loads(old.definition), random)))
-            check("FULL", new, [old])
-            new.decode(new.encode({"a": 1}))
+        except OMSMessageFormatException:
+            outcomes["refused"] += 1
+            continue
+        outcomes["accepted"] += 1
+        check("FULL", new, [old])
+        assert parse(kit.FORMAT, new.definition).normal_form == new.normal_form
+        for value in VALUES:
+            with suppress(OMSMessageFormatException):
+                new.decode(new.encode(value))
+                outcomes["carried a value"] += 1
+    assert min(outcomes[each] for each in ("refused", "accepted", "carried a value")) > rounds / 20, outcomes

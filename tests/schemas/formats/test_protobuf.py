@@ -187,6 +187,5 @@ def test_invalid_definitions(text, reason):
 
 def test_protoc_is_ended_when_time_is_up(monkeypatch):
     monkeypatch.setattr(compiler, "_PROTOC", "import time; time.sleep(600)")
-    monkeypatch.setattr(compiler, "TIMEOUT", 0.01)
     with pytest.raises(OMSMessageFormatException, match="protoc needed more"):
-        parse("PROTOBUF", proto(""))
+        compiler.compile_files(proto(""), {}, timeout=0.01)

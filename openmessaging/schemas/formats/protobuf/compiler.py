@@ -54,7 +54,7 @@ def from_base64(definition: str) -> Any:
         raise invalid("the definition is neither .proto text nor a FileDescriptorProto in base64") from None
 
 
-def compile_files(definition: str, references: Mapping[str, str]) -> tuple[list[Any], Any]:
+def compile_files(definition: str, references: Mapping[str, str], timeout: float = TIMEOUT) -> tuple[list[Any], Any]:
     """The FileDescriptorProtos of a definition's imports and, last, its own; and a descriptor pool of them."""
     for name in references:
         if not _IMPORT_PATH.fullmatch(name):
@@ -62,7 +62,7 @@ def compile_files(definition: str, references: Mapping[str, str]) -> tuple[list[
     try:
         with tempfile.TemporaryDirectory(prefix="oms-protoc-") as folder:
             _write_inputs(Path(folder), {**references, MAIN: definition})
-            output = _run(Path(folder))
+            output = _run(Path(folder), timeout)
     except (FileExistsError, IsADirectoryError, NotADirectoryError):
         raise invalid("one reference's name is a folder in that of another", "Rename one of them") from None
     except OSError as cause:
@@ -113,7 +113,7 @@ def _common_types(mentions: str) -> dict[str, Any]:
     return {file.name: descriptor_pb2.FileDescriptorProto.FromString(file.serialized_pb) for file in pending}
 
 
-def _run(folder: Path) -> bytes:
+def _run(folder: Path, timeout: float) -> bytes:
     command = [sys.executable, "-I", "-S", "-c", _PROTOC, str(_TOOLS.parent), "-I.", f"-I{_TOOLS / '_proto'}"]
     command += ["--descriptor_set_in=../in", "--descriptor_set_out=../out", "--include_imports", MAIN]
     with (folder / "errors").open("w+b") as errors:
@@ -124,11 +124,11 @@ def _run(folder: Path) -> bytes:
                 stdin=subprocess.DEVNULL,
                 stdout=errors,
                 stderr=errors,
-                timeout=TIMEOUT,
+                timeout=timeout,
                 check=False,
             )
         except subprocess.TimeoutExpired:
-            raise invalid(f"protoc needed more than {TIMEOUT:g} s", "Simplify the definition, or try again") from None
+            raise invalid(f"protoc needed more than {timeout:g} s", "Simplify the definition, or try again") from None
         if done.returncode == 0:
             if (folder / "out").stat().st_size > 8 * MAX_BYTES:
                 raise invalid("the definition is too large once its names are written in full", "Shorten them")
