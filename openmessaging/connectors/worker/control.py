@@ -14,14 +14,16 @@ from msgspec.structs import replace
 
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.pipeline import Pipeline
-from openmessaging.connectors.validation import unknown
+from openmessaging.connectors.validation import InvalidPipeline, unknown
 from openmessaging.connectors.worker import member, queues
+from openmessaging.connectors.worker.intervals import DEFAULT_INTERVALS, Intervals
 from openmessaging.connectors.worker.replay import Replay
 from openmessaging.connectors.worker.status import Offsets, PipelineStatus, State, TaskStatus, WorkerStatus
 from openmessaging.connectors.worker.store import (
     Config,
     Heartbeat,
     Store,
+    encode_entry,
     offset_entries,
     standalone_store,
 )
@@ -42,7 +44,10 @@ class Connect:
         state: the system that keeps pipelines, offsets and statuses; by default `mq`.
     """
 
-    def __init__(self, mq: AccessPoint, *, state: AccessPoint | None = None) -> None:
+    def __init__(
+        self, mq: AccessPoint, *, state: AccessPoint | None = None, _intervals: Intervals = DEFAULT_INTERVALS
+    ) -> None:
+        self._intervals = _intervals
         self._mq = mq
         self._state = state
         self._store = Store(state or mq)
@@ -54,8 +59,11 @@ class Connect:
         """
         await self._refresh(self._store)
         try:
+            # As the workers will read it. One that was not made by `load` or `from_dict` has not been checked.
+            stored = encode_entry(Config(pipeline.to_dict(), {}))
+            Pipeline.from_dict(msgspec.json.decode(stored, type=Config).definition)
             queues.check(self._mq, pipeline)
-        except ConnectException as fault:
+        except (ConnectException, InvalidPipeline) as fault:
             raise error(1418, str(fault)) from None
         if pipeline.source and pipeline.sinks and Capability.KEEP not in self._mq.capabilities:
             step = "It drops the messages that a sink is not ready for. Use `oms connect run`, or another system"
@@ -79,20 +87,20 @@ class Connect:
     async def pipelines(self) -> list[PipelineStatus]:
         """The status of every pipeline that is applied or running, by name."""
         await self._refresh(self._store)
-        owners = _owners(self._store)
+        owners = self._owners(self._store)
         return [await self._status(config, owners) for _, config in sorted(self._listed().items())]
 
     async def status(self, name: str) -> PipelineStatus:
         """The status of a pipeline, also of one that `run` has run. Its counters are up to a second old."""
         await self._refresh(self._store)
-        return await self._status(_find(self._store.pipelines(), name), _owners(self._store))
+        return await self._status(_find(self._store.pipelines(), name), self._owners(self._store))
 
     async def workers(self) -> list[WorkerStatus]:
         """The running workers, by id."""
         await self._refresh(self._store)
         return [
             WorkerStatus(name, each.seen_ms, sorted(each.claims))
-            for name, each in sorted(_alive(self._store).items())
+            for name, each in sorted(self._alive(self._store).items())
             if each.assignable
         ]
 
@@ -135,6 +143,10 @@ class Connect:
         """Change the given offsets of a pipeline that is paused or not running. None removes a source offset."""
         async with self._open(pipeline, create=True) as (store, found):
             _check_parts(found, [*offsets.sinks, *([queues.SOURCE] if offsets.source else [])])
+            try:
+                offset_entries(found.name, offsets.source)  # before any sink is moved
+            except ConnectException as fault:
+                raise error(1418, str(fault), field="offsets") from None
             await self._require_stopped(store, found.name)
             known = await self._sink_offsets(found)
             moves = [(sink, queue, to) for sink, its in offsets.sinks.items() for queue, to in its.items()]
@@ -176,7 +188,7 @@ class Connect:
         if isinstance(pipeline, str):
             pipeline = Pipeline.from_dict((await self._applied(pipeline)).definition)
         async with self._open(pipeline, create=False) as (store, _):
-            return await Replay(self._mq, store, pipeline).run()
+            return await Replay(self._mq, store, pipeline, self._intervals).run()
 
     async def _refresh(self, store: Store) -> None:
         await self._mq.startup()
@@ -184,8 +196,20 @@ class Connect:
         await store.configs.refresh()
         await store.statuses.refresh()
 
+    def _alive(self, store: Store) -> dict[str, Heartbeat]:
+        # Workers evict each other, so this only matters for the last one. It leaves room for clocks that differ.
+        oldest_ms = (time.time() - 3 * self._intervals.session) * 1000
+        return {
+            name: each
+            for name, each in store.heartbeats().items()
+            if each.seen_ms > oldest_ms and not member.has_exited(each)
+        }
+
+    def _owners(self, store: Store) -> dict[str, str]:
+        return {task: name for name, heartbeat in self._alive(store).items() for task in heartbeat.claims}
+
     def _listed(self) -> dict[str, Config]:
-        running = {key.partition("/")[0] for key in _owners(self._store)}
+        running = {key.partition("/")[0] for key in self._owners(self._store)}
         return {name: each for name, each in self._store.pipelines().items() if name in running or not each.standalone}
 
     async def _applied(self, name: str) -> Config:
@@ -197,7 +221,7 @@ class Connect:
         return config
 
     async def _save(self, name: str, config: Config) -> None:
-        await self._store.configs.put({name: msgspec.json.encode(config)})
+        await self._store.configs.put({name: encode_entry(config)})
 
     async def _status(self, config: Config, owners: dict[str, str]) -> PipelineStatus:
         pipeline, tasks = Pipeline.from_dict(config.definition), []
@@ -234,10 +258,10 @@ class Connect:
         config, deadline = store.pipelines().get(name), time.monotonic() + 2 * GRACE
         if config is not None and not config.standalone and not config.paused:
             raise error(1406, f"{name} is not paused", next_step=f"First run `oms connect pause {name}`")
-        while owners := [worker for key, worker in _owners(store).items() if key.startswith(f"{name}/")]:
+        while owners := [worker for key, worker in self._owners(store).items() if key.startswith(f"{name}/")]:
             if (config is not None and config.standalone) or time.monotonic() > deadline:
                 raise error(1406, f"{name} is running in {owners[0]}", next_step="Stop it first")
-            await asyncio.sleep(member.HEARTBEAT / 10)
+            await asyncio.sleep(self._intervals.heartbeat / 10)
             await store.statuses.refresh()
 
     def _require_seek(self) -> None:
@@ -274,20 +298,6 @@ def _check_parts(pipeline: Pipeline, names: list[str]) -> None:
     for name in names:
         if name not in known:
             raise error(1404, f"{pipeline.name} has no {name!r}", next_step=f"It has: {', '.join(known)}")
-
-
-def _alive(store: Store) -> dict[str, Heartbeat]:
-    # Workers evict each other, so this only matters for the last one. It leaves room for clocks that differ.
-    oldest_ms = (time.time() - 3 * member.SESSION) * 1000
-    return {
-        name: each
-        for name, each in store.heartbeats().items()
-        if each.seen_ms > oldest_ms and not member.has_exited(each)
-    }
-
-
-def _owners(store: Store) -> dict[str, str]:
-    return {task: name for name, heartbeat in _alive(store).items() for task in heartbeat.claims}
 
 
 def _revised(tasks: Iterable[str]) -> dict[str, str]:

@@ -6,10 +6,10 @@ import asyncio
 
 from openmessaging.connectors.pipeline import Pipeline
 from openmessaging.connectors.validation import InvalidPipeline
-from openmessaging.connectors.worker import member as membership
 from openmessaging.connectors.worker import queues
 from openmessaging.connectors.worker.assignment import assign
 from openmessaging.connectors.worker.errors import describe, is_outage, logger
+from openmessaging.connectors.worker.intervals import DEFAULT_INTERVALS, Intervals
 from openmessaging.connectors.worker.member import Member
 from openmessaging.connectors.worker.sink_task import SinkTask
 from openmessaging.connectors.worker.source_task import SourceTask
@@ -29,9 +29,16 @@ class Worker:
         state: the system that keeps pipelines, offsets and statuses; by default `mq`.
     """
 
-    def __init__(self, mq: AccessPoint, *, name: str | None = None, state: AccessPoint | None = None) -> None:
+    def __init__(
+        self,
+        mq: AccessPoint,
+        *,
+        name: str | None = None,
+        state: AccessPoint | None = None,
+        _intervals: Intervals = DEFAULT_INTERVALS,
+    ) -> None:
         self._store = Store(state or mq)
-        self._member = Member(mq, self._store, name, assignable=True)
+        self._member = Member(mq, self._store, name, assignable=True, intervals=_intervals)
         self._unreadable: set[str] = set()
         self.id = self._member.id
 
@@ -57,7 +64,7 @@ class Worker:
                     if not is_outage(failure):
                         raise
                     logger.warning("waiting for the broker: %s", describe(failure))
-                await member.wait(membership.HEARTBEAT, stop)
+                await member.wait(member.intervals.heartbeat, stop)
         finally:
             await member.leave()
 

@@ -22,7 +22,6 @@ from openmessaging.model.settings import Backoff
 
 T = TypeVar("T")
 logger = logging.getLogger("openmessaging.connect")
-BACKOFF = Backoff(initial=0.3, maximum=30.0, jitter=0.3)
 _MAX_TEXT = 2_000
 _DISK_FAULTS = (errno.ENOSPC, errno.EROFS, errno.EACCES, errno.EIO, errno.EMFILE)
 
@@ -49,12 +48,14 @@ class ErrorHandler:
         errors: Errors,
         status: TaskStatus,
         stopping: asyncio.Event,
+        backoff: Backoff,
         draw: Callable[[], float] = random.random,
     ) -> None:
         self._name = name
         self._errors = errors
         self._status = status
         self._stopping = stopping
+        self._backoff = backoff
         self._draw = draw
         self._waits = 0
 
@@ -77,7 +78,7 @@ class ErrorHandler:
     async def wait(self, failure: Exception) -> None:
         """Back off after a failure, for longer each time until `recovered`. Raises Stopped."""
         self._waits += 1
-        delay = BACKOFF.delay(self._waits, self._draw())
+        delay = self._backoff.delay(self._waits, self._draw())
         self._status.state, self._status.error = State.RETRYING, describe(failure)
         if not self._stopping.is_set():
             logger.warning("%s: %s. Trying again in %.1f s", self._name, self._status.error.rstrip("."), delay)

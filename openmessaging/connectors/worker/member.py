@@ -16,24 +16,18 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from uuid import uuid4
 
-import msgspec
-
 from openmessaging.connectors.worker.assignment import conflicts
-from openmessaging.connectors.worker.store import Heartbeat, Report, Store
+from openmessaging.connectors.worker.intervals import Intervals
+from openmessaging.connectors.worker.store import Heartbeat, Report, Store, encode_entry
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.runtime.aio.access_point import AccessPoint
 
 if TYPE_CHECKING:
     from openmessaging.connectors.worker.task import Task
 
-HEARTBEAT = 1.0
-"""Seconds between heartbeats."""
-SESSION = 6.0
-"""Seconds without a heartbeat after which the others evict a member."""
-
 
 class Member:
-    """Runs the tasks that it claims. Its owner calls `beat` every `HEARTBEAT` seconds, or when `changed` is set."""
+    """Runs the tasks that it claims. Its owner calls `beat` every `intervals.heartbeat`, or when `changed` is set."""
 
     def __init__(
         self,
@@ -42,12 +36,14 @@ class Member:
         name: str | None,
         *,
         assignable: bool,
+        intervals: Intervals,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self.id = f"{name or f'{socket.gethostname()}-{os.getpid()}'}-{uuid4().hex[:6]}"
         self.mq = mq
         self.store = store
         self.assignable = assignable
+        self.intervals = intervals
         self.tasks: dict[str, Task] = {}
         self.others: dict[str, Heartbeat] = {}
         self.changed = asyncio.Event()
@@ -79,11 +75,11 @@ class Member:
         ]
         claims |= {task.key: task.pipeline.tasks for tasks in new for task in tasks}
         heartbeat = Heartbeat(time.time_ns() // 1_000_000, claims, _MACHINE, os.getpid(), self.assignable)
-        await self._write({**evictions, f"worker/{self.id}": msgspec.json.encode(heartbeat)})
+        await self._write({**evictions, f"worker/{self.id}": encode_entry(heartbeat)})
         self.others = {name: other for name, other in self.store.heartbeats().items() if name != self.id}
         if self._has_lapsed():
             self._abort(task for task in self.tasks.values() if self.rival(task))
-        self._valid_until = began + SESSION
+        self._valid_until = began + self.intervals.session
         self._renewed.set()
         for tasks in new:
             for task in () if any(map(self.rival, tasks)) else tasks:
@@ -117,7 +113,7 @@ class Member:
         for task in self.tasks.values():
             await task.join()
         with suppress(OMSRuntimeException, TimeoutError):  # then the others evict this member
-            async with asyncio.timeout(SESSION):
+            async with asyncio.timeout(self.intervals.session):
                 if self.store.statuses.values:
                     await self._write({f"worker/{self.id}": b""})
 
@@ -135,7 +131,7 @@ class Member:
             if name == self.id:
                 continue
             self._seen[name] = other.seen_ms, since
-            if now - since > SESSION or has_exited(other):
+            if now - since > self.intervals.session or has_exited(other):
                 evictions[f"worker/{name}"] = b""
             else:
                 self.others[name] = other
@@ -143,7 +139,7 @@ class Member:
 
     async def _write(self, entries: dict[str, bytes]) -> None:
         reports = {
-            f"task/{key}": msgspec.json.encode(Report(task.revision, task.current_status(), task.unused))
+            f"task/{key}": encode_entry(Report(task.revision, task.current_status(), task.unused))
             for key, task in self.tasks.items()
             if not task.fenced
         }

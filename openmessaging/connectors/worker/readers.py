@@ -14,7 +14,7 @@ from openmessaging.connectors.interface import RetriableException
 from openmessaging.connectors.worker import queues
 from openmessaging.connectors.worker.sender import Sender
 from openmessaging.connectors.worker.task import Task
-from openmessaging.model.errors import Code, OMSRuntimeException
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException
 from openmessaging.model.message import Message, partition_of_key
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage
@@ -56,6 +56,7 @@ class GroupReader:
         self._held: list[ReceivedMessage] = []
         self._next: dict[tuple[str, int], int] = {}
         """The offset that is due in each queue and partition."""
+        self._renew_every = task.member.intervals.renewal
         self._renewal: asyncio.Task[None] | None = None
 
     async def open(self) -> None:
@@ -86,7 +87,9 @@ class GroupReader:
         try:
             await self._sender.settle(self._consumer, messages, letters)
         except OMSRuntimeException as failure:
-            if failure.code == Code.BAD_PARAMETER and (failure.field == "receipt" or not letters):
+            # A driver may report a lost lease as a bad argument. Without letters, nothing else can be one.
+            is_lost = failure.kind in (ErrorKind.LEASE_EXPIRED, ErrorKind.REBALANCED)
+            if is_lost or (failure.code == Code.BAD_PARAMETER and not letters):
                 raise RetriableException(f"the broker has taken back a batch: {failure.reason}") from failure
             raise
         del self._held[: len(messages)]
@@ -118,7 +121,7 @@ class GroupReader:
 
     async def _renew(self) -> None:
         while True:
-            await asyncio.sleep(queues.LEASE / 10)
+            await asyncio.sleep(self._renew_every)
             await self._extend(self._held)
 
     async def _extend(self, messages: list[ReceivedMessage]) -> None:

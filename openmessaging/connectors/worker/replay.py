@@ -20,6 +20,7 @@ from openmessaging.connectors.worker import queues
 from openmessaging.connectors.worker.dead_letters import INCOMPLETE, PREFIX, STAGES, queue_of
 from openmessaging.connectors.worker.distributed import create_task
 from openmessaging.connectors.worker.errors import Stopped, is_refusal
+from openmessaging.connectors.worker.intervals import Intervals
 from openmessaging.connectors.worker.member import Member
 from openmessaging.connectors.worker.sender import Sender
 from openmessaging.connectors.worker.sink_task import SinkTask
@@ -40,8 +41,8 @@ _PATIENCE = 30.0
 class Replay:
     """One pass over the dead letters of a pipeline."""
 
-    def __init__(self, mq: AccessPoint, store: Store, pipeline: Pipeline) -> None:
-        self._member = Member(mq, store, None, assignable=False)
+    def __init__(self, mq: AccessPoint, store: Store, pipeline: Pipeline, intervals: Intervals) -> None:
+        self._member = Member(mq, store, None, assignable=False, intervals=intervals)
         self._mq = mq
         self._queues = {queue_of(pipeline, stage) for stage in STAGES}
         # Whatever the pipeline tolerates now, a letter that fails again just stays.

@@ -18,14 +18,10 @@ from openmessaging.connectors.worker.writer import Writer
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability
 
-POLL = 1.0
-"""The longest wait for messages, in seconds. A fetch is not cancelled, because that could reorder its messages."""
 _SHORT_POLL = 0.05
-"""The same beside a source that may end at any moment."""
+"""The longest wait for messages beside a source that may end at any moment, in seconds."""
 _MQTT_POLL = 0.005
 _FETCH = 5_000
-_QUIET = 1.0
-"""Seconds without a message after which the last batch is written although more may come."""
 _MISSING = 120.0
 """Seconds without a message after which those that are still expected count as missing."""
 
@@ -50,7 +46,7 @@ class SinkTask(Task):
     async def work(self) -> None:
         """Read until the task is stopped or has all that the source beside it has sent."""
         while self._stands_by():
-            await wait_for(self.stopping, POLL)
+            await wait_for(self.stopping, self.member.intervals.poll)
             if self.stopping.is_set():
                 raise Stopped
             if self.production is not None:
@@ -76,7 +72,7 @@ class SinkTask(Task):
             if production is not None:
                 production.acknowledged[self.name] += len(messages)
 
-        production, batcher = self.production, self.batcher()
+        production, batcher, intervals = self.production, self.batcher(), self.member.intervals
         keeps = Capability.KEEP in self.mq.capabilities
         try:
             await reader.open()
@@ -86,7 +82,7 @@ class SinkTask(Task):
             active_at, complete = monotonic(), False
             while not self.stopping.is_set() and not complete:
                 ended = production is not None and production.ended
-                poll = _MQTT_POLL if batcher and not keeps else POLL if production is None else _SHORT_POLL
+                poll = _MQTT_POLL if batcher and not keeps else intervals.poll if production is None else _SHORT_POLL
                 messages = await reader.receive(min(batcher.room, _FETCH), min(batcher.due_in(monotonic()), poll))
                 batcher.add(messages, monotonic())
                 if not messages and (ended or (not keeps and self._expected(len(batcher)) > 0)):
@@ -94,7 +90,7 @@ class SinkTask(Task):
                 else:
                     active_at = monotonic()
                 # A broker may send no more until some are acknowledged. With MQTT that is the rule.
-                stalled = not messages and (not keeps or monotonic() - active_at > _QUIET)
+                stalled = not messages and (not keeps or monotonic() - active_at > intervals.quiet)
                 while batcher and (stalled or batcher.due_in(monotonic()) == 0):
                     await self.writer.write(batcher.take(), acknowledge)
                     active_at = monotonic()

@@ -7,17 +7,15 @@ import random
 from collections.abc import Callable
 from uuid import uuid4
 
-import msgspec
-
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.pipeline import Pipeline, Sink, Step
-from openmessaging.connectors.worker import member as membership
 from openmessaging.connectors.worker import queues
 from openmessaging.connectors.worker.distributed import create_task
 from openmessaging.connectors.worker.errors import describe, is_outage, logger
+from openmessaging.connectors.worker.intervals import DEFAULT_INTERVALS, Intervals
 from openmessaging.connectors.worker.member import Member
 from openmessaging.connectors.worker.status import PipelineStatus, State
-from openmessaging.connectors.worker.store import Config, Store, standalone_store
+from openmessaging.connectors.worker.store import Config, Store, encode_entry, standalone_store
 from openmessaging.connectors.worker.task import SourceProgress, Task
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.runtime.aio.access_point import AccessPoint
@@ -32,6 +30,7 @@ async def run(
     progress: Callable[[PipelineStatus], object] | None = None,
     stop: asyncio.Event | None = None,
     state: AccessPoint | None = None,
+    _intervals: Intervals = DEFAULT_INTERVALS,
 ) -> PipelineStatus:
     """Run a pipeline from its stored offsets until its source has ended and its sinks have written everything.
 
@@ -48,7 +47,7 @@ async def run(
     queues.check(mq, pipeline)
     stop = stop or asyncio.Event()
     async with standalone_store(mq, state, create=True) as store:
-        member = Member(mq, store, None, assignable=False)
+        member = Member(mq, store, None, assignable=False, intervals=_intervals)
         production, revision = SourceProgress() if pipeline.source else None, uuid4().hex
         tasks = [create_task(member, pipeline, each, revision, production) for each in queues.task_ids(mq, pipeline)]
 
@@ -93,7 +92,7 @@ async def _claim(member: Member, tasks: list[Task], stop: asyncio.Event) -> bool
         if len(heartbeats) > 2 + (member.id < rival):  # of two that start together, one gives up first
             raise ConnectException(f"{name} is already running in {rival}. Stop it there, or use another name")
         await member.beat()  # withdraws the claims, in case the rival has started at the same moment
-        await member.wait(membership.HEARTBEAT * random.random(), stop)  # noqa: S311 - jitter
+        await member.wait(member.intervals.heartbeat * random.random(), stop)  # noqa: S311 - jitter
     return False
 
 
@@ -109,9 +108,7 @@ async def _describe(store: Store, pipeline: Pipeline, revisions: dict[str, str])
             sinks={name: Sink(sink.type) for name, sink in pipeline.sinks.items()},
             tasks=pipeline.tasks,
         )
-        await store.configs.put(
-            {pipeline.name: msgspec.json.encode(Config(outline.to_dict(), revisions, standalone=True))}
-        )
+        await store.configs.put({pipeline.name: encode_entry(Config(outline.to_dict(), revisions, standalone=True))})
 
 
 async def _supervise(
@@ -139,7 +136,7 @@ async def _supervise(
 
 async def _keep_beating(member: Member) -> None:
     while True:
-        await asyncio.sleep(membership.HEARTBEAT)
+        await asyncio.sleep(member.intervals.heartbeat)
         try:
             await member.beat()
         except OMSRuntimeException as failure:

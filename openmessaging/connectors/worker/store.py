@@ -89,12 +89,15 @@ class Store:
     def report(self, task: str, revision: str) -> Report | None:
         """The report of a task, given as `PIPELINE/TASK`, if it has run at this revision."""
         body = self.statuses.values.get(f"task/{task}")
-        report = msgspec.json.decode(body, type=Report) if body else None
+        # Not strict, since an earlier release may have stored a counter as 2.0.
+        report = msgspec.json.decode(body, type=Report, strict=False) if body else None
         return report if report and report.revision == revision else None
 
     def source_offsets(self, pipeline: str) -> dict[str, Any]:
         """The offsets of a pipeline's source by partition."""
-        return dict(json.loads(body) for key, body in self.offsets.values.items() if key.startswith(f"{pipeline}/"))
+        entries = (json.loads(body) for key, body in self.offsets.values.items() if key.startswith(f"{pipeline}/"))
+        # An earlier release let `set_offsets` store a tuple as a partition, which no source can have.
+        return {partition: offset for partition, offset in entries if not isinstance(partition, list)}
 
 
 @asynccontextmanager
@@ -118,16 +121,33 @@ def _directory(mq: AccessPoint) -> tuple[Path, bool]:
     return directory, directory.exists()
 
 
+def encode_entry(entry: Config | Heartbeat | Report) -> bytes:
+    """The body of an entry. Raises OMSRuntimeException 1418 for one that could not be read back."""
+    try:
+        body = msgspec.json.encode(entry)
+        msgspec.json.decode(body, type=type(entry))
+    except (TypeError, ValueError, RecursionError, msgspec.DecodeError) as cause:
+        step = "Make it with `Pipeline.load` or `Pipeline.from_dict`, of text, numbers, lists and dicts"
+        raise error(1418, f"cannot store the pipeline: {cause}", next_step=step, field="pipeline") from None
+    return body
+
+
 def offset_entries(pipeline: str, offsets: Mapping[str, Any]) -> dict[str, bytes]:
-    """The entries of the offsets table for a source's offsets. None deletes an offset."""
+    """The entries of the offsets table for a source's offsets. None deletes an offset.
+
+    Raises ConnectException for a partition or offset that could not be read back.
+    """
     entries = {}
     for partition, offset in offsets.items():
-        # A partition may be any text, such as a long path; a message's key may not.
-        key = f"{pipeline}/{sha256(ascii(partition).encode()).hexdigest()[:32]}"
         try:
-            entries[key] = b"" if offset is None else json.dumps([partition, offset]).encode()
-        except (TypeError, ValueError) as cause:
+            body = json.dumps([partition, offset]).encode()
+            name, _ = json.loads(body)  # as a later run has it, with plain text for a member of an enum
+        except (TypeError, ValueError, RecursionError) as cause:
             raise ConnectException(f"cannot store an offset: {cause}. Use text, numbers, lists and dicts") from None
+        if isinstance(name, list | dict):
+            raise ConnectException(f"cannot store an offset of the partition {partition!r:.80}. Name it with text")
+        # A partition may be any text, such as a long path; a message's key may not.
+        entries[f"{pipeline}/{sha256(ascii(name).encode()).hexdigest()[:32]}"] = b"" if offset is None else body
     return entries
 
 

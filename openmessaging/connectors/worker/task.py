@@ -22,7 +22,7 @@ from openmessaging.connectors.worker.errors import ErrorHandler, Stopped, descri
 from openmessaging.connectors.worker.member import Member
 from openmessaging.connectors.worker.status import State, TaskStatus
 from openmessaging.connectors.worker.transforms import Condition, Transforms
-from openmessaging.model.errors import Code, OMSRuntimeException
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 
 GRACE = 30.0
 """Seconds that a stopping task gets to finish its batch."""
@@ -62,7 +62,7 @@ class Task(ABC):
         self.context = Context(pipeline=pipeline.name, task=int(number), directory=pipeline.directory)
         self.status = TaskStatus(task, "source" if self.name == queues.SOURCE else "sink", State.RUNNING, member.id)
         self.stopping = asyncio.Event()
-        self.errors = ErrorHandler(self.key, pipeline.errors, self.status, self.stopping)
+        self.errors = ErrorHandler(self.key, pipeline.errors, self.status, self.stopping, member.intervals.backoff)
         step = pipeline.sinks.get(self.name, pipeline.source)
         assert step is not None
         self.step = step
@@ -150,7 +150,7 @@ class Task(ABC):
         except (Exception, SystemExit, asyncio.CancelledError) as failure:
             if isinstance(failure, asyncio.CancelledError) and self._running.cancelling():
                 raise
-            if isinstance(failure, OMSRuntimeException) and failure.code == Code.PRODUCER_ID_ALREADY_EXISTS:
+            if isinstance(failure, OMSRuntimeException) and failure.kind is ErrorKind.FENCED:
                 self.fenced = True
             else:
                 self.failure, state, text = failure, State.FAILED, describe(failure)

@@ -197,7 +197,7 @@ class Writer:
         records = list(chain.from_iterable(made))
         count = len(records)
         failure = await target.put(records)
-        done = count if failure is None else getattr(failure, "put_index", 0)
+        done = count if failure is None else int(getattr(failure, "put_index", 0))
         self._status.written += done
         if failure is not None or self._reported:
             reported = {id(record): cause for record, cause in self._reported}

@@ -7,12 +7,15 @@ from contextlib import closing
 from datetime import datetime
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
-import duckdb
 import pytest
 
 from openmessaging.connectors.interface import ConnectException, Context, RetriableException
 from openmessaging.connectors.record import Record
 from tests.connectors.builtin.files.reading import records
+from tests.connectors.lazy import LazyModule
+
+duckdb, dlt = LazyModule("duckdb"), LazyModule("openmessaging.connectors.builtin.dlt")
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(autouse=True)
@@ -23,9 +26,7 @@ def isolated(tmp_path, monkeypatch):
 
 
 def extract(context, **settings):
-    from openmessaging.connectors.builtin.dlt import extract  # slow, so not while tests are collected
-
-    found = list(records(extract(context, **settings), context))
+    found = list(records(dlt.extract(context, **settings), context))
     context.offsets = json.loads(json.dumps(context.offsets))
     return found
 
@@ -75,8 +76,6 @@ def test_rest_api():
 
 
 def test_duckdb_gets_changes_and_telemetry_is_off(tmp_path):
-    from openmessaging.connectors.builtin.dlt import DltSink
-
     def change(operation, key, name=None):
         return Record({"id": key, "name": name}, {"id": key}, queue="people", operation=operation)
 
@@ -85,7 +84,7 @@ def test_duckdb_gets_changes_and_telemetry_is_off(tmp_path):
             return database.sql("select id, name from test_dataset.people order by id").fetchall()
 
     path = str(tmp_path / "lake.duckdb")
-    sink = DltSink(destination="duckdb", arguments={"credentials": path})
+    sink = dlt.DltSink(destination="duckdb", arguments={"credentials": path})
     sink.start(Context())
     try:
         batch = [change("create", 1, "a"), change("create", 2, "b"), change("update", 1, "c")]

@@ -15,6 +15,7 @@ from openmessaging.connectors.interface import Context, RetriableException
 from openmessaging.connectors.lint import lint
 from openmessaging.connectors.worker import Source
 from openmessaging.testing.servers.server import free_port, listens
+from tests.waiting import until_async
 
 DIGEST = hmac.digest(b"key", b"1", "sha256")
 
@@ -26,8 +27,7 @@ async def listening(context, **settings):
         httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", timeout=120, verify=False) as client,
         Source(partial(webhook.listen, port=port, **settings), context) as source,
     ):
-        while not listens(port):  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until_async(lambda: listens(port))
         yield client, source
 
 

@@ -1,28 +1,25 @@
-import os
-
 import pytest
 
-from openmessaging.testing.servers import Missing
-from tests.connectors.databases.servers import MySql, Postgres
+from tests.connectors.databases.servers import MYSQL, POSTGRES, MySql, Postgres
 
 
-def running(system):
-    try:
-        system.require()
-    except Missing as missing:
-        (pytest.fail if os.environ.get("CI") else pytest.skip)(str(missing))
-    with system() as server:
-        yield server
+def pytest_itemcollected(item):
+    """A test needs the database whose fixture it uses."""
+    for fixture, system in (("postgres_server", "postgres"), ("mysql_server", "mariadb")):
+        if fixture in item.fixturenames:
+            item.add_marker(pytest.mark.system(system))
 
 
 @pytest.fixture(scope="session")
 def postgres_server():
-    yield from running(Postgres)
+    with Postgres() as server:
+        yield server
 
 
 @pytest.fixture(scope="session")
 def mysql_server():
-    yield from running(MySql)
+    with MySql() as server:
+        yield server
 
 
 @pytest.fixture
@@ -40,6 +37,6 @@ def sqlite(tmp_path):
     return f"sqlite:///{tmp_path}/test.db"
 
 
-@pytest.fixture(params=["sqlite", "postgres", "mysql"])
+@pytest.fixture(params=["sqlite", POSTGRES, MYSQL])
 def url(request):
     return request.getfixturevalue(request.param)

@@ -9,14 +9,19 @@ import subprocess
 from pathlib import Path
 from typing import ClassVar
 
-import sqlalchemy as sa
+import pytest
 
-from openmessaging.connectors.builtin.sql.database import Database
 from openmessaging.testing.servers import Server
+
+POSTGRES = pytest.param("postgres", marks=pytest.mark.system("postgres"))
+MYSQL = pytest.param("mysql", marks=pytest.mark.system("mariadb"))
+"""The names of the databases' fixtures, as parameters."""
 
 
 @functools.lru_cache(8)
 def engine_of(url):
+    from openmessaging.connectors.builtin.sql.database import Database  # slow, so not while tests are collected
+
     return Database(url).engine
 
 
@@ -32,15 +37,22 @@ def execute(url, *statements):
         engine.dispose()
 
 
+def select(url, statement):
+    """The rows of a query; none while the server, the table or its file is not available."""
+    from sqlalchemy.exc import DBAPIError
+
+    try:
+        return execute(url, statement)
+    except DBAPIError:
+        return []
+
+
 class DatabaseServer(Server):
     ready_within = 180.0
     databases = 0
 
     def answers(self):
-        try:
-            return bool(execute(self.url, "SELECT 1"))
-        except sa.exc.DBAPIError:
-            return False
+        return bool(select(self.url, "SELECT 1"))
 
     def create_database(self):
         self.databases += 1

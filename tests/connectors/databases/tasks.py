@@ -4,8 +4,11 @@ import json
 import time
 from collections import deque
 
-from openmessaging.connectors.builtin.sql import SqlSink, query
 from openmessaging.connectors.interface import Checkpoint, Context
+from tests.connectors.lazy import LazyModule
+from tests.waiting import PATIENCE
+
+sql = LazyModule("openmessaging.connectors.builtin.sql")
 
 
 class Task:
@@ -23,7 +26,7 @@ class Task:
         self.batches.close()
 
     def until(self, condition):
-        records, deadline = [], time.monotonic() + 120
+        records, deadline = [], time.monotonic() + PATIENCE
         while not condition(records):
             assert time.monotonic() < deadline, records
             if not self.pending:
@@ -47,7 +50,7 @@ class Task:
 
 
 def write(url, records, **settings):
-    sink = SqlSink(url=url, **settings)
+    sink = sql.SqlSink(url=url, **settings)
     try:
         sink.start(Context())
         sink.put(records)
@@ -56,4 +59,4 @@ def write(url, records, **settings):
 
 
 def rows(url, table="t"):
-    return [record.data for record in Task(query, url, table=table).run()]
+    return [record.data for record in Task(sql.query, url, table=table).run()]

@@ -5,22 +5,23 @@ from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from uuid import UUID
 
-import psycopg2
 import pytest
 
-from openmessaging.connectors.builtin import mysql as mysql_cdc
-from openmessaging.connectors.builtin import postgres as postgres_cdc
-from openmessaging.connectors.builtin.postgres import stream
-from openmessaging.connectors.builtin.postgres.setup import parse_lsn
 from openmessaging.connectors.interface import BadRecord, ConnectException, RetriableException
-from tests.connectors.databases.servers import Postgres, execute
+from tests.connectors.databases.servers import MYSQL, POSTGRES, Postgres, execute
 from tests.connectors.databases.tasks import Task, rows, write
+from tests.connectors.lazy import LazyModule
+from tests.waiting import until
+
+psycopg2 = LazyModule("psycopg2")
+mysql_cdc = LazyModule("openmessaging.connectors.builtin.mysql")
+postgres_cdc = LazyModule("openmessaging.connectors.builtin.postgres")
 
 TABLE = "CREATE TABLE t (id int PRIMARY KEY, n int)", "INSERT INTO t VALUES (1, 1)"
 OWN_SLOT = "FROM pg_replication_slots WHERE database = current_database() AND NOT temporary"
 
 
-@pytest.fixture(params=["postgres", "mysql"])
+@pytest.fixture(params=[POSTGRES, MYSQL])
 def url(request):
     return request.getfixturevalue(request.param)
 
@@ -32,8 +33,12 @@ class Capture(Task):
 
     def __exit__(self, *_):
         super().__exit__()
-        while self.is_postgres and execute(self.settings["url"], f"SELECT 1 {OWN_SLOT} AND active"):
-            pass
+        if self.is_postgres:
+            until(lambda: execute(self.settings["url"], f"SELECT 1 {OWN_SLOT} AND active"), lambda active: not active)
+
+    def confirm_every(self, seconds):
+        if self.is_postgres:
+            self.source = lambda context, **settings: postgres_cdc.changes(context, seconds, **settings)
 
     def snapshot(self):
         def done(_):
@@ -121,12 +126,12 @@ def test_a_preview_and_no_snapshot(url):
     fails(Capture(url, ["missing"]), "no table 'missing'")
 
 
-@pytest.mark.parametrize("system", ["postgres", "mysql"])
+@pytest.mark.parametrize("system", [POSTGRES, MYSQL])
 @pytest.mark.parametrize("end", [pytest.param("stop", marks=pytest.mark.soak), "kill"])
-def test_a_restart_of_the_database(request, monkeypatch, system, end):
-    monkeypatch.setattr(stream, "CONFIRM_INTERVAL", 0.5)  # PostgreSQL's shutdown waits for it
+def test_a_restart_of_the_database(request, system, end):
     server, url = request.getfixturevalue(f"{system}_server"), request.getfixturevalue(system)
     task = started(url)
+    task.confirm_every(0.5)  # PostgreSQL's shutdown waits for it
     execute(url, "INSERT INTO t VALUES (2, 2)")
     with task, ThreadPoolExecutor() as pool:
         task.take(1)
@@ -252,20 +257,20 @@ def test_partitions_count_as_their_table(postgres):
     assert summary(task.run(1)) == [("update", 1)]
 
 
-def test_the_slot_follows_committed_offsets_also_while_idle(postgres, monkeypatch):
+def test_the_slot_follows_committed_offsets_also_while_idle(postgres):
     def confirmed():
-        return parse_lsn(execute(postgres, f"SELECT confirmed_flush_lsn {OWN_SLOT}")[0][0])
+        return postgres_cdc.setup.parse_lsn(execute(postgres, f"SELECT confirmed_flush_lsn {OWN_SLOT}")[0][0])
 
-    monkeypatch.setattr(stream, "CONFIRM_INTERVAL", 0)
     task = started(postgres)
+    task.confirm_every(0)
     with task:
         [(end,)] = execute(postgres, "CREATE TABLE other AS SELECT 1", "SELECT pg_current_wal_flush_lsn()")
-        task.until(lambda _: confirmed() >= parse_lsn(end))
+        task.until(lambda _: confirmed() >= postgres_cdc.setup.parse_lsn(end))
         execute(postgres, "DELETE FROM t")
         task.until(lambda _: any(hasattr(item, "data") for item in task.pending))
         for _ in range(10):
             next(task.batches)
-    assert confirmed() <= parse_lsn(task.context.offsets["stream"]["lsn"])
+    assert confirmed() <= postgres_cdc.setup.parse_lsn(task.context.offsets["stream"]["lsn"])
     assert summary(task.run(1)) == [("delete", 1)]
 
 
@@ -296,7 +301,7 @@ def test_each_missing_right_comes_with_its_statement(postgres):
     assert summary(task.snapshot()) == [("create", 1)]
 
 
-@pytest.mark.usefixtures("postgres_server")  # skips if PostgreSQL is not installed
+@pytest.mark.system("postgres")
 def test_wal_level_is_explained():
     server = Postgres()
     server.wal_level = "replica"
@@ -342,8 +347,8 @@ def test_an_invalidated_slot_is_explained(postgres):
     task = started(postgres)
     execute(postgres, "ALTER SYSTEM SET max_slot_wal_keep_size = 0", "SELECT pg_reload_conf()")
     try:
-        while execute(postgres, f"SELECT wal_status {OWN_SLOT}") != [("lost",)]:
-            execute(postgres, "SELECT pg_switch_wal()", "CHECKPOINT")
+        statements = "SELECT pg_switch_wal()", "CHECKPOINT", f"SELECT wal_status {OWN_SLOT}"
+        until(lambda: execute(postgres, *statements), lambda found: found == [("lost",)])
     finally:
         execute(postgres, "ALTER SYSTEM RESET max_slot_wal_keep_size", "SELECT pg_reload_conf()")
     fails(task, "max_slot_wal_keep_size")

@@ -4,18 +4,15 @@ import os
 import random
 import subprocess
 import sys
-import time
 from contextlib import closing, contextmanager
 from pathlib import Path
 
 import msgspec
-import psycopg2
 import pytest
-import sqlalchemy as sa
-from psycopg2.extras import execute_values
 
 from openmessaging.demo import data
-from tests.connectors.databases.servers import Postgres, execute
+from tests.connectors.databases.servers import Postgres, execute, select
+from tests.waiting import until
 
 EXAMPLES = Path(__file__).parents[3] / "examples/connect"
 COLUMNS = "date, delay, distance, origin, destination"
@@ -25,6 +22,9 @@ class Copy:
     """The flights in a source database, and an example that copies them. `keyless` is CDC without a primary key."""
 
     def __init__(self, kind, source, target, folder, count):
+        from psycopg2 import connect
+        from psycopg2.extras import execute_values
+
         self.example = "query" if kind == "query" else "cdc"
         self.source, self.folder, self.count = source, folder, count
         self.targets = [target, f"sqlite:///{folder}/flights.db"]
@@ -35,7 +35,7 @@ class Copy:
             source, f"ALTER TABLE flights {'REPLICA IDENTITY FULL' if kind == 'keyless' else 'ADD PRIMARY KEY (id)'}"
         )
         flights = map(msgspec.structs.astuple, data.read(None)[:count])
-        with closing(psycopg2.connect(source)) as connection, connection:
+        with closing(connect(source)) as connection, connection:
             execute_values(connection.cursor(), f"INSERT INTO flights ({COLUMNS}) VALUES %s", flights)
 
     @contextmanager
@@ -62,13 +62,13 @@ class Copy:
             execute(self.source, f"DELETE FROM flights WHERE id = {b}", f"UPDATE flights SET id = -id WHERE id = {c}")
 
     def wait(self, condition, changing=False):
-        deadline = time.monotonic() + 200
-        while not condition():
+        def holds():
             assert self.worker.poll() is None
-            assert time.monotonic() < deadline
             if changing:
                 self.change()
-            time.sleep(0.25)
+            return condition()
+
+        until(holds, seconds=200)
 
     def wait_for_progress(self):
         statement = "SELECT count(*), sum(delay) FROM flights HAVING count(*) > 0"
@@ -84,13 +84,6 @@ class Copy:
         assert execute(self.targets[0], everything) == execute(self.source, everything)
 
 
-def select(url, statement):
-    try:
-        return execute(url, statement)
-    except sa.exc.DBAPIError:  # no table yet, or a locked file
-        return []
-
-
 def test_some_flights_are_equal_after_a_kill(postgres, postgres_server, tmp_path):
     copy = Copy("cdc", postgres, postgres_server.create_database(), tmp_path, 600)
     with copy.running():
@@ -100,6 +93,7 @@ def test_some_flights_are_equal_after_a_kill(postgres, postgres_server, tmp_path
 
 
 @pytest.mark.soak
+@pytest.mark.system("postgres")
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("kind", ["query", "cdc", "keyless"])
 def test_all_flights_are_equal_after_five_kills_and_restarts(kind, tmp_path):

@@ -5,12 +5,15 @@ from decimal import Decimal
 
 import pytest
 
-from openmessaging.connectors.builtin.sql import SqlSink, offsets, query
 from openmessaging.connectors.interface import BadRecord, ConnectException, Context, RetriableException
 from openmessaging.connectors.record import FieldType, Record
 from openmessaging.testing.servers import free_port
-from tests.connectors.databases.servers import execute
-from tests.connectors.databases.tasks import Task, rows, write
+from tests.connectors.databases.servers import MYSQL, POSTGRES, execute
+from tests.connectors.databases.tasks import Task, rows, sql, write
+from tests.connectors.lazy import LazyModule
+from tests.waiting import until
+
+offsets = LazyModule("openmessaging.connectors.builtin.sql.offsets")
 
 
 def keyed(number, operation=None, **fields):
@@ -119,7 +122,7 @@ def test_the_primary_key_matches_regardless_of_case(sqlite):
     assert rows(sqlite) == [{"id": 1, "n": 2}]
 
 
-@pytest.mark.parametrize("system", ["postgres", "mysql"])
+@pytest.mark.parametrize("system", [POSTGRES, MYSQL])
 def test_decimals_are_not_rounded(request, system):
     url = request.getfixturevalue(system)
     execute(url, "CREATE TABLE t (id int PRIMARY KEY, n decimal(9, 2))")
@@ -130,9 +133,9 @@ def test_decimals_are_not_rounded(request, system):
     assert [str(row["n"]) for row in rows(url)] == ["1.23", "0.30"]
 
 
-def test_a_running_sink_learns_a_new_column_type(postgres, monkeypatch):
-    monkeypatch.setattr("openmessaging.connectors.builtin.sql.sink.REFLECT_INTERVAL", 0)
-    sink = SqlSink(url=postgres)
+def test_a_running_sink_learns_a_new_column_type(postgres):
+    sink = sql.SqlSink(url=postgres)
+    sink._reflect_interval = 0
     sink.put([keyed(1, code=1)])
     execute(postgres, "ALTER TABLE t ALTER code TYPE text")
     sink.put([keyed(1, code="007")])
@@ -149,15 +152,15 @@ def test_ranges_are_bounded_and_forget_no_record():
 
 
 def test_tasks_that_race_write_once(url):
-    def put(_):
-        while True:
-            try:
-                return write(url, keyless(0, 1))
-            except RetriableException:
-                pass
+    def put():
+        try:
+            write(url, keyless(0, 1))
+        except RetriableException:
+            return False
+        return True
 
     with ThreadPoolExecutor(3) as pool:
-        list(pool.map(put, range(3)))
+        list(pool.map(until, [put] * 3))
     assert rows(url) == [{"n": 0}, {"n": 1}]
 
 
@@ -178,7 +181,7 @@ def test_bad_rows_are_refused_with_their_batch(url):
 
 
 def test_a_table_dropped_meanwhile_is_created_again(sqlite):
-    sink = SqlSink(url=sqlite)
+    sink = sql.SqlSink(url=sqlite)
     sink.put([keyed(1)])
     execute(sqlite, "DROP TABLE t")
     sink.put([keyed(2)])
@@ -212,11 +215,11 @@ def test_wrong_settings_fail_the_task(url):
 @pytest.mark.parametrize("address", ["file.db", "sqlite://", "nosuch://", "sqlite+aiosqlite:///a", "sqlite://a.db"])
 def test_wrong_urls(address):
     with pytest.raises(ValueError, match="url"):
-        SqlSink(url=address)
+        sql.SqlSink(url=address)
 
 
 def test_neither_a_preview_nor_a_source_creates_a_file(sqlite, tmp_path):
-    SqlSink(url=sqlite).start(Context(dry_run=True))
+    sql.SqlSink(url=sqlite).start(Context(dry_run=True))
     with pytest.raises(ConnectException, match="no such file"):
         rows(sqlite)
     assert not list(tmp_path.iterdir())
@@ -224,23 +227,23 @@ def test_neither_a_preview_nor_a_source_creates_a_file(sqlite, tmp_path):
 
 def test_a_single_read_resumes_by_key(url, caplog):
     write(url, [keyed(number) for number in range(1200)])
-    task = Task(query, url, table="t")
+    task = Task(sql.query, url, table="t")
     assert ids(task.run(3) + task.run() + task.run()) == list(range(1200))
     assert not [record for record in caplog.records if record.name.startswith("sqlalchemy")]
 
 
 def test_polling_without_columns_reads_everything_again(sqlite):
     write(sqlite, [keyed(1), keyed(2)])
-    assert ids(Task(query, sqlite, table="t", interval=0.01).run(4)) == [1, 2, 1, 2]
+    assert ids(Task(sql.query, sqlite, table="t", interval=0.01).run(4)) == [1, 2, 1, 2]
 
 
 def test_equal_timestamps_and_rows_from_the_future(url):
     values = ", ".join(f"({number}, '2001-01-01 00:00:00')" for number in (3, 1, 2))
     create = "CREATE TABLE t (id int PRIMARY KEY, at timestamp)"
     execute(url, create, f"INSERT INTO t VALUES {values}, (4, '{date.today() + timedelta(30)} 00:00:00')")
-    without_key = Task(query, url, table="t", timestamp="at", key=[], lag=0)
+    without_key = Task(sql.query, url, table="t", timestamp="at", key=[], lag=0)
     assert [len(without_key.run(count)) for count in (2, None, None)] == [2, 3, 0]
-    task = Task(query, url, table="t", timestamp="at", lag=0)
+    task = Task(sql.query, url, table="t", timestamp="at", lag=0)
     assert ids(task.run(1) + task.run()) == [1, 2, 3]
     execute(url, "UPDATE t SET at = '2001-01-01 00:00:01' WHERE id = 1")
     assert ids(task.run()) == [1]
@@ -248,7 +251,7 @@ def test_equal_timestamps_and_rows_from_the_future(url):
 
 def test_a_row_that_commits_within_the_lag_is_read(url):
     write(url, [keyed(2)])
-    with Task(query, url, table="t", incrementing="id", interval=0.01, lag=0.01) as task:
+    with Task(sql.query, url, table="t", incrementing="id", interval=0.01, lag=0.01) as task:
         assert next(task.batches) == []
         execute(url, "INSERT INTO t VALUES (1), (4)")
         assert ids(task.take(2)) == [1, 2]
@@ -258,7 +261,7 @@ def test_a_row_that_commits_within_the_lag_is_read(url):
 
 def test_a_query_has_schema_and_key(url):
     write(url, [keyed(1, n=None), keyed(2, n=1.5)])
-    first, _ = Task(query, url, query="SELECT id, n, ' :a 5%' AS s FROM t -- all", key=["id"]).run()
+    first, _ = Task(sql.query, url, query="SELECT id, n, ' :a 5%' AS s FROM t -- all", key=["id"]).run()
     assert (first.data, first.key) == ({"id": 1, "n": None, "s": " :a 5%"}, {"id": 1})
     kinds = [field.schema.field_type for field in first.schema.fields]
     assert kinds == [FieldType.INT64, FieldType.FLOAT64, FieldType.STRING]
@@ -279,9 +282,9 @@ def test_a_query_has_schema_and_key(url):
 def test_wrong_source_settings(sqlite, settings, message):
     execute(sqlite, "CREATE TABLE t (n int, day date)", "INSERT INTO t VALUES (NULL, '2001-01-01')")
     with pytest.raises(ConnectException, match=message):
-        Task(query, sqlite, **settings).run()
+        Task(sql.query, sqlite, **settings).run()
 
 
 def test_an_unreadable_value_fails_only_its_row(sqlite):
     execute(sqlite, "CREATE TABLE t (day date)", "INSERT INTO t VALUES ('soon'), ('2001-01-01')")
-    assert list(map(type, Task(query, sqlite, table="t").run())) == [BadRecord, Record]
+    assert list(map(type, Task(sql.query, sqlite, table="t").run())) == [BadRecord, Record]

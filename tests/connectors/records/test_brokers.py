@@ -11,7 +11,7 @@ import openmessaging as oms
 from openmessaging.connectors.inference import UNKNOWN, fit
 from openmessaging.connectors.record import Record
 from openmessaging.connectors.worker import run
-from tests.connectors.worker.support import Collected, pipeline
+from tests.connectors.worker.support import Collected, needs, pipeline
 from tests.servers import serving
 
 ROW = {
@@ -42,7 +42,7 @@ def registry(tmp_path):
         yield node.http
 
 
-@pytest.fixture(params=["redis", "nats"])
+@pytest.fixture(params=[pytest.param(each, marks=needs(each)) for each in ("redis", "nats")])
 def url(request):
     return request.getfixturevalue(f"{request.param}_server").url
 

@@ -1,19 +1,11 @@
 import pytest
 
-from openmessaging import Backoff
-from openmessaging.connectors.worker import errors, member, sink_task
 from tests.servers import serving
 
 
 @pytest.fixture(autouse=True)
-def _short_waits(request, monkeypatch, tmp_path):
-    """Short intervals, and a session that no slow machine misses. Soak tests have the real ones."""
+def _in_tmp_path(monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
-    if not request.node.get_closest_marker("soak"):
-        monkeypatch.setattr(errors, "BACKOFF", Backoff(initial=0.001, maximum=0.05))
-        monkeypatch.setattr(member, "HEARTBEAT", 0.1)
-        monkeypatch.setattr(member, "SESSION", 200.0)
-        monkeypatch.setattr(sink_task, "POLL", 0.05)
 
 
 @pytest.fixture

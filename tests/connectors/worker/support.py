@@ -1,16 +1,44 @@
 """Pipelines made of a test's own functions, and ways to wait for them."""
 
 import asyncio
-import inspect
 import sys
 from contextlib import asynccontextmanager
+from functools import partial
 from itertools import count
+from uuid import uuid4
 
+import pytest
+
+import openmessaging as oms
+from openmessaging.connectors import worker
 from openmessaging.connectors.pipeline import Pipeline
 from openmessaging.connectors.record import Record
-from openmessaging.connectors.worker import Worker, run
+from openmessaging.connectors.worker.intervals import Intervals
+from openmessaging.testing.servers import SYSTEMS
+from tests.waiting import until_async
 
+QUICK = Intervals(
+    heartbeat=0.1, session=200.0, poll=0.05, quiet=200.0, backoff=oms.Backoff(initial=0.001, maximum=0.05)
+)
+"""Short waits, and limits that no busy machine reaches."""
+run = partial(worker.run, _intervals=QUICK)
+Connect = partial(worker.Connect, _intervals=QUICK)
 _numbers = count()
+
+
+def in_memory():
+    """An access point of a store that no other test has."""
+    return oms.connect(f"oms:memory:{uuid4().hex}")
+
+
+def needs(system):
+    """The marks of a test that runs on a system, ours or a real broker."""
+    return [pytest.mark.system(system)] if system in SYSTEMS else []
+
+
+def on(*systems):
+    """Run a test with the `url` of each system."""
+    return pytest.mark.parametrize("url", [pytest.param(each, marks=needs(each)) for each in systems], indirect=True)
 
 
 def named(value):
@@ -67,21 +95,8 @@ def refuse(*bad):
     return check
 
 
-async def until(condition):
-    async with asyncio.timeout(200):
-        while True:
-            result = condition()
-            if result := await result if inspect.isawaitable(result) else result:
-                return result
-            await asyncio.sleep(0.02)
-
-
 async def reaches(connect, name, state):
-    async def has_state():
-        status = await connect.status(name)
-        return status.state == state and status
-
-    return await until(has_state)
+    return await until_async(lambda: connect.status(name), lambda status: status.state == state)
 
 
 async def stored(mq, queue):
@@ -104,5 +119,5 @@ def running(mq, given, **options):
     return _stopping(lambda stop: run(mq, given, stop=stop, **options))
 
 
-def working(mq, **options):
-    return _stopping(Worker(mq, **options).run)
+def working(mq, intervals=QUICK, **options):
+    return _stopping(worker.Worker(mq, _intervals=intervals, **options).run)

@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+from dataclasses import replace
 
 import pytest
 
@@ -10,12 +11,14 @@ from openmessaging.connectors.converters import JsonConverter
 from openmessaging.connectors.interface import BadRecord, ConnectException, RetriableException
 from openmessaging.connectors.pipeline import Errors
 from openmessaging.connectors.record import Record
-from openmessaging.connectors.worker import Connect, TaskStatus, errors, queues, run
+from openmessaging.connectors.worker import TaskStatus, errors
 from openmessaging.connectors.worker.dead_letters import INCOMPLETE, PREFIX, STAGES
+from openmessaging.connectors.worker.intervals import DEFAULT_INTERVALS
 from openmessaging.connectors.worker.sender import Sender
 from openmessaging.model.errors import bad_format, error
+from tests.waiting import until_async
 
-from .support import Collected, down, numbers, pipeline, refuse, running, stored, until
+from .support import QUICK, Collected, Connect, down, in_memory, numbers, pipeline, refuse, run, running, stored
 
 ALL = {"tolerance": "all"}
 DEAD = "p.dead-letter"
@@ -68,7 +71,7 @@ async def test_each_stage_with_each_tolerance_and_retries(step, tolerance, retri
         },
         errors={"stages": {stage: {"tolerance": tolerance, "retries": retries}}},
     )
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         if retries == "forever":
             await run(mq, given)
             expected = [0, 1, 2], []
@@ -94,7 +97,7 @@ async def test_unreadable_input_fails_or_becomes_a_dead_letter():
     def source(context):
         yield [Record(0, offset=1), BadRecord(b"\xff{", ValueError("not JSON"), offset=2)][context.offsets.get("", 0) :]
 
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         with pytest.raises(ConnectException, match="poll failed for the record at offset 2: not JSON"):
             await run(mq, pipeline(source=source))
         assert (await Connect(mq).offsets("p")).source == {"": 1}
@@ -105,11 +108,11 @@ async def test_unreadable_input_fails_or_becomes_a_dead_letter():
 
 
 async def test_upstream_a_value_that_fails_conversion_is_a_letter_with_its_bytes_and_eleven_properties():
-    async with oms.connect("memory://") as mq, running(mq, pipeline(sink=(sink := Collected()), errors=ALL)):
+    async with in_memory() as mq, running(mq, pipeline(sink=(sink := Collected()), errors=ALL)):
         await mq.send("p", b"\xff{", key="k", properties={"own": 1})
         await mq.send("p", b"2")
-        await until(lambda: sink.data == [2])
-        [letter] = await until(lambda: stored(mq, DEAD))
+        await until_async(lambda: sink.data == [2])
+        [letter] = await until_async(lambda: stored(mq, DEAD))
     facts = {name.removeprefix(PREFIX): value for name, value in letter.properties.items()}
     assert (letter.body, letter.key, facts.pop("own"), len(facts)) == (b"\xff{", "k", 1, 11)
     assert "Traceback" in facts["exception.stacktrace"]
@@ -125,13 +128,13 @@ async def test_upstream_a_value_that_fails_conversion_is_a_letter_with_its_bytes
 
 @pytest.mark.parametrize(("queue", "dead"), [("p", "p"), ("p.*", "p.bad")])
 async def test_upstream_poison_never_returns_to_its_own_queue(queue, dead):
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         with pytest.raises(ConnectException, match="its own dead letters"):
             await run(mq, pipeline(queue=queue, sink=Collected(), errors={**ALL, "dead_letter_queue": dead}))
 
 
 async def test_upstream_a_dropped_record_advances_the_offset():
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         status = await run(mq, pipeline(source=numbers(5), transforms=[lambda record: None]))
         assert (status.tasks[0].dropped, (await Connect(mq).offsets("p")).source) == (5, {"n": 5})
 
@@ -140,7 +143,7 @@ async def test_upstream_an_oversized_record_does_not_drop_its_batch():
     def source(context):
         yield [0, "x" * (5 << 20), Record(1, extensions={"big": "x" * 70_000}), Record(2, queue="a/b"), 3]
 
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         await run(mq, given := pipeline(source=source, sink=(sink := Collected()), errors=ALL))
         assert sink.data == [0, 3]
         assert [INCOMPLETE in each.properties for each in await stored(mq, DEAD)] == [True, True, False]
@@ -152,7 +155,7 @@ def one_without_key(context):
 
 
 async def test_upstream_a_failed_send_fails_the_task_and_no_offset_passes_it():
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         await mq.resource_manager().create_queue("p", compact=True)
         with pytest.raises(ConnectException, match="produce failed"):
             await run(mq, pipeline(source=one_without_key))
@@ -160,7 +163,7 @@ async def test_upstream_a_failed_send_fails_the_task_and_no_offset_passes_it():
 
 
 async def test_upstream_a_tolerated_send_failure_advances_the_offset():
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         await mq.resource_manager().create_queue("p", compact=True)
         await run(mq, pipeline(source=one_without_key, errors=ALL))
         assert (await Connect(mq).offsets("p")).source == {"": 5}
@@ -170,8 +173,8 @@ async def test_upstream_a_tolerated_send_failure_advances_the_offset():
 async def test_upstream_forever_retries():
     seen, sink = [], Collected(refuse(0))
     given = pipeline(source=numbers(1), sink=sink, errors={"retries": "forever"})
-    async with oms.connect("memory://") as mq, running(mq, given, progress=seen.append) as task:
-        await until(lambda: seen and seen[-1].tasks[1].retries > 5)
+    async with in_memory() as mq, running(mq, given, progress=seen.append) as task:
+        await until_async(lambda: seen and seen[-1].tasks[1].retries > 5)
         sink.check = refuse()
         await task
     assert sink.data == [0]
@@ -184,7 +187,7 @@ async def test_upstream_a_fault_of_the_connector_fails_the_task_whatever_the_tol
     async def sink(records):
         raise fault
 
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         with pytest.raises(ConnectException, match="p/sink-0") as raised:
             await run(mq, pipeline(source=numbers(3, stays=True), sink=sink, errors=ALL))
         assert raised.value.__cause__ is fault
@@ -196,7 +199,7 @@ async def test_upstream_every_task_has_the_converter_and_errors_and_keys_are_not
         yield [Record("value", key=f"key-{context.task}"), BadRecord(b"?", ValueError())]
 
     source.parallel = True
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         await run(mq, pipeline(source=source, converter="string", errors=ALL, tasks=2))
         assert sorted((each.key, each.body) for each in await stored(mq, "p")) == [
             ("key-0", b"value"),
@@ -208,7 +211,7 @@ async def test_upstream_every_task_has_the_converter_and_errors_and_keys_are_not
 async def test_bad_records_are_found_in_a_batch_and_replayed_to_their_sink_only():
     picky, other = Collected(refuse(7, 8, 60)), Collected()
     given = pipeline(source=numbers(100), sinks={"picky": picky, "other": other}, errors=ALL)
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         await run(mq, given)
         assert picky.data == [n for n in range(100) if n not in (7, 8, 60)]
         picky.check = down
@@ -229,7 +232,7 @@ async def test_a_retry_and_a_letter_have_the_record_as_it_was_before_the_transfo
         record.data["amount"] *= 100
         raise ValueError(record.data["amount"])
 
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         await run(mq, pipeline(source=source, transforms=[cents], errors={**ALL, "retries": 2}))
         [letter] = await stored(mq, DEAD)
     assert (letter.json(), letter.properties[f"{PREFIX}exception.message"]) == ({"amount": 1}, "100")
@@ -238,8 +241,8 @@ async def test_a_retry_and_a_letter_have_the_record_as_it_was_before_the_transfo
 async def test_a_target_that_is_down_is_waited_for_and_blocks_no_other(caplog):
     seen, waiting, other = [], Collected(down), Collected()
     given = pipeline(source=numbers(50), sinks={"waiting": waiting, "other": other}, errors=ALL)
-    async with oms.connect("memory://") as mq, running(mq, given, progress=seen.append) as task:
-        await until(lambda: len(other.data) == 50 and seen[-1].tasks[1].retries > 16)
+    async with in_memory() as mq, running(mq, given, progress=seen.append) as task:
+        await until_async(lambda: len(other.data) == 50 and seen[-1].tasks[1].retries > 16)
         assert seen[-1].state == "RETRYING"
         assert "the target is down" in seen[-1].tasks[1].error
         assert "the target is down" in caplog.text
@@ -252,7 +255,7 @@ async def test_a_target_that_is_down_is_waited_for_and_blocks_no_other(caplog):
 async def test_restarts_during_an_outage_make_no_dead_letters_in_the_broker():
     sink = Collected(lambda data: down(stop.set()))
     given = pipeline(source=numbers(3), sink=sink)
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         for _ in range(oms.Backoff().max_delivery + 1):
             await run(mq, given, stop=(stop := asyncio.Event()))
         sink.check = refuse()
@@ -266,23 +269,21 @@ async def test_leases_are_renewed_while_the_target_is_down(monkeypatch):
     async def extend(self, seconds):
         renewed.append(self.body)
 
-    monkeypatch.setattr(queues, "LEASE", 0.5)
+    given, often = pipeline(source=numbers(1), sink=Collected(down)), replace(QUICK, renewal=0.05)
     monkeypatch.setattr(oms.ReceivedMessage, "extend", extend)
-    async with oms.connect("memory://") as mq, running(mq, pipeline(source=numbers(1), sink=Collected(down))):
-        await until(lambda: len(renewed) > 1)
+    async with in_memory() as mq, running(mq, given, _intervals=often):
+        await until_async(lambda: len(renewed) > 1)
 
 
 async def test_back_off_doubles_with_jitter_and_starts_over(monkeypatch):
-    monkeypatch.undo()
     delays = []
 
     async def note(event, seconds):
         delays.append(round(seconds, 2))
 
     monkeypatch.setattr(errors, "wait_for", note)
-    handler = errors.ErrorHandler(
-        "p", Errors(), TaskStatus("s", "sink"), asyncio.Event(), iter([0.5] * 8 + [0, 1, 0.5]).__next__
-    )
+    draw, backoff = iter([0.5] * 8 + [0, 1, 0.5]).__next__, DEFAULT_INTERVALS.backoff
+    handler = errors.ErrorHandler("p", Errors(), TaskStatus("s", "sink"), asyncio.Event(), backoff, draw)
     for _ in range(10):
         await handler.wait(TimeoutError())
     handler.recovered()
@@ -300,7 +301,7 @@ async def test_a_commit_without_a_response_is_stored_once(arrived, monkeypatch):
         raise error(1410, "no response")
 
     monkeypatch.setattr(Sender, "send", unanswered)
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         await run(mq, pipeline(source=numbers(40)))
         assert [each.json() for each in await stored(mq, "p")] == list(range(40))
 
@@ -322,7 +323,7 @@ async def test_a_sink_reconnects_continues_at_put_index_and_reports_records():
         def stop(self):
             calls.append("stop")
 
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         status = await run(mq, pipeline(source=numbers(4), sink={"type": Sink, "batch": {"seconds": 900}}, errors=ALL))
         assert [each.json() for each in await stored(mq, DEAD)] == [0, 2]
     assert calls == ["start", [0, 1, 2, 3], "stop", "start", [2, 3], "stop"]
@@ -333,7 +334,7 @@ async def test_a_sink_reconnects_continues_at_put_index_and_reports_records():
 async def test_a_fallback_takes_what_the_sink_cannot_write(check, written, fell):
     sink, fallback = Collected(check), Collected()
     negated = {"type": fallback, "transforms": [lambda record: Record(-record.data)]}
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         await run(mq, pipeline(source=numbers(3), sink={"type": sink, "fallback": negated}))
     assert (sink.data, fallback.data) == (written, fell)
 
@@ -344,7 +345,7 @@ async def test_secrets_reach_no_letter_status_or_log(monkeypatch, caplog):
 
     monkeypatch.setenv("PASSWORD", "correct-horse")
     parts = {"source": numbers(1), "sink": {"type": sink, "password": "${PASSWORD}"}}
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         with pytest.raises(ConnectException) as raised:
             await run(mq, pipeline(**parts))
         await run(mq, pipeline(**parts, errors=ALL))

@@ -11,20 +11,22 @@ from uuid import uuid4
 import pytest
 
 from . import victim
+from .support import needs
 
 PLACES = [("source", 8), ("after put", 8), ("event loop", 600), ("before put", 8), ("event loop", 600)]
 
 
 def soak(*values):
-    return pytest.param(*values, marks=[pytest.mark.soak, pytest.mark.timeout(3_600)])
+    return pytest.param(*values, marks=[*needs(values[0]), pytest.mark.soak, pytest.mark.timeout(3_600)])
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="needs SIGKILL")
 @pytest.mark.parametrize(
     ("url", "kills", "exactly_once"),
     [
-        ("embedded", 4, True),
-        ("oms", 2, True),
+        ("embedded", 1, True),
+        pytest.param("embedded", 4, True, marks=pytest.mark.slow),
+        pytest.param("oms", 2, True, marks=pytest.mark.slow),
         soak("embedded", 200, True),
         soak("oms", 20, True),
         soak("redis", 10, True),

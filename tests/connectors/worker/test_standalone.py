@@ -8,11 +8,12 @@ from hypothesis import strategies as st
 import openmessaging as oms
 from openmessaging.connectors.interface import Checkpoint, ConnectException
 from openmessaging.connectors.record import Record
-from openmessaging.connectors.worker import Connect, Offsets, run, source_task
+from openmessaging.connectors.worker import Offsets, source_task
 from openmessaging.connectors.worker.batching import Batcher
 from openmessaging.model import message
+from tests.waiting import until_async
 
-from .support import Collected, numbers, pipeline, refuse, running, stored, until
+from .support import Collected, Connect, in_memory, numbers, pipeline, refuse, run, running, stored
 
 
 async def test_a_run_ends_without_waiting_for_the_batch_time_and_the_next_adds_only_what_is_new():
@@ -30,8 +31,8 @@ async def test_a_run_ends_without_waiting_for_the_batch_time_and_the_next_adds_o
 async def test_a_quiet_tail_is_written_when_its_time_is_over():
     sink = Collected()
     given = pipeline(source=numbers(3, stays=True), sink={"type": sink, "batch": {"seconds": 0.1}})
-    async with oms.connect("memory://") as mq, running(mq, given):
-        await until(lambda: sink.data == [0, 1, 2])
+    async with in_memory() as mq, running(mq, given):
+        await until_async(lambda: sink.data == [0, 1, 2])
 
 
 @given(st.lists(st.integers(0, 30)), st.integers(1, 5), st.integers(1, 40))
@@ -65,8 +66,8 @@ async def test_plain_connectors_keep_one_thread_each_and_leave_none():
         threads["sink"].add(threading.current_thread())
         data.extend(records)
 
-    async with oms.connect("memory://") as mq, running(mq, pipeline(source=source, sink=sink)):
-        await until(lambda: len(data) == 100)
+    async with in_memory() as mq, running(mq, pipeline(source=source, sink=sink)):
+        await until_async(lambda: len(data) == 100)
     assert data[-1] == "closed"
     assert [thread.is_alive() for each in threads.values() for thread in each] == [False, False]
 
@@ -77,7 +78,7 @@ async def test_a_source_can_wait_for_its_commit():
         await context.committed(lambda offsets: list(offsets.values()) == [[1, 2]])
         assert len(await stored(mq, "p")) == 1
 
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         await run(mq, pipeline(source=source))
 
 
@@ -86,7 +87,7 @@ async def test_a_list_beyond_a_transaction_is_committed_in_parts(monkeypatch):
         yield [Record(n, offset=n) for n in range(8)]
 
     monkeypatch.setattr(source_task, "TRANSACTION_BYTES", 15)
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         await run(mq, pipeline(source=source))
         assert [each.json()[1] for each in await stored(mq, "oms-connect-offsets") if each.body] == [3, 7]
 
@@ -96,20 +97,20 @@ async def test_a_list_beyond_a_transaction_is_committed_in_parts(monkeypatch):
     [(lambda context: 5, "not a generator"), (lambda context: iter([Record(1, offset={1})]), "cannot store an offset")],
 )
 async def test_mistakes_of_a_source_are_named(source, text):
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         with pytest.raises(ConnectException, match=text):
             await run(mq, pipeline(source=source))
 
 
 async def test_a_second_run_at_the_same_time_is_refused():
     given = pipeline(source=numbers(5, stays=True), sink=(sink := Collected()))
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         stop = asyncio.Event()
         [refused], [other] = await asyncio.wait(
             [asyncio.create_task(run(mq, given, stop=stop)) for _ in range(2)], return_when="FIRST_COMPLETED"
         )
         assert "already running" in str(refused.exception())
-        await until(lambda: len(sink.data) >= 5)
+        await until_async(lambda: len(sink.data) >= 5)
         with pytest.raises(oms.errors.OMSRuntimeException, match="Stop it first"):
             await Connect(mq).reset_offsets(given)
         stop.set()
@@ -118,7 +119,7 @@ async def test_a_second_run_at_the_same_time_is_refused():
 
 
 async def test_keys_keep_their_order_with_several_tasks():
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         status = await run(mq, pipeline(source=numbers(600, keys=20), sink=(sink := Collected()), tasks=3))
         assert (await Connect(mq).status("p")).lag == {"sink": 0}
     assert [task.id for task in status.tasks if task.written] == ["source-0", "sink-0", "sink-1", "sink-2"]
@@ -132,7 +133,7 @@ async def test_a_truncate_keeps_its_place(tasks):
             key, operation = (None, "truncate") if n == 30 else ({"id": n}, "create")
             yield Record(n, key, operation=operation, extensions={"table": "t"})
 
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         await run(mq, pipeline(source=source, sink=(sink := Collected()), tasks=tasks))
     assert sink.data == list(range(60))
 
@@ -142,7 +143,7 @@ async def test_routed_records_reach_the_sinks_that_ask_for_them(caplog):
         yield [Record(1), Record(2, queue="eu.orders"), Record(3, queue="elsewhere"), Record(-4)]
 
     sink = Collected()
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         await run(mq, pipeline(source=source, queue=["p", "eu.*"], sink={"type": sink, "when": "data > `0`"}))
     assert sorted(sink.data) == [1, 2]
     assert "elsewhere, which no sink" in caplog.text
@@ -152,7 +153,7 @@ async def test_the_offset_of_a_sink_never_passes_what_it_has_not_written():
     given = pipeline(
         source=numbers(9), sink={"type": (sink := Collected(refuse(4))), "batch": {"count": 3, "seconds": 900}}
     )
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         with pytest.raises(ConnectException, match="3 records from offset 3 of p: bad number"):
             await run(mq, given)
         assert (await Connect(mq).offsets("p")).sinks == {"sink": {"p": {0: 3}}}
@@ -166,7 +167,7 @@ async def test_json_lines_reach_the_queue_as_they_are_but_only_valid_ones(tmp_pa
     bad = [b'{"a": 1', b'"K\xf6ln"', b"1 2", b'"\\ud800"', b"NaN"]
     (tmp_path / "in.jsonl").write_bytes(b"\n".join([*good, b"", *bad]))
     source = {"type": "file", "path": str(tmp_path / "in.jsonl")}
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         await run(mq, pipeline(source=source, errors={"tolerance": "all"}))
         assert [each.body for each in await stored(mq, "p")] == good
         assert [each.body for each in await stored(mq, "p.dead-letter")] == bad

@@ -2,30 +2,37 @@
 
 import asyncio
 import json
+from dataclasses import replace
+from functools import partial
 from uuid import uuid4
 
 import pytest
 
 import openmessaging as oms
+from openmessaging.connectors import worker
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.record import Record
-from openmessaging.connectors.worker import Connect, member, run, table
+from openmessaging.connectors.worker import table
+from openmessaging.connectors.worker.intervals import DEFAULT_INTERVALS
 from openmessaging.errors import OMSRuntimeException, OMSUnsupportException
+from tests.waiting import until_async
 
-from .support import Collected, down, numbers, pipeline, reaches, refuse, stored, until, working
+from .support import QUICK, Collected, Connect, down, numbers, on, pipeline, reaches, refuse, stored, working
 
 COPYING = ["redis", "nats", "pulsar", "rocketmq"]
 WITH_STATE = ["embedded", "oms", "http", "kafka", *COPYING]
 KEEPING = [*WITH_STATE, "rabbitmq", "artemis"]
+# A heartbeat costs a real broker more, and it may hold back messages until a batch is acknowledged.
+INTERVALS = replace(QUICK, heartbeat=0.3, quiet=DEFAULT_INTERVALS.quiet)
+run = partial(worker.run, _intervals=INTERVALS)
 
 
 @pytest.fixture
-def name(monkeypatch):
-    monkeypatch.setattr(member, "HEARTBEAT", 0.3)
+def name():
     return f"p{uuid4().hex[:8]}"
 
 
-@pytest.mark.parametrize("url", [*KEEPING, "mosquitto"], indirect=True)
+@on(*KEEPING, "mosquitto")
 async def test_file_to_queue_to_file(url, name, tmp_path):
     rows = [{"n": n, "city": "Zürich"} for n in range(1_200)]
     (tmp_path / "in.jsonl").write_text("".join(f"{json.dumps(row)}\n" for row in rows))
@@ -37,7 +44,7 @@ async def test_file_to_queue_to_file(url, name, tmp_path):
     assert sorted(written, key=lambda row: row["n"]) == rows
 
 
-@pytest.mark.parametrize("url", KEEPING, indirect=True)
+@on(*KEEPING)
 async def test_a_failure_then_dead_letters_then_their_replay(url, name):
     parts = {"source": numbers(30), "sink": (sink := Collected(refuse(3)))}
     async with oms.connect(url) as mq:
@@ -51,13 +58,13 @@ async def test_a_failure_then_dead_letters_then_their_replay(url, name):
         assert list(dict.fromkeys(sink.data)) == [0, 1, 2, *range(4, 30), 3]
 
 
-@pytest.mark.parametrize("url", WITH_STATE, indirect=True)
+@on(*WITH_STATE)
 async def test_two_workers(url, name):
     sink = Collected()
-    async with oms.connect(url) as one, oms.connect(url) as other, working(one), working(other):
+    async with oms.connect(url) as one, oms.connect(url) as other, working(one, INTERVALS), working(other, INTERVALS):
         connect = Connect(one)
         await connect.apply(pipeline(name, source=numbers(100, keys=10, stays=True), sink=sink, tasks=2))
-        await until(lambda: len(set(sink.data)) == 100)
+        await until_async(lambda: len(set(sink.data)) == 100)
         await connect.pause(name)
         await reaches(connect, name, "PAUSED")
         assert (await connect.offsets(name)).source == {"n": 100}
@@ -65,17 +72,17 @@ async def test_two_workers(url, name):
     assert sorted(dict.fromkeys(sink.data), key=lambda n: n % 10) == sorted(range(100), key=lambda n: n % 10)
 
 
-@pytest.mark.parametrize("url", ["mosquitto"], indirect=True)
+@on("mosquitto")
 async def test_workers_need_another_system_for_state_where_nothing_is_read_twice(url, name):
     async with oms.connect(url) as mq, oms.connect("./state") as state:
         with pytest.raises(OMSUnsupportException, match="--state URL"):
             await Connect(mq).pipelines()
-        async with mq.create_pull_consumer(name) as consumer, working(mq, state=state):
+        async with mq.create_pull_consumer(name) as consumer, working(mq, INTERVALS, state=state):
             await Connect(mq, state=state).apply(pipeline(name, source=numbers(1)))
             assert (await consumer.receive(200)).body == b"0"
 
 
-@pytest.mark.parametrize("url", COPYING, indirect=True)
+@on(*COPYING)
 async def test_writers_compact_a_table_where_the_system_does_not(url, name, monkeypatch):
     monkeypatch.setattr(table, "COMPACT_AFTER", 2)
     async with oms.connect(url) as mq:
@@ -93,7 +100,7 @@ async def test_writers_compact_a_table_where_the_system_does_not(url, name, monk
         assert reader.values == {"old": b"kept", "n": b"late"}
 
 
-@pytest.mark.parametrize("url", ["redis"], indirect=True)
+@on("redis")
 async def test_a_copy_replaces_no_newer_value_and_the_queue_shrinks(url, name, monkeypatch):
     async def has_shrunk():
         return b"first" not in [each.body for each in await stored(mq, name)]
@@ -112,10 +119,10 @@ async def test_a_copy_replaces_no_newer_value_and_the_queue_shrinks(url, name, m
         await writer.compact()
         assert writer.values == {"n": b"newer"}
         await other.put({"n": b"newest"})
-        await until(has_shrunk)
+        await until_async(has_shrunk)
 
 
-@pytest.mark.parametrize("url", ["nats"], indirect=True)
+@on("nats")
 async def test_state_that_the_broker_has_deleted_is_an_error(url, name):
     async with oms.connect(url) as mq:
         await (writer := table.Table(mq, name)).put({"a": b"1"})
@@ -126,7 +133,7 @@ async def test_state_that_the_broker_has_deleted_is_an_error(url, name):
             await writer.put({"b": b"2"})
 
 
-@pytest.mark.parametrize("url", ["oms", "redis", "nats"], indirect=True)
+@on("oms", "redis", "nats")
 async def test_a_fetch_that_is_lost_changes_no_order(url, name, monkeypatch):
     receive = oms.PullConsumer.batch_receive
 
@@ -142,7 +149,7 @@ async def test_a_fetch_that_is_lost_changes_no_order(url, name, monkeypatch):
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("url", ["oms", "kafka", *COPYING], indirect=True)
+@on("oms", "kafka", *COPYING)
 async def test_a_long_outage_of_the_target_changes_no_order(url, name):
     def check(data):
         if 1_000 in data and not back.is_set():
@@ -151,11 +158,11 @@ async def test_a_long_outage_of_the_target_changes_no_order(url, name):
 
     back, sink = asyncio.Event(), Collected(check)
     async with oms.connect(url) as mq:
-        await run(mq, pipeline(name, source=numbers(2_000), sink={"type": sink, "batch": {"count": 100}}))
+        await worker.run(mq, pipeline(name, source=numbers(2_000), sink={"type": sink, "batch": {"count": 100}}))
     assert sink.data == list(range(2_000))
 
 
-@pytest.mark.parametrize("url", ["nats", "pulsar"], indirect=True)
+@on("nats", "pulsar")
 async def test_a_truncate_keeps_its_place_where_a_list_is_not_atomic(url, name):
     def source(context):
         before, after = ([Record(part, str(n % 7), operation="create") for n in range(40)] for part in (0, 2))

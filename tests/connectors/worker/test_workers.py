@@ -7,15 +7,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-import openmessaging as oms
 from openmessaging.connectors.record import Record
-from openmessaging.connectors.worker import Connect, Offsets, member
+from openmessaging.connectors.worker import Offsets, member
 from openmessaging.connectors.worker.assignment import assign, conflicts
 from openmessaging.connectors.worker.distributed import create_task
+from openmessaging.connectors.worker.intervals import DEFAULT_INTERVALS
 from openmessaging.connectors.worker.store import Store
 from openmessaging.errors import OMSRuntimeException
+from tests.waiting import until_async
 
-from .support import Collected, numbers, pipeline, reaches, refuse, stored, until, working
+from .support import QUICK, Collected, Connect, in_memory, numbers, pipeline, reaches, refuse, stored, working
 
 TASKS = st.sampled_from([f"p{n // 3}/sink-{n % 3}" for n in range(24)])
 
@@ -67,20 +68,20 @@ async def test_two_to_five_workers_share_tasks_and_none_runs_twice(timed):
             ) and active.total() == sum(shares)
 
         began, before = time.monotonic(), len(starts)
-        await until(is_settled)
+        await until_async(is_settled)
         if timed:
             print(f"{shares} after {time.monotonic() - began:.1f} s")
         return len(starts) - before
 
-    source.parallel = True
-    async with oms.connect("memory://") as mq, working(mq), AsyncExitStack() as workers:
+    source.parallel, intervals = True, DEFAULT_INTERVALS if timed else QUICK
+    async with in_memory() as mq, working(mq, intervals), AsyncExitStack() as workers:
         connect = Connect(mq)
         await connect.apply(pipeline(source=source, tasks=12))
         await settled(12)
         for shares in ((6, 6), (4, 4, 4), (3, 3, 3, 3)):
-            await workers.enter_async_context(working(mq))
+            await workers.enter_async_context(working(mq, intervals))
             assert await settled(*shares) == shares[0]
-        async with working(mq):
+        async with working(mq, intervals):
             assert await settled(2, 2, 2, 3, 3) == 2
             before = len(starts)
         await settled(3, 3, 3, 3)
@@ -100,17 +101,19 @@ async def test_an_evicted_worker_is_fenced(notices):
         yield Record("once", offset=1)
 
     given = pipeline(source=source)
-    async with oms.connect("memory://") as mq:
-        old = member.Member(mq, Store(mq), "old", assignable=True, clock=lambda: now if notices else 0.0)
-        new = member.Member(mq, Store(mq), "new", assignable=True, clock=lambda: now)
+    async with in_memory() as mq:
+        old = member.Member(
+            mq, Store(mq), "old", assignable=True, intervals=QUICK, clock=lambda: now if notices else 0.0
+        )
+        new = member.Member(mq, Store(mq), "new", assignable=True, intervals=QUICK, clock=lambda: now)
         zombie, successor = create_task(old, given, "source-0"), create_task(new, given, "source-0")
         await old.beat([[zombie]])
-        await until(lambda: polling)
+        await until_async(lambda: polling)
         for _ in range(3):
             assert not new.tasks
-            now += 0.6 * member.SESSION
+            now += 0.6 * QUICK.session
             await new.beat([[successor]])
-        await until(lambda: len(polling) == 2)
+        await until_async(lambda: len(polling) == 2)
         go.set()
         await successor.join()
         if notices:
@@ -122,15 +125,15 @@ async def test_an_evicted_worker_is_fenced(notices):
 
 
 async def test_upstream_a_worker_reads_what_was_applied_before_it_started_and_a_finished_source_stays_so():
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         connect, sink = Connect(mq), Collected()
         await connect.apply(pipeline(source=lambda context: iter([1]), sink=sink, tasks=2))
         for _ in range(2):
             assert (await connect.status("p")).state == "UNASSIGNED"
             async with working(mq):
-                await until(lambda: sink.data)
+                await until_async(lambda: sink.data)
                 await reaches(connect, "p", "RUNNING")
-                await until(
+                await until_async(
                     lambda: has_tasks(connect, {"source-0": "FINISHED", "sink-0": "RUNNING", "sink-1": "RUNNING"})
                 )
         assert len(await stored(mq, "p")) == 1
@@ -148,31 +151,31 @@ async def test_one_failed_task_restarts_and_apply_restarts_only_what_changed():
         yield [0, 1, 2]
         await asyncio.Event().wait()
 
-    async with oms.connect("memory://") as mq, working(mq):
+    async with in_memory() as mq, working(mq):
         connect, first = Connect(mq), pipeline(source=source, sinks={"good": good, "bad": bad})
         assert await connect.apply(first) is None
-        await until(lambda: good.data)
+        await until_async(lambda: good.data)
         status = await reaches(connect, "p", "FAILED")
         assert "bad number" in status.tasks[2].error
         assert status.lag["bad"] == 3
         bad.check = refuse()
         assert await connect.restart("p", only_failed=True) == ["bad-0"]
-        await until(lambda: bad.data == [0, 1, 2])
+        await until_async(lambda: bad.data == [0, 1, 2])
         assert await connect.apply(pipeline(**{**first.to_dict(), "sinks": {"new": "null"}})) == first
-        await until(lambda: has_tasks(connect, {"source-0": "RUNNING", "new-0": "RUNNING"}))
+        await until_async(lambda: has_tasks(connect, {"source-0": "RUNNING", "new-0": "RUNNING"}))
         await connect.delete("p")
         assert await connect.pipelines() == []
     assert starts == [1]
 
 
 async def test_offsets_are_read_set_and_reset():
-    async with oms.connect("memory://") as mq, working(mq):
+    async with in_memory() as mq, working(mq):
         await mq.resource_manager().create_queue("p", retention="keep")
         connect, sink = Connect(mq), Collected()
 
         async def writes(expected):
             await connect.resume("p")
-            await until(lambda: len(sink.data) >= len(expected))
+            await until_async(lambda: len(sink.data) >= len(expected))
             await connect.pause("p")
             await reaches(connect, "p", "PAUSED")
             assert sink.data == expected
@@ -195,7 +198,7 @@ async def test_upstream_errors_have_codes_and_reading_creates_nothing():
             await call
         return raised.value.code
 
-    async with oms.connect("memory://") as mq:
+    async with in_memory() as mq:
         connect, given = Connect(mq), pipeline(source=numbers(1), sink="null")
         assert (await connect.pipelines(), await connect.workers(), await connect.offsets(given)) == ([], [], Offsets())
         assert await connect.replay(given) == (0, 0)

@@ -13,7 +13,7 @@ from typing import Annotated
 import msgspec
 
 from openmessaging.connectors.builtin.postgres import setup
-from openmessaging.connectors.builtin.postgres.stream import Changes, follow
+from openmessaging.connectors.builtin.postgres.stream import CONFIRM_INTERVAL, Changes, follow
 from openmessaging.connectors.builtin.postgres.tables import (
     Table,
     connect,
@@ -33,6 +33,7 @@ log = logging.getLogger(__name__)
 
 def changes(
     context: Context,
+    _confirm_interval: float = CONFIRM_INTERVAL,
     *,
     url: str,
     password: Secret | None = None,
@@ -89,7 +90,7 @@ def changes(
         since = yield from take_snapshots(context, list(found), begin)
         with connect(database, replication=True) as replication:
             reader = Changes(cursor, found, since, committed or start, offset.get("changes", 0))
-            yield from follow(context, replication, slot, publication, reader)
+            yield from follow(context, replication, slot, publication, reader, _confirm_interval)
 
 
 def _slot_name(pipeline: str) -> str:

@@ -98,7 +98,9 @@ class Changes:
         return change_records(form, old, new, self.offset, timestamp)
 
 
-def follow(context: Context, replication: Any, slot: str, publication: str, changes: Changes) -> Iterator[Batch]:
+def follow(
+    context: Context, replication: Any, slot: str, publication: str, changes: Changes, confirm_interval: float
+) -> Iterator[Batch]:
     """Yield a slot's changes without end, and confirm those that are committed."""
     # psycopg2 adds the positions of keepalives to whatever it confirms. So it gets no timer of its own, and confirms
     # only when everything that it has read is committed.
@@ -122,7 +124,7 @@ def follow(context: Context, replication: Any, slot: str, publication: str, chan
                 yield from commit(context, STREAM, changes.offset)
                 raise
             yield batch
-            if time.monotonic() - confirmed_at >= CONFIRM_INTERVAL:
+            if time.monotonic() - confirmed_at >= confirm_interval:
                 yield from commit(context, STREAM, changes.offset)
                 replication.send_feedback(flush_lsn=changes.position[0], force=True)
                 check_published(changes.cursor, publication, changes.tables)

@@ -61,7 +61,7 @@ class SqlSink:
         self._auto_create, self._auto_evolve = auto_create, auto_evolve
         self._context = Context()
         self._targets: dict[TableName, Target] = {}
-        self._reflected_at = 0.0
+        self._reflected_at, self._reflect_interval = 0.0, REFLECT_INTERVAL
         self._drops_schema = "{table}" in table and "{schema}" not in table
         self._source_schemas: dict[TableName, str] = {}
         self._has_offsets = False
@@ -78,7 +78,7 @@ class SqlSink:
         if self._context.dry_run:
             return
         rows = [(self._table_of(record), _as_row(record)) for record in records]
-        if time.monotonic() - self._reflected_at >= REFLECT_INTERVAL:
+        if time.monotonic() - self._reflected_at >= self._reflect_interval:
             self._targets.clear()
             self._reflected_at = time.monotonic()
         was_cached = bool(self._targets)

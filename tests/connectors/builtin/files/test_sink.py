@@ -7,19 +7,20 @@ from decimal import Decimal
 from pathlib import Path
 from uuid import UUID
 
-import duckdb
-import pyarrow.parquet as pq
 import pytest
 
 from openmessaging.connectors.builtin.files import FileSink
-from openmessaging.connectors.builtin.files.avro import encode_avro
-from openmessaging.connectors.builtin.files.parquet import to_table
 from openmessaging.connectors.interface import ConnectException, Context
 from openmessaging.connectors.record import Field, FieldType, Record, Schema
 from openmessaging.connectors.testing import check_sink, check_source
 from openmessaging.demo import data
 from tests.connectors.builtin.files.reading import read
+from tests.connectors.lazy import LazyModule
 from tests.test_docs import ROOT, environment
+
+duckdb, pq = LazyModule("duckdb"), LazyModule("pyarrow.parquet")
+avro = LazyModule("openmessaging.connectors.builtin.files.avro")
+parquet = LazyModule("openmessaging.connectors.builtin.files.parquet")
 
 ROWS = [{"id": number, "name": f'é,"\n{number}'} for number in range(6)]
 
@@ -143,10 +144,13 @@ def test_flights_example(tmp_path):
 @pytest.mark.parametrize("value", [1.5, True, "1", 1 << 40])
 def test_avro_keeps_a_value_that_contradicts_its_schema(tmp_path, value):
     schema = Schema(FieldType.STRUCT, (Field("a", Schema(FieldType.INT32)),))
-    (tmp_path / "a.avro").write_bytes(encode_avro([(schema, [{"a": value}])], None))
+    (tmp_path / "a.avro").write_bytes(avro.encode_avro([(schema, [{"a": value}])], None))
     assert repr(read(tmp_path / "a.avro")) == repr([{"a": value}])
 
 
 def test_a_column_of_more_than_38_digits_takes_shorter_decimals():
     rows = [{"n": Decimal("0.33333333333333333333")}, {"n": Decimal(10**25)}]
-    assert to_table([(None, rows[:1]), (None, rows[1:])], to_table([(None, rows)]).schema).to_pylist() == rows
+    assert (
+        parquet.to_table([(None, rows[:1]), (None, rows[1:])], parquet.to_table([(None, rows)]).schema).to_pylist()
+        == rows
+    )

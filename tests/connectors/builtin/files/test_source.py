@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+import time
 from itertools import islice
 from types import SimpleNamespace
 
@@ -64,7 +65,7 @@ def test_a_corrected_line_continues_the_file(tmp_path):
 
 
 def test_a_finished_file_is_not_opened_again(tmp_path, monkeypatch):
-    monkeypatch.setattr(location, "_CLOCK_TICK", -1)
+    monkeypatch.setattr(location, "time", SimpleNamespace(time=lambda: time.time() + 3600))
     (tmp_path / "a.jsonl").write_text("1\n")
     read(tmp_path, context := Context())
     monkeypatch.delattr(location.Local, "open")

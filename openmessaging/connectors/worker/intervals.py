@@ -1,0 +1,28 @@
+"""How often a worker does things, and how long it waits."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from openmessaging.connectors.worker.queues import LEASE
+from openmessaging.model.settings import Backoff
+
+
+@dataclass(frozen=True)
+class Intervals:
+    """The intervals of a worker, in seconds. They are no option: all workers must agree, and only tests pass others."""
+
+    heartbeat: float = 1.0
+    session: float = 6.0
+    """Without a heartbeat for this long, a member is evicted by the others."""
+    poll: float = 1.0
+    """A sink's longest wait for messages. A fetch is not cancelled, because that could reorder its messages."""
+    quiet: float = 1.0
+    """Without a message for this long, a sink writes its last batch although more may come."""
+    renewal: float = LEASE / 10
+    """Between extensions of the leases that a sink holds."""
+    backoff: Backoff = field(default_factory=lambda: Backoff(initial=0.3, maximum=30.0, jitter=0.3))
+    """The waits after failures."""
+
+
+DEFAULT_INTERVALS = Intervals()
