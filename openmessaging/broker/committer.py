@@ -1,11 +1,11 @@
 """Group commit: all entries staged during one sync of the log share the next.
 
-A single caller becomes the *leader* and syncs on its own thread. Meanwhile others stage their entries and register
+A single caller becomes the *writer* and syncs on its own thread. Meanwhile others stage their entries and register
 callbacks; if any are waiting when the sync ends, the committer's thread takes over. One sync thus covers everything
 since the last, from threads and event loops alike.
 
-Ctrl-C or a signal handler may raise at any instruction. `commit` and `commit_soon` then pass leadership to the thread,
-so staged entries still become durable and no caller hangs.
+Ctrl-C or a signal handler may raise at any instruction. `commit` and `commit_soon` then leave the writing to the
+thread, so staged entries still become durable and no caller hangs.
 
 Next on a message's path: `openmessaging.storage.log` writes and syncs, then `Engine.set_durable` makes it visible.
 """
@@ -114,17 +114,17 @@ class Committer:
         self._on_durable = on_durable
         self._clock = clock
         self._sync = sync
-        self.leader: object | None = None
-        """Token of the current or next leader; None when idle."""
+        self.writer: object | None = None
+        """Token of the current or next writer; None when idle."""
         self._waiting: deque[tuple[int, Release]] = deque()
         self._waiting_for_sync: deque[tuple[int, Release]] = deque()
         self._recent_worst = 0.0
         self.answered = 0.0
         """Monotonic time at which the last flush finished."""
         self.observe: Callable[[float], object] | None = None
-        """Called by the leader with the duration of each flush, in seconds."""
+        """Called by the writer with the duration of each flush, in seconds."""
         self._turn: SimpleQueue[None] = SimpleQueue()
-        self._handed_over = False
+        self._woken = False
         self._stopping = False
         self._thread: threading.Thread | None = None
         self._thread_id = 0
@@ -154,25 +154,25 @@ class Committer:
             sync: wait for the disk in every flush mode.
             timeout: seconds to wait for the disk; negative: no limit. Not enforced if the disk stalls during this
                 thread's own write.
-            if_idle: do nothing and return None if there is a leader.
+            if_idle: do nothing and return None if there is a writer.
 
         Raises OMSRuntimeException 1501 when the disk failed, OMSTimeOutException 1410, and what `stage` raises.
         """
         turn = waiter = None
         try:
             with self._lock:
-                if if_idle and self.leader is not None:
+                if if_idle and self.writer is not None:
                     return None
                 staged = stage() if given is None else stage(given)
                 if staged is None:
                     return None
-                if self.leader is None and (timeout < 0 or self.idle_now(blocking=True) is not None):
-                    turn = self.leader = object()
+                if self.writer is None and (timeout < 0 or self.idle_now(blocking=True) is not None):
+                    turn = self.writer = object()
                 else:
                     waiter = Waiter()
                     self.wait_locked(self._storage.max_index(), waiter, sync=sync)
             if waiter is None:
-                self._lead(sync=sync)
+                self._write(sync=sync)
             else:
                 self._wait(waiter, timeout)
         except OMSRuntimeException:
@@ -193,7 +193,7 @@ class Committer:
             stage: returns whether there is something to wait for.
             release: called later, from any thread, unless this returned True or raised.
             write_only: write without syncing.
-            here: whether the caller may write, and wait for the disk, if there is no leader.
+            here: whether the caller may write, and wait for the disk, if there is no writer.
 
         Returns whether it is durable already. Raises as `commit`.
         """
@@ -202,12 +202,12 @@ class Committer:
             with self._lock:
                 if not stage():
                     return True
-                if here and self.leader is None:
-                    turn = self.leader = object()
+                if here and self.writer is None:
+                    turn = self.writer = object()
                 else:
                     self.wait_locked(self._storage.max_index(), release)
                     return False
-            self._lead(write_only=write_only)
+            self._write(write_only=write_only)
         except OMSRuntimeException:
             raise
         except BaseException:
@@ -220,7 +220,7 @@ class Committer:
 
         An event loop needs a fast disk. A `blocking` caller, which has a timeout, needs one that has just answered.
         """
-        if self.leader is not None or self.failure is not None:
+        if self.writer is not None or self.failure is not None:
             return None
         now = self._clock.monotonic()
         if blocking:
@@ -237,8 +237,8 @@ class Committer:
         self._recent_worst = took if took > worst else worst
 
     def wait_locked(self, index: int, release: Release, *, sync: bool = False) -> None:
-        """Register a callback for an index and ensure there is a leader; `sync` forces a sync in every flush mode."""
-        if self.leader is None:
+        """Register a callback for an index and ensure there is a writer; `sync` forces a sync in every flush mode."""
+        if self.writer is None:
             self._wake_writer()
         (self._waiting_for_sync if sync else self._waiting).append((index, release))
 
@@ -248,19 +248,19 @@ class Committer:
             self._nested += 1
             while waiter.waiting:
                 self._turn.get()
-                self._lead_if_handed_over()
+                self._write_if_woken()
             self._nested -= 1
         waiter.wait(timeout)
 
     def _leave(self, turn: object | None) -> None:
-        """After an interrupted call, pass its staged entries and its waiters to another leader."""
+        """After an interrupted call, pass its staged entries and its waiters to another writer."""
         with self._lock:
-            if self.leader is turn:
-                self.leader = None
+            if self.writer is turn:
+                self.writer = None
             self.wait_locked(self._storage.max_index(), _nothing)
 
-    def _lead(self, *, sync: bool = False, write_only: bool = False) -> None:
-        """Flush the log, release the waiters that the flush covers, and pass leadership on if others remain.
+    def _write(self, *, sync: bool = False, write_only: bool = False) -> None:
+        """Flush the log, release the waiters that the flush covers, and wake the next writer if others remain.
 
         Only `fast_path.py` also flushes. Unless `write_only`, this syncs if the flush mode, a waiter or `sync` asks.
         Raises OMSRuntimeException 1501 if the disk failed; every waiter gets the same error.
@@ -279,7 +279,7 @@ class Committer:
             if enough:
                 self._on_durable(index)
             if not waiting and not for_sync and not self._nested:
-                self.leader = None
+                self.writer = None
                 return
             if threading.get_ident() != self._thread_id:  # release waiters only where no signal can interrupt
                 self._wake_writer()
@@ -292,7 +292,7 @@ class Committer:
             if waiting or for_sync:
                 self._wake_writer()
             else:
-                self.leader = None
+                self.writer = None
         self._release_waiters(ready)
 
     def fail(self, failure: OMSRuntimeException) -> None:
@@ -302,14 +302,14 @@ class Committer:
             failed = [*self._waiting, *self._waiting_for_sync]
             self._waiting.clear()
             self._waiting_for_sync.clear()
-            self.leader = None
+            self.writer = None
         for _, release in failed:
             release(failure)
         if self._nested:
             self._turn.put(None)
 
     def write_back(self) -> None:
-        """Sync written data concurrently with the leader. On error the leader's own flush fails too, and later callers
+        """Sync written data concurrently with the writer. On error the writer's own flush fails too, and later callers
         find it in `failure`."""
         try:
             self._storage.write_back()
@@ -344,11 +344,11 @@ class Committer:
             thread.join()
 
     def _wake_writer(self) -> None:
-        """Make the committer's thread the leader. Called under the lock; idempotent."""
+        """Make the committer's thread the writer. Called under the lock; idempotent."""
         if self._thread is None:
             run_uninterrupted(self._start)
-        self._handed_over = True
-        self.leader = self._thread
+        self._woken = True
+        self.writer = self._thread
         self._turn.put(None)
 
     def _start(self) -> None:
@@ -359,20 +359,20 @@ class Committer:
         self._thread_id = threading.get_ident()
         while True:
             self._turn.get()
-            if not self._lead_if_handed_over() and self._stopping:
+            if not self._write_if_woken() and self._stopping:
                 return
 
-    def _lead_if_handed_over(self) -> bool:
+    def _write_if_woken(self) -> bool:
         with self._lock:
-            lead, self._handed_over = self._handed_over, False
-        if lead:
+            woken, self._woken = self._woken, False
+        if woken:
             try:
-                self._lead()
+                self._write()
             except OMSRuntimeException:  # all waiters were notified
                 pass
             except BaseException as cause:  # no memory, for example
                 self.fail(_unexpected(cause))
-        return lead
+        return woken
 
 
 def _nothing(_: OMSRuntimeException | None) -> None:

@@ -81,7 +81,8 @@ class Engine(State):
         self._random = random.random
 
     def snapshot(self) -> bytes:
-        """The hard state; equal states give equal bytes. Write it only when the log is durable up to here."""
+        """The hard state; equal states give equal bytes. Write it only when the log is durable up to here, and after
+        `snapshot.check`. Raises OMSRuntimeException 1501."""
         return snapshot.dump(self)
 
     def restore(self, state: bytes) -> None:
@@ -442,7 +443,8 @@ class Engine(State):
         if lease is not None:
             text = f"the receipt (lease {lease_id}) belongs to group {lease.group.name}"
             step = "Acknowledge with the consumer that received the message"
-        elif lease_id < self.next_lease_id:
+            return error(1418, text, next_step=step, field="receipt", kind=ErrorKind.BAD_ARGUMENT)
+        if lease_id < self.next_lease_id:
             text = f"the receipt (lease {lease_id}) has expired, or its messages are settled or given back already"
             step = "Handle the message when it comes again, or ask for a longer invisible time"
             return error(1418, text, next_step=step, field="receipt")

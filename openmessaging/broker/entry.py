@@ -6,13 +6,15 @@
 Integers are big-endian. A plain send has no operations: one fixed header, one placement, the producer's bytes as they
 came. A batch whose base offset is below the partition's end is a copy made when a segment was reclaimed: it moves the
 stored bytes and changes nothing else. Times and ids that matter are in the entry, so a replay needs no clock.
+
+Operations are read back before they are logged, see `openmessaging.storage.readable`.
 """
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, get_type_hints
 
 import msgspec
 
@@ -20,6 +22,9 @@ from openmessaging.broker import ranges
 from openmessaging.broker.timers.timetable import Schedule
 from openmessaging.model.batch import Batch, damaged, is_whole, parse_header
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.routing import Route
+from openmessaging.model.spi import GroupConfig, OutgoingBatch, QueueConfig
+from openmessaging.storage.readable import Format, Note, Settings, log_once
 
 HEAD = struct.Struct(">BHIq")
 PLACE = struct.Struct(">IQqI")
@@ -496,13 +501,29 @@ class Entry(msgspec.Struct, gc=False):
         return found
 
 
-_encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(list[AnyOperation | ClusterOperation]).decode
+DIRECTIONS = {name: get_type_hints(OutgoingBatch)[name] for name in OutgoingBatch.__struct_fields__[3:]}
+"""The fields of `Prepare.directions`, with their types."""
+SETTINGS: Settings = {
+    CreateQueue: ("config", QueueConfig),
+    UpdateQueue: ("config", QueueConfig),
+    CreateGroup: ("config", GroupConfig),
+    UpdateGroup: ("config", GroupConfig),
+    CreateRoute: ("definition", Route),
+    Prepare: ("directions", msgspec.defstruct("Directions", [(*field, None) for field in DIRECTIONS.items()])),
+}
+"""What each `dict[str, Any]` of an operation holds."""
+_OPERATIONS = Format(list[AnyOperation | ClusterOperation], SETTINGS)
 
 
 def encode(entry: Entry) -> tuple[list[bytes], list[tuple[int, int]]]:
-    """The body as parts, and (start, size) of each batch's bytes in it."""
-    operations = _encode(entry.operations) if entry.operations else b""
+    """The body as parts, and (start, size) of each batch's bytes in it.
+
+    The entry's operations are replaced by those read back from the body, so that the writer applies what a replay will.
+    Raises OMSRuntimeException 1418 for a value that would not be read back as it is.
+    """
+    operations = b""
+    if entry.operations:
+        operations, entry.operations = _OPERATIONS.encode([*entry.operations])
     parts = [HEAD.pack(FORMAT, len(entry.placed), len(operations), entry.now_ms)]
     if operations:
         parts.append(operations)
@@ -524,15 +545,15 @@ def encode(entry: Entry) -> tuple[list[bytes], list[tuple[int, int]]]:
 
 
 def encode_before(now_ms: int, partition_id: int, base_offset: int, operations: Sequence[AnyOperation]) -> bytes:
-    """The prefix that `encode` writes before the batch of a single-batch entry."""
+    """The prefix that `encode` writes before the batch of a single-batch entry. Raises as `encode`."""
     if not operations:
         return PLAIN.pack(FORMAT, 1, 0, now_ms, partition_id, base_offset, now_ms, 0)
-    encoded = _encode(operations)
+    encoded, _ = _OPERATIONS.encode([*operations])
     return HEAD.pack(FORMAT, 1, len(encoded), now_ms) + encoded + PLACE.pack(partition_id, base_offset, now_ms, 0)
 
 
-def decode(body: bytes) -> tuple[Entry, list[tuple[int, int]]]:
-    """The entry of a body, and (start, size) of each batch's bytes in it.
+def decode(body: bytes, note: Note = log_once) -> tuple[Entry, list[tuple[int, int]]]:
+    """The entry of a body, and (start, size) of each batch's bytes in it. `note` is told of converted values.
 
     Raises OMSRuntimeException 1101 for a newer format, 1501 for bytes that are no entry.
     """
@@ -545,7 +566,7 @@ def decode(body: bytes) -> tuple[Entry, list[tuple[int, int]]]:
     if at > len(body):
         raise damaged("the entry's operations do not fit")
     try:
-        operations = _decode(memoryview(body)[HEAD.size : at]) if operations_bytes else []
+        operations = _OPERATIONS.decode(memoryview(body)[HEAD.size : at], note) if operations_bytes else []
     except msgspec.DecodeError as cause:
         raise damaged(f"the entry's operations cannot be read: {cause}") from cause
     placed: list[Placed] = []
@@ -567,9 +588,12 @@ def decode(body: bytes) -> tuple[Entry, list[tuple[int, int]]]:
 def damaged_batches(body: bytes) -> list[Placed]:
     """The batches of a corrupt entry that fail their own CRC. Empty if the damage is elsewhere, in which case nothing
     in the entry can be trusted."""
+    converted: list[str] = []
     try:
-        entry, spans = decode(body)
+        entry, spans = decode(body, converted.append)
     except OMSRuntimeException:
+        return []
+    if converted:  # here a wrong type may be part of the damage
         return []
     return [
         placed

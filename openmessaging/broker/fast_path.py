@@ -4,6 +4,8 @@ After each wait for the disk or the network the CPU's caches are cold, so a send
 one function therefore does what `Runner.send` does through the engine, the committer and the log, and changes their
 private fields itself. `tests/broker/test_fast_path.py` proves that both leave the same bytes, state and answers; a
 change to either needs the same change to the other.
+
+This file is frozen: no new feature is added to it, and nothing new gets a path of its own. Use `Runner.submit`.
 """
 
 from __future__ import annotations
@@ -112,7 +114,7 @@ class FastPath:
                 staged = 1
                 if start != position:  # acknowledgements, for example, that were waiting for a write
                     data, staged = b"".join(group.buffers), len(group.buffers)
-                turn = committer.leader = data
+                turn = committer.writer = data
 
             # 4. Write it.
             in_file = start - group.segment.base_position + SEGMENT_HEADER_BYTES
@@ -147,7 +149,7 @@ class FastPath:
                 if committer._waiting or committer._waiting_for_sync or committer._nested:
                     committer._wake_writer()
                 else:
-                    committer.leader = None
+                    committer.writer = None
         except OMSRuntimeException:
             raise
         except BaseException:  # Ctrl-C, for example: the committer's thread writes what is staged

@@ -17,6 +17,7 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING
 
+from openmessaging.broker import snapshot
 from openmessaging.broker.applier import Applier
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import HEAD, Entry, Reclaim, SetBack, SkipLeases, decode
@@ -237,9 +238,10 @@ class ReplicatedStore:
         if index == self._snapshot_index or not self._has_replayed():
             return
         applier.repair()
+        state = snapshot.check(engine.snapshot())
         applier.indexes.sync()
         engine.timers.save(engine.timers.capture(index))
-        self._snapshots.save(index, engine.snapshot())
+        self._snapshots.save(index, state)
         self._snapshot_index, self._bytes_since_snapshot = index, 0
 
     def _has_replayed(self) -> bool:

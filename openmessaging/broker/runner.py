@@ -217,8 +217,8 @@ class Runner:
     @property
     def current_flush(self) -> object | None:
         """A value that differs for each flush of the log; None while none runs."""
-        leader = self._committer.leader
-        return None if leader is None else (leader, self._committer.answered)
+        writer = self._committer.writer
+        return None if writer is None else (writer, self._committer.answered)
 
     def observe_flushes(self, observe: Callable[[float], object]) -> None:
         """Report the duration of each flush, in seconds."""
@@ -313,7 +313,10 @@ class Runner:
         self.engine.apply(operations, index)
 
     def stage_locked(self, entry: Entry, *, reserved: bool = True) -> int:
-        """Append a decided entry to the log and apply it; returns its index."""
+        """Append a decided entry to the log and apply it; returns its index.
+
+        Raises OMSRuntimeException 1418, with nothing changed, for a value that could not be read back from the log.
+        """
         if self.closed:
             raise self.closed
         if self._committer.failure is not None:
@@ -515,6 +518,7 @@ class Runner:
                 lease is None
                 or offsets is None
                 or len(offsets) != 1
+                or offsets[0].__class__ is not int  # it would spoil the entry of the others
                 or lease.group.id != group_id
                 or not lease.left[0] <= offsets[0] < lease.left[1]
             ):
@@ -526,7 +530,7 @@ class Runner:
                 raise self.closed
             pending = self._acks.get(lease_id)
             if pending is None:
-                self._acks[lease_id] = [offsets[0]]
+                self._acks[lease.id] = [offsets[0]]
             else:
                 pending.append(offsets[0])
             if not self._dirty:

@@ -17,6 +17,7 @@ from openmessaging.broker.state import State
 from openmessaging.broker.timers.timetable import Schedule
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.model.spi import GroupConfig
+from openmessaging.storage.readable import Format, Note, log_once
 
 FORMAT = 1
 
@@ -106,26 +107,47 @@ class _State(msgspec.Struct, array_like=True, gc=False):
     routes: list[route.Dumped] = []
 
 
+_STATE = Format(_State)
+
+
 def dump(state: State) -> bytes:
-    """The hard state of a broker as bytes."""
+    """The hard state of a broker as bytes; `check` them before they are stored. Raises OMSRuntimeException 1501."""
+    try:
+        return bytes((FORMAT,)) + msgspec.msgpack.encode(_dump(state))
+    except (TypeError, ValueError, OverflowError) as cause:
+        raise _unreadable(cause) from cause
+
+
+def check(data: bytes) -> bytes:
+    """Return what `dump` wrote once it has been loaded again, so that no unreadable snapshot replaces a good one or
+    lets the log be trimmed. Needs no lock. Raises OMSRuntimeException 1501."""
+    try:
+        _load(State(), _STATE.decode_strictly(memoryview(data)[1:]))
+    except Exception as cause:
+        raise _unreadable(cause) from cause
+    return data
+
+
+def _unreadable(cause: Exception) -> OMSRuntimeException:
+    text = f"a snapshot was not written, because it could not be read back: {cause!r}"
+    step = "Nothing is lost, but the log grows until the store is opened again. Please report this as a bug"
+    return OMSRuntimeException(1501, text, next_step=step, kind=ErrorKind.INTERNAL)
+
+
+def _dump(state: State) -> _State:
     queues = sorted(state.queues.values(), key=lambda queue: queue.id)
     leases = sorted(state.leases.values(), key=lambda lease: lease.id)
     compacted = [partition for _, partition in sorted(state.partitions.items()) if partition.generation]
-    return bytes((FORMAT,)) + msgspec.msgpack.encode(
-        _State(
-            (state.next_queue_id, state.next_partition_id, state.next_group_id, state.next_lease_id),
-            sorted(state.namespaces),
-            [_dump_queue(queue) for queue in queues],
-            [
-                _Lease(x.id, x.group.id, x.cursor.partition.id, x.attempt, x.deadline_ms, x.left, x.remote)
-                for x in leases
-            ],
-            _dump_time(state, queues),
-            _dump_transactions(state),
-            [_Compaction(x.id, x.generation, x.compacted, x.holes, x.first_index) for x in compacted],
-            [copy for _, copy in sorted(state.copies.items())],
-            route.dump(state.routes),
-        )
+    return _State(
+        (state.next_queue_id, state.next_partition_id, state.next_group_id, state.next_lease_id),
+        sorted(state.namespaces),
+        [_dump_queue(queue) for queue in queues],
+        [_Lease(x.id, x.group.id, x.cursor.partition.id, x.attempt, x.deadline_ms, x.left, x.remote) for x in leases],
+        _dump_time(state, queues),
+        _dump_transactions(state),
+        [_Compaction(x.id, x.generation, x.compacted, x.holes, x.first_index) for x in compacted],
+        [copy for _, copy in sorted(state.copies.items())],
+        route.dump(state.routes),
     )
 
 
@@ -195,19 +217,24 @@ def _dump_group(group: Group) -> _Group:
     return _Group(group.id, group.name, msgspec.to_builtins(group.config), cursors)
 
 
-def load(state: State, data: bytes) -> None:
-    """Replace a state by one that `dump` wrote; everything in it counts as durable.
+def load(state: State, data: bytes, note: Note = log_once) -> None:
+    """Replace a state by one that `dump` wrote; everything in it counts as durable. `note` is told of converted
+    values.
 
     Raises OMSRuntimeException 1101 for a newer format, 1501 for damaged bytes; the state is then unchanged.
     """
     if data and data[0] > FORMAT:
         raise OMSRuntimeException(1101, f"snapshot format {data[0]} is not known", next_step="Upgrade openmessaging")
     try:
-        stored = msgspec.msgpack.decode(memoryview(data)[1:], type=_State)
+        stored = _STATE.decode(memoryview(data)[1:], note)
     except msgspec.DecodeError as cause:
         raise OMSRuntimeException(
             1501, f"damaged snapshot: {cause}", next_step="Run `oms store verify`", kind=ErrorKind.DAMAGED
         ) from cause
+    _load(state, stored)
+
+
+def _load(state: State, stored: _State) -> None:
     state.clear()
     state.next_queue_id, state.next_partition_id, state.next_group_id, state.next_lease_id = stored.counters
     state.namespaces = set(stored.namespaces)

@@ -12,6 +12,7 @@ import msgspec
 
 from openmessaging.broker import entry as log_entry
 from openmessaging.broker.entry import damaged_batches
+from openmessaging.broker.maintenance.verify import verify as verify_store
 from openmessaging.cli.failure import FAILED
 from openmessaging.cli.line import body_of
 from openmessaging.cli.options import json_option
@@ -19,10 +20,11 @@ from openmessaging.cli.output import as_text, as_time, escape_controls, print_fi
 from openmessaging.model.batch import OWN_IDS
 from openmessaging.model.batch import decode as decode_batch
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.storage import inspect, repair
+from openmessaging.storage import inspect
 from openmessaging.storage.inspect import DumpEntry
 from openmessaging.storage.interface import EntryKind
 from openmessaging.storage.lock import StoreLock
+from openmessaging.storage.repair import repair as repair_entries
 from openmessaging.system.disk import SystemDisk
 
 
@@ -30,7 +32,7 @@ from openmessaging.system.disk import SystemDisk
 def command() -> None:
     """Inspect, verify and repair the files of a store.
 
-    The store may be damaged or in use. Only `mend` changes anything.
+    The store may be damaged or in use. Only `repair` changes anything.
     """
 
 
@@ -67,10 +69,10 @@ def info(directory: str, as_json: bool) -> None:
 def verify(ctx: click.Context, directory: str, as_json: bool) -> None:
     """Check every entry, snapshot and index of the store in DIRECTORY. The exit code is 1 when damage is found.
 
-    Damage concerns data whose send has returned. Traces of a crash, and files that are rebuilt from the log when the
-    store is opened, are mentioned but are no damage.
+    Entries are decoded and replayed as when the store is opened. Damage concerns data whose send has returned. Traces
+    of a crash, files that are rebuilt from the log, and values that are converted are mentioned but are no damage.
     """
-    report = inspect.verify(directory)
+    report = verify_store(directory)
     if as_json:
         print_json({"whole": report.whole, **_parts(report)})
     else:
@@ -102,15 +104,15 @@ def dump(ctx: click.Context, directory: str, as_json: bool) -> None:
         else:
             for line in entry.lines():
                 print(line)
-    if unreadable and not inspect.verify(directory).whole:  # a torn tail is no damage
+    if unreadable and not verify_store(directory).whole:  # a torn tail is no damage
         ctx.exit(FAILED)
 
 
-@command.command("mend")
+@command.command("repair")
 @click.argument("directory")
 @json_option
 @click.pass_context
-def mend(ctx: click.Context, directory: str, as_json: bool) -> None:
+def repair(ctx: click.Context, directory: str, as_json: bool) -> None:
     """Remove damaged messages from the store in DIRECTORY, and print which. No process may have it open. Copy the
     directory first, or restore a backup instead if you have one.
 
@@ -121,7 +123,8 @@ def mend(ctx: click.Context, directory: str, as_json: bool) -> None:
         describe(item, names)
     lock = StoreLock.acquire(directory)
     try:
-        repaired, left = repair.mend(directory, SystemDisk(), damaged_batches)
+        repaired, left = repair_entries(directory, SystemDisk(), damaged_batches)
+        left = left or [finding for finding in verify_store(directory).findings if finding.acknowledged]
     finally:
         lock.release()
     lost = [
@@ -142,13 +145,18 @@ def mend(ctx: click.Context, directory: str, as_json: bool) -> None:
         for each in lost:
             print("left out: {messages} of {queue}, partition {partition}, from offset {offset}".format(**each))
         for finding in left:
-            print(f"DAMAGE: {finding.path}, position {finding.position}, index {finding.index}: {finding.what}")
+            print(finding_line(finding))
         total = sum(placed.count for _, batches in repaired for placed in batches)
         print(f"{total:,} message{'' if total == 1 else 's'} left out")
         if left:
             print(f"{len(left)} place{'' if len(left) == 1 else 's'} stay damaged: restore a backup")
     if left:
         ctx.exit(FAILED)
+
+
+command.add_command(
+    click.Command("mend", callback=repair.callback, params=repair.params, help=repair.help, hidden=True)
+)
 
 
 def finding_line(finding: inspect.Finding) -> str:

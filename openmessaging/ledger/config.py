@@ -8,8 +8,11 @@ import msgspec
 
 from openmessaging.ledger.raft import Membership
 from openmessaging.model.errors import error
+from openmessaging.storage.readable import Format
 
 ELECTION_TIMEOUT = 0.6
+MEMBERSHIP = Format(Membership)
+"""The body of a membership entry."""
 
 
 class ClusterConfig(msgspec.Struct, frozen=True):
@@ -30,6 +33,7 @@ class ClusterConfig(msgspec.Struct, frozen=True):
         for node, address in self.peers.items():
             check_id(node)
             split_address(address)
+        check_stored(self.name, self.details)
         if not self.election_timeout > 0:
             step = f"Give it in seconds; the default is {ELECTION_TIMEOUT}"
             raise error(1418, f"the election timeout {self.election_timeout} is not positive", next_step=step)
@@ -38,6 +42,16 @@ class ClusterConfig(msgspec.Struct, frozen=True):
         """The founding members."""
         addresses = {node: {**self.details.get(node, {}), "peer": peer} for node, peer in self.peers.items()}
         return Membership(tuple(sorted(self.peers)), (), addresses)
+
+
+class _Stored(msgspec.Struct):
+    name: str
+    details: dict[str, dict[str, str]]
+
+
+def check_stored(name: str, details: Mapping[str, Mapping[str, str]]) -> None:
+    """Raise OMSRuntimeException 1418 unless a name and the members' details can be stored, before Raft acts on them."""
+    Format(_Stored).encode(_Stored(name, {node: dict(each) for node, each in details.items()}))
 
 
 def check_id(node: str) -> None:

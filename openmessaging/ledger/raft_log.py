@@ -7,8 +7,7 @@ import struct
 import threading
 from functools import lru_cache
 
-import msgspec
-
+from openmessaging.ledger.config import MEMBERSHIP
 from openmessaging.ledger.raft import Membership
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.storage.interface import EntryBatch, EntryKind
@@ -25,7 +24,7 @@ LARGE_ENTRY_BYTES = 8 << 20
 @lru_cache(maxsize=16)
 def decode_membership(body: bytes) -> Membership:
     """The membership in the body of a membership entry."""
-    return msgspec.msgpack.decode(body, type=Membership)
+    return MEMBERSHIP.decode(body)
 
 
 def snapshot_index(disk: Disk, directory: str) -> int:
@@ -146,7 +145,7 @@ class RaftLog:
             if membership is None:
                 self.log.append_control(EntryKind.TERM_START, term)
             else:
-                self.log.append_control(EntryKind.MEMBERSHIP, term, msgspec.msgpack.encode(membership))
+                self.log.append_control(EntryKind.MEMBERSHIP, term, MEMBERSHIP.encode(membership)[0])
         except OMSRuntimeException as failure:
             if not self.note_full(failure):
                 self.failure = failure

@@ -5,9 +5,9 @@ from __future__ import annotations
 from contextlib import closing
 from random import Random
 
-import msgspec
 from msgspec.structs import replace
 
+from openmessaging.ledger.config import MEMBERSHIP
 from openmessaging.ledger.membership_file import read_member, write_member
 from openmessaging.ledger.raft import Membership, Vote
 from openmessaging.ledger.raft_log import decode_membership, snapshot_index
@@ -41,7 +41,7 @@ def recover(disk: Disk, directory: str, random: Random) -> None:
             alone = Membership((node,), (), {node: known.get(node, {})})
             # The id first: with the old one, this entry could reach the old members and overwrite what they committed.
             write_member(disk, directory, replace(member, cluster_id=random.randrange(1, 2**63), vote=Vote(term, node)))
-            log.append_control(EntryKind.MEMBERSHIP, term, msgspec.msgpack.encode(alone))
+            log.append_control(EntryKind.MEMBERSHIP, term, MEMBERSHIP.encode(alone)[0])
             log.flush()
     except OSError as failure:
         raise failed(f"cannot recover {directory}", failure) from failure

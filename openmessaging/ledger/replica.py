@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from openmessaging.ledger import messages
 from openmessaging.ledger.catch_up import SnapshotReceiver, SnapshotSender
-from openmessaging.ledger.config import ClusterConfig, check_id, split_address
+from openmessaging.ledger.config import ClusterConfig, check_id, check_stored, split_address
 from openmessaging.ledger.leader_storage import LeaderStorage
 from openmessaging.ledger.membership_file import REFILL, Member, resume_member, write_member
 from openmessaging.ledger.messages import Damaged, Envelope, OtherCluster, SnapshotOffer, SnapshotPiece, SnapshotReply
@@ -540,6 +540,7 @@ class Replica:
         """Add a node as a learner and wait until it has caught up and votes, or change a member's addresses."""
         check_id(node)
         split_address(address)
+        check_stored(node, {node: details or {}})
         core, addresses, deadline = self.core, {**(details or {}), "peer": address}, self._now() + timeout
 
         def change(now: float) -> None:

@@ -216,7 +216,7 @@ def _check_entries(file: File, path: str, before: Part, part: Part) -> None:
         raise error(
             1501,
             text + kept,
-            next_step="Skip the damaged messages: oms store mend; earlier backups are as they were",
+            next_step="Skip the damaged messages: oms store repair; earlier backups are as they were",
             kind=ErrorKind.DAMAGED,
         )
 

@@ -9,6 +9,7 @@ import google_crc32c
 import msgspec
 
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
+from openmessaging.storage.readable import Format
 from openmessaging.system.disk import Disk
 
 Record = TypeVar("Record", bound=msgspec.Struct)
@@ -42,8 +43,11 @@ def replace_whole(disk: Disk, path: str, parts: list[bytes]) -> None:
 
 
 def write_record(disk: Disk, path: str, record: msgspec.Struct) -> None:
-    """Store a struct as a CRC-32C followed by MessagePack, atomically and durably. Raises OSError."""
-    data = msgspec.msgpack.encode(record)
+    """Store a struct as a CRC-32C followed by MessagePack, atomically and durably.
+
+    Raises OSError; OMSRuntimeException 1418 for a record that could not be read back.
+    """
+    data, _ = Format(type(record)).encode(record)
     replace_whole(disk, path, [google_crc32c.value(data).to_bytes(4, "big"), data])
 
 
@@ -62,7 +66,7 @@ def read_record(disk: Disk, path: str, kind: type[Record]) -> Record | None:
             1501, f"the store is damaged: {path}: its CRC does not match", next_step=step, kind=ErrorKind.DAMAGED
         )
     try:
-        return msgspec.msgpack.decode(data[4:], type=kind)
+        return Format(kind).decode(data[4:])
     except msgspec.DecodeError as failure:
         step = "Open the store with the release that wrote it, or a newer one"
         raise error(1101, f"{path} has an unknown format: {failure}", next_step=step) from failure

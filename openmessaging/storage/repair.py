@@ -29,7 +29,9 @@ Explain = Callable[[bytes], list[Part]]
 """Returns the damaged parts of an entry's body; empty if the rest cannot be trusted."""
 
 
-def mend(directory: str, disk: Disk, explain: Explain[Part]) -> tuple[list[tuple[Finding, list[Part]]], list[Finding]]:
+def repair(
+    directory: str, disk: Disk, explain: Explain[Part]
+) -> tuple[list[tuple[Finding, list[Part]]], list[Finding]]:
     """Rewrite the CRC of partly damaged entries. The store must not be in use.
 
     Returns the repaired entries with their damaged parts, and the findings that cannot be repaired. Raises

@@ -161,7 +161,7 @@ def test_nack_by_backoff_by_delay_and_to_the_end(leased):
 
 def test_released_messages_come_back_as_if_never_given(leased):
     broker, group, lease = leased
-    assert broker.release(group, lease.lease_id, [7]).operations == (Retry(lease.lease_id, [(7, 8)], 0, counted=False),)
+    assert broker.release(group, lease.lease_id, [7]).operations == [Retry(lease.lease_id, [(7, 8)], 0, counted=False)]
     (again,) = broker.receive(group)
     assert (again.start, again.end, again.attempt) == (7, 8, 1)
 
@@ -169,7 +169,7 @@ def test_released_messages_come_back_as_if_never_given(leased):
 def test_extend(leased):
     broker, group, lease = leased
     entry = broker.do(broker.engine.decide_extend(broker.now, group.id, lease.lease_id, 60.0))
-    assert entry.operations == (Extend(lease.lease_id, broker.now + 60_000),)
+    assert entry.operations == [Extend(lease.lease_id, broker.now + 60_000)]
     assert broker.engine.next_deadline() == broker.now + 60_000
     broker.now = lease.deadline_ms
     assert broker.tick() is None

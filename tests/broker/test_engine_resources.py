@@ -148,7 +148,7 @@ def test_update_group():
     group = broker.join(order="key")
     engine = broker.engine
     entry = broker.do(engine.decide_update_group(0, QUEUE, "g", {"invisible_time": 3.0}))
-    assert entry.operations == (UpdateGroup(group.id, {"invisible_time": 3.0}),)
+    assert entry.operations == [UpdateGroup(group.id, {"invisible_time": 3.0})]
     assert (group.config.invisible_time, group.config.order) == (3.0, "key")
     for bad in ({"order": "none"}, {"invisible_time": "long"}, {"invisible_time": 0}, {"order": "other"}):
         assert code_of(engine.decide_update_group, 0, QUEUE, "g", bad) == 1418

@@ -1,3 +1,6 @@
+import typing
+
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -12,10 +15,11 @@ from tests.broker.harness import code_of
 
 SMALL = st.integers(0, 1 << 40)
 SPANS = st.none() | st.lists(st.tuples(SMALL, SMALL), max_size=3)
-CONFIG = st.dictionaries(st.text(max_size=5), st.integers(-5, 5) | st.text(max_size=5) | st.booleans(), max_size=3)
+QUEUE = st.fixed_dictionaries({}, optional={"retention_age": SMALL, "filter": st.text(), "compact": st.booleans()})
+GROUP = st.dictionaries(st.text(max_size=4), st.integers(-5, 5) | st.text(max_size=5) | st.booleans(), max_size=3)
 OPERATION = st.one_of(
-    st.builds(ops.CreateQueue, st.text(max_size=9), SMALL, SMALL, SMALL, CONFIG),
-    st.builds(ops.CreateGroup, SMALL, SMALL, st.text(max_size=9), CONFIG, st.lists(SMALL, max_size=3)),
+    st.builds(ops.CreateQueue, st.text(max_size=9), SMALL, SMALL, SMALL, QUEUE),
+    st.builds(ops.CreateGroup, SMALL, SMALL, st.text(max_size=9), GROUP, st.lists(SMALL, max_size=3)),
     st.builds(ops.Lease, SMALL, SMALL, SMALL, SMALL, SMALL, SMALL, SMALL),
     st.builds(ops.Settle, SMALL, SPANS),
     st.builds(ops.Retry, SMALL, SPANS, SMALL, st.booleans()),
@@ -61,3 +65,25 @@ def test_a_cut_entry_is_damaged(cut):
 def test_left_over_bytes_and_newer_formats():
     assert code_of(decode, BODY + b"x") == 1501
     assert code_of(decode, bytes((ops.FORMAT + 1,)) + BODY[1:]) == 1101
+
+
+def test_every_dict_of_an_operation_says_what_it_holds():
+    dicts = {
+        (kind, field.name)
+        for kind in typing.get_args(ops.AnyOperation | ops.ClusterOperation)
+        for field in msgspec.structs.fields(kind)
+        if "Any" in str(field.type)
+    }
+    assert dicts == {(kind, field) for kind, (field, _) in ops.SETTINGS.items()}
+
+
+def test_the_writer_applies_what_a_replay_reads():
+    config = {"filter": "a = 1"}
+    entry = Entry(0, (ops.UpdateQueue(1, config), ops.Leave(1, (2, 3))))
+    body = b"".join(encode(entry)[0])
+    config["filter"] = 17
+    assert (
+        entry.operations
+        == decode(body)[0].operations
+        == [ops.UpdateQueue(1, {"filter": "a = 1"}), ops.Leave(1, [2, 3])]
+    )

@@ -139,15 +139,15 @@ def test_in_use(whole: Oms) -> None:
 def test_a_store_goes_on_without_what_is_damaged(damaged: Oms) -> None:
     shutil.rmtree(damaged.directory / "snapshots")  # so that the whole log is read
     (damaged.directory / "clean").unlink()
-    assert "oms store mend" in str(damaged.error("receive", "orders", "--peek"))
-    text = damaged("store", "mend", str(damaged.directory)).stdout
+    assert "oms store repair" in str(damaged.error("receive", "orders", "--peek"))
+    text = damaged("store", "repair", str(damaged.directory)).stdout
     assert text.splitlines() == [
         "left out: 1 of default://orders, partition 0, from offset 1",
         "1 message left out",
     ]
     assert [each["body"] for each in damaged.lines("receive", "orders", "--peek", "--max", "3")] == ["first", "third"]
     damaged("backup", str(damaged.directory.parent / "backup"))
-    assert damaged.json("store", "mend", str(damaged.directory)) == {"left_out": [], "damaged": []}
+    assert damaged.json("store", "repair", str(damaged.directory)) == {"left_out": [], "damaged": []}
 
 
 def test_what_is_damaged_elsewhere_stays_as_it_is(whole: Oms) -> None:
@@ -155,7 +155,7 @@ def test_what_is_damaged_elsewhere_stays_as_it_is(whole: Oms) -> None:
     content = bytearray(path.read_bytes())
     content[content.index(b"default://orders")] ^= 1  # the creation of the queue
     path.write_bytes(content)
-    found = whole.json("store", "mend", str(whole.directory), code=1)
+    found = whole.json("store", "repair", str(whole.directory), code=1)
     assert (found["left_out"], len(found["damaged"])) == ([], 1)
     assert path.read_bytes() == bytes(content)
 

@@ -15,7 +15,7 @@ from openmessaging.storage.files import write_record
 from openmessaging.storage.history import History, SavedHistory
 from openmessaging.storage.inspect import dump, info, verify
 from openmessaging.storage.log import Log
-from openmessaging.storage.repair import mend
+from openmessaging.storage.repair import repair
 from openmessaging.storage.restore import restore_backup
 from openmessaging.system import SystemDisk
 from tests.released import released, run
@@ -67,7 +67,7 @@ def test_dump_names_control_entries_and_mend_leaves_them(disk: SimulatedDisk) ->
     fill_terms(log_on(disk), [3])
     assert list(describe(next(dump(ROOT, disk)), {}).lines())[1] == "  membership term=3"
     disk.flip_bit(SEGMENT, 4096 + 33, 0)
-    repaired, left = mend(ROOT, disk, lambda body: [body])
+    repaired, left = repair(ROOT, disk, lambda body: [body])
     assert (repaired, [finding.index for finding in left]) == ([], [0])
 
 

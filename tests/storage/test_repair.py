@@ -5,7 +5,7 @@ import pytest
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.storage.inspect import verify
 from openmessaging.storage.log import Log
-from openmessaging.storage.repair import mend
+from openmessaging.storage.repair import repair
 from openmessaging.system.disk import SystemDisk
 
 BODIES = [b"zero", b"one", b"two", b"three", b"four"]
@@ -31,8 +31,8 @@ def changed(tmp_path, *texts: bytes) -> str:
 def test_what_can_be_explained_is_sealed(tmp_path, texts) -> None:
     directory = changed(tmp_path, *texts)
     assert not verify(directory).whole
-    mended, left = mend(directory, SystemDisk(), lambda body: [body])
-    assert [found.index for found, _ in mended] == [BODIES.index(text) for text in texts]
+    repaired, left = repair(directory, SystemDisk(), lambda body: [body])
+    assert [found.index for found, _ in repaired] == [BODIES.index(text) for text in texts]
     assert left == []
     assert verify(directory).whole
     log = Log.open(SystemDisk(), directory, segment_bytes=1 << 16, zero_fill=False, salt=7)
@@ -44,11 +44,11 @@ def test_what_can_be_explained_is_sealed(tmp_path, texts) -> None:
 
 def test_what_cannot_stays(tmp_path) -> None:
     directory = changed(tmp_path, b"one", b"three")
-    mended, left = mend(directory, SystemDisk(), lambda body: [])
-    assert (mended, [found.index for found in left]) == ([], [1, 3])
+    repaired, left = repair(directory, SystemDisk(), lambda body: [])
+    assert (repaired, [found.index for found in left]) == ([], [1, 3])
     assert not verify(directory).whole
 
 
 def test_a_missing_store(tmp_path) -> None:
     with pytest.raises(OMSRuntimeException, match="holds no store"):
-        mend(str(tmp_path), SystemDisk(), lambda body: [])
+        repair(str(tmp_path), SystemDisk(), lambda body: [])

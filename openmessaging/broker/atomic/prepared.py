@@ -9,7 +9,7 @@ Source: runtime interface 1.0.0, "prepare" and "transaction state check listener
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, get_type_hints
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -25,10 +25,6 @@ from openmessaging.model.transaction import Preparation
 
 if TYPE_CHECKING:
     from openmessaging.broker.engine import Engine
-
-
-_DIRECTIONS = {name: get_type_hints(OutgoingBatch)[name] for name in OutgoingBatch.__struct_fields__[3:]}
-"""The fields after `batch`, with their types."""
 
 
 def decide_prepare(engine: Engine, now_ms: int, preparation: Preparation) -> Entry:
@@ -115,7 +111,7 @@ def within(engine: Engine, waiting: Iterable[Prepared]) -> list[Prepared]:
 
 
 def _directions(outgoing: OutgoingBatch) -> dict[str, Any]:
-    found = {name: getattr(outgoing, name) for name in _DIRECTIONS}
+    found = {name: getattr(outgoing, name) for name in ops.DIRECTIONS}
     return {
         name: msgspec.to_builtins(value, builtin_types=(bytes,)) for name, value in found.items() if value is not None
     }
@@ -123,7 +119,7 @@ def _directions(outgoing: OutgoingBatch) -> dict[str, Any]:
 
 def _directed(prepared: Prepared) -> dict[str, Any]:
     return {
-        name: msgspec.convert(value, _DIRECTIONS[name], builtin_types=(bytes,))
+        name: msgspec.convert(value, ops.DIRECTIONS[name], builtin_types=(bytes,))
         for name, value in prepared.directions.items()
     }
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 
+from openmessaging.broker import snapshot
 from openmessaging.broker.runner import Runner
 from openmessaging.model.backup import STATE, BackupPlan, BackupSegment
 from openmessaging.model.errors import OMSUnsupportException, error
@@ -36,6 +37,7 @@ class BackupAdmin:
             state = runner.engine.snapshot()
             segments = storage.segments()
             number = runner.backup_pins.begin(state, runner.clock.monotonic())
+        snapshot.check(state)
         runner.flush()
         runner.confirm()
         return BackupPlan(

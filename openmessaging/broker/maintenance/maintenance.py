@@ -12,6 +12,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Literal
 
+from openmessaging.broker import snapshot
 from openmessaging.broker.entry import Entry
 from openmessaging.broker.maintenance.compaction import Compactor
 from openmessaging.broker.maintenance.disk_log import DiskLog
@@ -124,6 +125,7 @@ class Maintenance:
                 return
             state = runner.engine.snapshot()
             timers = runner.engine.timers.capture(index)
+        snapshot.check(state)
         runner.indexes.sync()
         runner.flush()
         runner.engine.timers.save(timers)  # only now: the removal of fired messages must be durable

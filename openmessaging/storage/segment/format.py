@@ -172,7 +172,7 @@ def damaged(path: str, what: str, *, position: int | None = None, index: int | N
     return error(
         1501,
         f"the store is damaged: {path}{place}: {what}",
-        next_step="Run `oms store verify`; restore a backup, or go on without what is damaged: oms store mend",
+        next_step="Run `oms store verify`; restore a backup, or go on without what is damaged: oms store repair",
         kind=ErrorKind.DAMAGED,
     )
 

@@ -161,4 +161,11 @@ def test_a_closed_store_routes_no_more(tmp_path) -> None:
     add(client, route("r", "orders", "out"))
     client.send("a")
     client.close()
+    last = client.runner.storage.max_index()
     client.store.maintenance.router.run()
+    assert client.runner.storage.max_index() == last
+    client = open_client(tmp_path)
+    assert (texts(client, "out"), info(client, "r").routed) == ([], 0)
+    work(client)
+    assert texts(client, "out") == ["a"]
+    client.close()

@@ -60,7 +60,7 @@ class Workload(ABC):
         self.driver, self._alive = driver, alive
 
     def step(self) -> None:
-        """Do something."""
+        """Create what the workload needs, if it is missing, and run one of its actions, chosen at random."""
         self._set_up()
         self.random.choice(self._actions())()
 

@@ -1,0 +1,239 @@
+"""MessagePack that is read back before it is stored.
+
+msgspec encodes a struct whatever its fields hold, and checks their types only when it decodes. Unchecked, one value of
+a wrong type makes an entry, and with it the store, unreadable. `Format.encode` therefore decodes what it has encoded.
+
+Earlier releases did not, so `Format.decode` converts what they may have stored: `4.0` to `4`, `17` to `"17"`.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from datetime import datetime, timedelta
+from functools import cache, lru_cache
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+import msgspec
+
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
+
+if TYPE_CHECKING:
+    from msgspec.inspect import StructType, Type
+
+T = TypeVar("T")
+Note = Callable[[str], object]
+"""Is told of each value that was converted, without the value: "Trim.start is stored as float, not int"."""
+Settings = Mapping[type, tuple[str, type]]
+"""By class of struct: its field that is a plain dict, and the struct that the dict is converted to when it is used."""
+
+_LOG = logging.getLogger("openmessaging.store")
+_FAILURES = (msgspec.MsgspecError, TypeError, ValueError, OverflowError, RecursionError, OMSRuntimeException)
+"""What encoding and decoding raise for a value. The last comes from a `__post_init__`."""
+_LARGEST = (1 << 63) - 1
+_encode = msgspec.msgpack.Encoder().encode
+
+
+@lru_cache(maxsize=256)
+def log_once(what: str) -> None:
+    """The default `Note`. A log may have the same wrong type in every entry."""
+    _LOG.warning("%s: an earlier release stored it unchecked, and it is converted as it is read", what)
+
+
+class Format(Generic[T]):
+    """The encoding of one type. `settings` applies to the items of a list."""
+
+    def __init__(self, kind: type[T], settings: Settings | None = None) -> None:
+        self._kind: Any = kind
+        self._settings = settings or {}
+        self._decode: Callable[[bytes | memoryview], Any] = msgspec.msgpack.Decoder(kind).decode
+
+    def encode(self, value: T) -> tuple[bytes, T]:
+        """The bytes of a value, and the value as a reader gets it.
+
+        Raises OMSRuntimeException 1418, naming the field, unless the two values are the same.
+        """
+        try:
+            data = _encode(value)
+            found = self.decode_strictly(data)
+            if found == value or _same(value, found):
+                return data, found
+        except _FAILURES:
+            pass
+        name, wrong, kind = self._culprit("value", value, self._kind) or ("value", value, self._kind)
+        wanted = kind.__name__ if isinstance(kind, type) else str(kind).replace("typing.", "")
+        step = "Nothing was changed. Give a value of that type: an int has at most 64 bits, a str is valid Unicode"
+        text = f"{name}: {_shown(wrong)} cannot be stored as {wanted}"
+        raise error(1418, text, next_step=step, field=name, kind=ErrorKind.BAD_ARGUMENT)
+
+    def decode_strictly(self, data: bytes | memoryview) -> T:
+        """The value of some bytes. Raises msgspec.DecodeError, and what a `__post_init__` raises."""
+        found = self._decode(data)
+        if settings := self._settings:
+            for item in found:
+                if item.__class__ in settings:
+                    field, kind = settings[item.__class__]
+                    msgspec.convert(getattr(item, field), kind, builtin_types=(bytes,))
+        return found  # type: ignore[no-any-return]
+
+    def decode(self, data: bytes | memoryview, note: Note = log_once) -> T:
+        """The value of some bytes, with fields of a wrong type converted. Raises msgspec.DecodeError."""
+        try:
+            return self.decode_strictly(data)
+        except _FAILURES as failure:
+            converter = _Converter(self._settings)
+            try:
+                found: T = self._decode(_encode(converter.fit(msgspec.msgpack.decode(data), _info(self._kind), "")))
+            except _FAILURES:
+                raise msgspec.DecodeError(str(failure)) from failure
+        for what in converter.notes:
+            note(what)
+        return found
+
+    def _culprit(self, name: str, value: object, kind: Any) -> tuple[str, object, Any] | None:
+        """Name, value and declared type of the innermost part that does not come back the same."""
+        with suppress(RecursionError):  # a value that contains itself
+            for part in self._parts(name, value, kind):
+                if found := self._culprit(*part):
+                    return found
+        with suppress(*_FAILURES):
+            if _same(value, msgspec.msgpack.decode(_encode(value), type=kind)):
+                return None
+        return name, value, kind
+
+    def _parts(self, name: str, value: object, kind: Any) -> Iterator[tuple[str, object, Any]]:
+        if isinstance(value, msgspec.Struct):
+            settings, declared = self._settings.get(type(value), ("", None))
+            for field in msgspec.structs.fields(value):
+                yield field.name, getattr(value, field.name), declared if field.name == settings else field.type
+        elif isinstance(value, dict) and isinstance(kind, type) and issubclass(kind, msgspec.Struct):
+            yield from ((x.name, value[x.name], x.type) for x in msgspec.structs.fields(kind) if x.name in value)
+        elif isinstance(value, list | tuple):
+            yield from ((name, item, type(item)) for item in value if isinstance(item, msgspec.Struct))
+
+
+def _shown(value: object) -> str:
+    if isinstance(value, int) and value.bit_length() > 64:  # `repr` refuses the largest
+        return f"an int of {value.bit_length()} bits"
+    return f"{value!r:.80} ({type(value).__name__})"
+
+
+def _same(given: Any, found: Any) -> bool:
+    """Equality for which a tuple is a list, a struct is its dict, and NaN is NaN."""
+    if isinstance(found, msgspec.Struct):
+        if isinstance(given, dict):
+            return all(_same(given[name], getattr(found, name)) for name in found.__struct_fields__ if name in given)
+        return type(given) is type(found) and _same(msgspec.structs.astuple(given), msgspec.structs.astuple(found))
+    if isinstance(found, list | tuple):
+        return isinstance(given, list | tuple) and len(given) == len(found) and all(map(_same, given, found))
+    if isinstance(found, dict):
+        return isinstance(given, dict) and _same(list(given.items()), list(found.items()))
+    if isinstance(found, float) and math.isnan(found):
+        return isinstance(given, float) and math.isnan(given)
+    return bool(given == found)
+
+
+@cache
+def _info(kind: Any) -> Type:
+    from msgspec.inspect import type_info
+
+    return type_info(kind)
+
+
+class _Converter:
+    """Fits values that were decoded without types to their declared types.
+
+    The result must never change: every node of a cluster, and every later replay, has to arrive at the same state. What
+    has the wrong shape, such as a number in place of a struct, is left for the strict decoder to refuse.
+    """
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self.notes: dict[str, None] = {}
+
+    def fit(self, value: Any, kind: Type, place: str) -> Any:
+        from msgspec import inspect as types
+
+        match kind:
+            case types.UnionType() if value is None and kind.includes_none:
+                return None
+            case types.UnionType():
+                return self.fit(value, _member(value, kind.types), place)
+            case types.StructType():
+                return self._struct(value, kind)
+            case types.ListType() | types.VarTupleType() if isinstance(value, list):
+                return [self.fit(item, kind.item_type, place) for item in value]
+            case types.TupleType() if isinstance(value, list):
+                return [self.fit(item, each, place) for item, each in zip(value, kind.item_types, strict=True)]
+            case types.NamedTupleType() if isinstance(value, list):
+                return [self.fit(item, each.type, place) for item, each in zip(value, kind.fields, strict=True)]
+            case types.DictType() if isinstance(value, dict):
+                keys, values = kind.key_type, kind.value_type
+                return {self.fit(key, keys, place): self.fit(item, values, place) for key, item in value.items()}
+        wanted, convert = _SCALARS.get(type(kind).__name__, (type(value), None))
+        if convert is None or type(value) is wanted or (type(value), wanted) == (int, float):
+            return value
+        self.notes[f"{place} is stored as {type(value).__name__}, not {wanted.__name__}"] = None
+        return convert(value)
+
+    def _struct(self, value: Any, kind: StructType) -> Any:
+        settings, declared = self._settings.get(kind.cls, ("", None))
+        places: Any
+        if kind.array_like and isinstance(value, list):
+            places = zip(range(0 if kind.tag is None else 1, len(value)), kind.fields, strict=False)
+        elif not kind.array_like and isinstance(value, dict):
+            places = [(field.encode_name, field) for field in kind.fields if field.encode_name in value]
+        else:
+            return value
+        for at, field in places:
+            wanted = _info(declared) if field.name == settings else field.type
+            value[at] = self.fit(value[at], wanted, f"{kind.cls.__name__.lstrip('_')}.{field.name}")
+        return value
+
+
+def _member(value: Any, members: tuple[Type, ...]) -> Type:
+    """The member of a union that a value was meant as: a struct by its tag, else the first."""
+    from msgspec.inspect import StructType
+
+    for member in members:
+        if not isinstance(member, StructType) or member.tag is None:
+            return member
+        if isinstance(value, list) and value[:1] == [member.tag]:
+            return member
+        if isinstance(value, dict) and value.get(member.tag_field) == member.tag:
+            return member
+    raise ValueError("an unknown tag")
+
+
+def _to_float(value: Any) -> float:
+    """msgspec writes a Decimal and a timedelta as text."""
+    if isinstance(value, str) and "P" in value:
+        return msgspec.convert(value, timedelta).total_seconds()
+    return float(value or 0)
+
+
+def _to_int(value: Any) -> int:
+    """Rounds down, so that an offset passes over no message."""
+    number = _to_float(value)
+    return 0 if math.isnan(number) else int(max(-_LARGEST, min(number, _LARGEST)))
+
+
+def _to_str(value: Any) -> str:
+    if isinstance(value, bytes):
+        return value.decode(errors="backslashreplace")
+    return value.isoformat() if isinstance(value, datetime) else str(value)
+
+
+def _to_bytes(value: Any) -> bytes:
+    return _to_str(value).encode()
+
+
+_SCALARS: dict[str, tuple[type, Callable[[Any], object] | None]] = {
+    "BoolType": (bool, bool),
+    "IntType": (int, _to_int),
+    "FloatType": (float, _to_float),
+    "StrType": (str, _to_str),
+    "BytesType": (bytes, _to_bytes),
+}
