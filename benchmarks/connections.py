@@ -15,9 +15,7 @@ import asyncio
 import contextlib
 import json
 import socket
-import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -29,6 +27,7 @@ from rich.table import Table
 
 import openmessaging as oms
 from openmessaging.model.spi import GroupConfig, SubscriptionSpec
+from openmessaging.testing.servers import OmsServer
 from openmessaging.wire import MAGIC, VERSION, Fetch, FrameReader, Hello, Kind, encode_frame
 
 QUEUE = "busy"
@@ -180,16 +179,8 @@ async def measure(options: argparse.Namespace, url: str, pid: int) -> list[dict[
 
 def main(options: argparse.Namespace) -> None:
     """Serve, measure, show."""
-    with tempfile.TemporaryDirectory(prefix="oms-bench-") as folder:
-        command = [sys.executable, "-m", "openmessaging.cli", "serve", "--store", folder, "--listen", "0", "--json"]
-        server = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
-        try:
-            assert server.stdout is not None
-            url = json.loads(server.stdout.readline())["url"]
-            rows = asyncio.run(measure(options, url, server.pid))
-        finally:
-            server.terminate()
-            server.wait()
+    with OmsServer() as server:
+        rows = asyncio.run(measure(options, server.url, server.process.pid))
     table = Table(*rows[0], title=f"{options.rate} sends a second, synced; ms")
     for each in rows:
         table.add_row(*map(str, each.values()))

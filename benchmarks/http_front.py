@@ -15,7 +15,6 @@ import asyncio
 import contextlib
 import json
 import os
-import subprocess
 import sys
 import time
 from collections.abc import Iterator
@@ -27,6 +26,7 @@ from benchmarks.common import folder
 from openmessaging.model.batch import encode, encode_shared
 from openmessaging.model.message import Record
 from openmessaging.server.http.sends import BATCH, RECORDS
+from openmessaging.testing.servers import OmsServer
 
 BODY = os.urandom(50).hex()
 MANY = 1000
@@ -85,22 +85,14 @@ async def rate(port: int, data: bytes, connections: int, seconds: float) -> floa
 @contextlib.contextmanager
 def server(base: str | None) -> Iterator[tuple[int, int]]:
     """Port and process id of a server, held to the last core."""
-    with folder(base) as path:
-        command = [sys.executable, "-m", "openmessaging.cli", "serve", "--store", str(Path(path) / "store")]
-        command += ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--json"]
-        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-        try:
-            assert process.stdout is not None
-            url = json.loads(process.stdout.readline())["http"]
-            cores = os.cpu_count() or 1
-            if cores > 1 and hasattr(os, "sched_setaffinity"):
-                for thread in os.listdir(f"/proc/{process.pid}/task"):
-                    os.sched_setaffinity(int(thread), {cores - 1})
-                os.sched_setaffinity(0, set(range(cores - 1)))
-            yield int(url.rpartition(":")[2]), process.pid
-        finally:
-            process.terminate()
-            process.wait(20)
+    with folder(base) as path, OmsServer(Path(path), http=True) as started:
+        pid, cores = started.process.pid, os.cpu_count() or 1
+        if cores > 1 and hasattr(os, "sched_setaffinity"):
+            for thread in os.listdir(f"/proc/{pid}/task"):
+                os.sched_setaffinity(int(thread), {cores - 1})
+            os.sched_setaffinity(0, set(range(cores - 1)))
+        assert started.http_port is not None
+        yield started.http_port, pid
 
 
 def cpu_seconds(process: int) -> float:

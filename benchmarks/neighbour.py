@@ -11,11 +11,8 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import json
 import subprocess
 import sys
-import tempfile
-from pathlib import Path
 
 import openmessaging as oms
 from benchmarks.connections import sent
@@ -23,6 +20,7 @@ from benchmarks.http_front import cpu_seconds
 from openmessaging.serving.security.passwords import generate_token
 from openmessaging.serving.security.quotas import Quota
 from openmessaging.serving.security.users import Token, User, changing
+from openmessaging.testing.servers import OmsServer
 
 
 def user(path: str, name: str, quota: Quota) -> str:
@@ -76,19 +74,13 @@ async def measure(options: argparse.Namespace, url: str, server: int, calm: str,
 
 def main(options: argparse.Namespace) -> None:
     """Serve and measure."""
-    with tempfile.TemporaryDirectory(prefix="oms-bench-") as folder:
-        users = str(Path(folder) / "users.json")
-        calm = user(users, "calm", Quota())
-        loud = user(users, "loud", Quota(messages_per_s=options.quota))
-        command = [sys.executable, "-m", "openmessaging.cli", "serve", "--store", folder, "--listen", "0", "--json"]
-        server = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
-        try:
-            assert server.stdout is not None
-            url = json.loads(server.stdout.readline())["url"]
-            asyncio.run(measure(options, url, server.pid, calm, loud))
-        finally:
-            server.terminate()
-            server.wait()
+    server = OmsServer()
+    server.store.mkdir()
+    users = str(server.store / "users.json")
+    calm = user(users, "calm", Quota())
+    loud = user(users, "loud", Quota(messages_per_s=options.quota))
+    with server:
+        asyncio.run(measure(options, server.url, server.process.pid, calm, loud))
 
 
 if __name__ == "__main__":

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import AsyncIterator
-from pathlib import Path
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import openmessaging as oms
+from openmessaging.testing.servers import OmsServer
 
 if __name__ == "__main__":  # a child that answers requests has it in its path already
     sys.path.insert(0, sys.argv.pop(1))
@@ -22,14 +23,11 @@ import common
 BATCH = 500
 
 
-def start(flush: str) -> Any:
-    """A server with a flush mode, as a context manager."""
-
-    def command(folder: Path, port: int) -> list[str]:
-        program = [sys.executable, "-m", "openmessaging.cli", "serve"]
-        return [*program, "--store", str(folder / "store"), "--listen", f"127.0.0.1:{port}", "--flush", flush]
-
-    return common.serve(command)
+@contextmanager
+def start(flush: str) -> Iterator[Any]:
+    """A server with a flush mode, as the peers' scripts describe theirs."""
+    with OmsServer(arguments=["--flush", flush]) as server:
+        yield common.Server(server.folder, server.process, server.port)
 
 
 class Oms:

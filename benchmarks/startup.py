@@ -14,6 +14,10 @@ import subprocess
 import sys
 import tempfile
 import time
+from pathlib import Path
+
+from benchmarks.common import folder
+from openmessaging.testing.servers import OmsServer
 
 COMMANDS = {
     "bare python": ["-c", "pass"],
@@ -23,32 +27,30 @@ COMMANDS = {
     "oms --help": ["-m", "openmessaging.cli", "--help"],
 }
 
-SERVE = ["-m", "openmessaging.cli", "serve", "--listen", "127.0.0.1:0", "--json"]
-SERVERS = {
-    "oms serve, ready": SERVE,
-    "oms serve with HTTP, ready": [*SERVE, "--http", "127.0.0.1:0"],
-}
-ENVIRONMENT = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
+SERVERS = {"oms serve, ready": False, "oms serve with HTTP, ready": True}
+"""Each with whether it serves HTTP."""
 
 
-def ready(arguments: list[str]) -> float:
-    """Until a server of a new store says where it listens."""
-    with tempfile.TemporaryDirectory(prefix="oms-bench-") as folder:
-        start = time.perf_counter()
-        command = [sys.executable, *arguments, "--store", folder]
-        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, env=ENVIRONMENT) as server:
-            assert server.stdout is not None
-            said = server.stdout.readline()
-            taken = time.perf_counter() - start
-            server.terminate()
-    if not said:
-        sys.exit("the server did not start")
-    return taken * 1000
+def ready(http: bool) -> float:
+    """Until a server of a new store says where it listens, ms."""
+    with folder(None) as path:
+        server = OmsServer(Path(path), http=http)
+        server.outlives = True  # no watchdog starts beside it
+        try:
+            start = time.perf_counter()
+            server.begin()
+            while not server.answers():  # `wait` looks only every 50 ms
+                if server.process.poll() is not None:
+                    sys.exit(f"the server did not start: {server.log_tail()}")
+                time.sleep(0.0005)
+            return (time.perf_counter() - start) * 1000
+        finally:
+            server.stop()
 
 
 def once(arguments: list[str]) -> float:
     start = time.perf_counter()
-    subprocess.run([sys.executable, *arguments], check=True, stdout=subprocess.DEVNULL, env=ENVIRONMENT)
+    subprocess.run([sys.executable, *arguments], check=True, stdout=subprocess.DEVNULL)
     return (time.perf_counter() - start) * 1000
 
 
@@ -58,7 +60,8 @@ def main() -> None:
     options = parser.parse_args()
     runs: dict[str, list[float]] = {name: [] for name in (*COMMANDS, *SERVERS)}
     with tempfile.TemporaryDirectory(prefix="oms-bytecode-") as bytecode:
-        ENVIRONMENT["PYTHONPYCACHEPREFIX"] = bytecode
+        os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+        os.environ["PYTHONPYCACHEPREFIX"] = bytecode
         for number in range(options.times + 1):
             for name in runs:
                 taken = once(COMMANDS[name]) if name in COMMANDS else ready(SERVERS[name])

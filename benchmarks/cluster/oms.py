@@ -9,9 +9,7 @@ from pathlib import Path
 
 import openmessaging
 from benchmarks.cluster.system import QUEUE, TIMEOUT, Send, System
-from openmessaging.testing.servers import LocalCluster, Server
-from openmessaging.testing.servers.oms import OMS
-from openmessaging.testing.servers.server import listens
+from openmessaging.testing.servers import LocalCluster, OmsServer, Server
 
 
 @asynccontextmanager
@@ -25,19 +23,9 @@ async def client(url: str) -> AsyncIterator[Send]:
         )
 
 
-class _Node(Server):
-    name = "oms"
-
-    def launch(self) -> None:
-        self.spawn([*OMS, "serve", "--store", "./store", "--listen", str(self.port)])
-
-    def answers(self) -> bool:
-        return listens(self.port)
-
-
 class Single(System):
     def __init__(self, folder: Path) -> None:
-        self.nodes = [_Node(folder)]
+        self.nodes = [OmsServer(folder)]
 
     async def start(self) -> None:
         self.nodes[0].start()
