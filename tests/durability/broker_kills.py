@@ -10,49 +10,31 @@ nothing whose acknowledgement was on disk comes again, and messages of a key arr
 from __future__ import annotations
 
 import argparse
-import json
 import random
 import signal
-import subprocess
 import sys
 import tempfile
 import time
+from pathlib import Path
 
-from openmessaging.testing.servers import free_port
-from tests.durability.handover import PROGRESS, ROOT, Sharer, Verdict
+from openmessaging.testing.servers import OmsServer
+from tests.durability.findings import Findings
+from tests.durability.handover import PROGRESS, Sharer, drain, judge
 
 API_FEATURES = ("asyncio", "threads")
 ROLES = ("send", "send", "consume", "consume")
 VICTIMS = ("broker", "send", "consume")
 
 
-class Broker:
-    """The server's process."""
-
-    def __init__(self, directory: str, port: int) -> None:
-        command = [sys.executable, "-m", "openmessaging.cli", "serve", "--store", directory, "--json"]
-        self.process = subprocess.Popen(
-            [*command, "--listen", str(port)], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, cwd=ROOT
-        )
-        assert self.process.stdout is not None
-        self.url: str = json.loads(self.process.stdout.readline())["url"]
-
-    def end(self, signal_number: int) -> None:
-        self.process.send_signal(signal_number)
-        self.process.wait()
-
-
 class Fleet:
     """All processes of now, and what those before them said."""
 
     def __init__(self, directory: str, chance: random.Random) -> None:
-        self.directory = directory
         self.chance = chance
-        self.verdict = Verdict()
+        self.findings = Findings()
         self.lines: list[str] = []
         self.made = 0
-        self.port = free_port()
-        self.broker = Broker(directory, self.port)
+        self.broker = OmsServer(Path(directory)).start()
         self.clients = [(role, self.start(role)) for role in ROLES]
 
     def start(self, role: str) -> Sharer:
@@ -65,8 +47,7 @@ class Fleet:
             return
         time.sleep(self.chance.uniform(0.0, 0.1))  # the random moment is the point of this program
         if victim == "broker":
-            self.broker.end(signal.SIGKILL)
-            self.broker = Broker(self.directory, self.port)
+            self.broker.restart()
         else:
             place = self.chance.choice([at for at, (role, _) in enumerate(self.clients) if role == victim])
             killed = self.clients[place][1]
@@ -80,7 +61,7 @@ class Fleet:
         wanted = [(client, len(client.lines) + PROGRESS) for _, client in self.clients]
         for client, count in wanted:
             if not client.wait_for_lines(count):
-                self.verdict.errors.append(f"{client.name} does not get on {when}")
+                self.findings.errors.append(f"{client.name} does not get on {when}")
                 return False
         return True
 
@@ -88,36 +69,32 @@ class Fleet:
         """End the clients in order, receive what is left, and judge."""
         for _, client in self.clients:
             if not client.end(signal.SIGTERM):
-                self.verdict.errors.append(f"{client.name} did not close")
+                self.findings.errors.append(f"{client.name} did not close")
             self.lines += client.lines
-        last = Sharer(self.broker.url, "last", "threads", "drain")
-        if last.process.wait(60) != 0:
-            self.verdict.errors.append("the draining process failed")
-        last.end(signal.SIGKILL)
-        self.verdict.judge(self.lines + last.lines)
+        judge(self.lines + drain(self.broker.url, self.findings), self.findings)
 
     def close(self) -> None:
         """End everything."""
         for _, client in self.clients:
             client.end(signal.SIGKILL)
-        self.broker.end(signal.SIGKILL)
+        self.broker.kill()
 
 
-def run(rounds: int, seed: int, *, verbose: bool = False) -> Verdict:
-    """So many rounds, then the verdict."""
+def run(rounds: int, seed: int, *, verbose: bool = False) -> Findings:
+    """So many rounds, then the check."""
     with tempfile.TemporaryDirectory(prefix="oms-kills-") as directory:
         fleet = Fleet(directory, random.Random(seed))
         try:
             for number in range(rounds):
                 fleet.round(VICTIMS[number % len(VICTIMS)])
-                if fleet.verdict.errors:
+                if fleet.findings.errors:
                     break
                 if verbose and number % 10 == 9:
                     print(f"{number + 1} rounds", flush=True)
             fleet.finish()
         finally:
             fleet.close()
-    return fleet.verdict
+    return fleet.findings
 
 
 def main() -> None:
@@ -126,14 +103,11 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=int(time.time()))
     options = parser.parse_args()
     print(f"seed {options.seed}")
-    verdict = run(options.rounds, options.seed, verbose=True)
-    print(
-        f"{options.rounds} kills: {len(verdict.sent):,} acknowledged sends, {len(verdict.received):,} received, "
-        f"{verdict.redelivered:,} redelivered, {len(verdict.on_disk):,} acknowledgements on disk"
-    )
-    for text in verdict.errors[:10]:
+    findings = run(options.rounds, options.seed, verbose=True)
+    print(f"{options.rounds} kills: {findings}")
+    for text in findings.errors[:10]:
         print("WRONG:", text)
-    sys.exit(bool(verdict.errors))
+    sys.exit(bool(findings.errors))
 
 
 if __name__ == "__main__":

@@ -18,7 +18,7 @@ import time
 
 from openmessaging.serving.native.settings import Limits
 from tests.durability.broker_kills import Fleet
-from tests.durability.handover import Verdict
+from tests.durability.findings import Findings
 
 DROP = """
 add table inet cut
@@ -37,8 +37,8 @@ def cut(port: int, seconds: float) -> None:
         subprocess.run(["nft", "delete", "table", "inet", "cut"], check=True)
 
 
-def run(rounds: int, longest: float, seed: int) -> Verdict:
-    """So many cuts, then the verdict."""
+def run(rounds: int, longest: float, seed: int) -> Findings:
+    """So many cuts, then the check."""
     chance = random.Random(seed)
     with tempfile.TemporaryDirectory(prefix="oms-cuts-") as directory:
         fleet = Fleet(directory, chance)
@@ -47,13 +47,13 @@ def run(rounds: int, longest: float, seed: int) -> Verdict:
                 if not fleet.progress(f"before cut {number}"):
                     break
                 dead = number % 10 == 9
-                cut(fleet.port, 2.5 * Limits().heartbeat if dead else chance.uniform(0.05, longest))
+                cut(fleet.broker.port, 2.5 * Limits().heartbeat if dead else chance.uniform(0.05, longest))
                 if not fleet.progress(f"after cut {number}"):
                     break
             fleet.finish()
         finally:
             fleet.close()
-    return fleet.verdict
+    return fleet.findings
 
 
 def main() -> None:
@@ -64,14 +64,11 @@ def main() -> None:
     options = parser.parse_args()
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     print(f"seed {options.seed}", flush=True)
-    verdict = run(options.rounds, options.longest, options.seed)
-    print(
-        f"{options.rounds} cuts: {len(verdict.sent):,} acknowledged sends, {len(verdict.received):,} received, "
-        f"{verdict.redelivered:,} redelivered, {len(verdict.on_disk):,} acknowledgements on disk"
-    )
-    for text in verdict.errors[:10]:
+    findings = run(options.rounds, options.longest, options.seed)
+    print(f"{options.rounds} cuts: {findings}")
+    for text in findings.errors[:10]:
         print("WRONG:", text)
-    sys.exit(bool(verdict.errors) or not verdict.sent)
+    sys.exit(bool(findings.errors) or not findings.counts["S"])
 
 
 if __name__ == "__main__":

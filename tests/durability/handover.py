@@ -18,17 +18,16 @@ import sys
 import tempfile
 import threading
 import time
-from collections import defaultdict
 from itertools import pairwise
 from pathlib import Path
 
 from openmessaging.storage.lock import holder
+from tests.durability.findings import Findings
+from tests.waiting import PATIENCE
 
 ROOT = Path(__file__).parents[2]
 PROGRESS = 4
 """Sends of each process in a round before its holder ends."""
-PATIENCE = 20.0
-Item = tuple[str, int]
 
 
 class Sharer:
@@ -78,49 +77,27 @@ class Sharer:
         return code == 0 or signal_number == signal.SIGKILL
 
 
-class Verdict:
-    """What all lines of all processes come to."""
+def drain(place: str, findings: Findings) -> list[str]:
+    """Receive what is left in another process; what it said."""
+    last = Sharer(place, "last", "threads", "drain")
+    try:
+        if last.process.wait(PATIENCE) != 0:
+            findings.errors.append("the draining process failed")
+    except subprocess.TimeoutExpired:
+        findings.errors.append("the group has messages that are not delivered")
+    finally:
+        last.end(signal.SIGKILL)
+    return last.lines
 
-    def __init__(self) -> None:
-        self.errors: list[str] = []
-        self.pauses: list[float] = []
-        """Seconds."""
-        self.sent: set[Item] = set()
-        self.received: dict[Item, int] = {}
-        self.on_disk: set[Item] = set()
-        self.redelivered = 0
 
-    def judge(self, lines: list[str]) -> None:
-        """Look at everything, in the order of the clock."""
-        last: dict[str, int] = defaultdict(lambda: -1)
-        for fields in sorted((line.split() for line in lines), key=lambda fields: int(fields[1])):
-            kind = fields[0]
-            if kind == "E":
-                self.errors.append(" ".join(fields[2:]))
-            if kind in "OE":
-                continue
-            item = fields[2], int(fields[3])
-            if kind == "S":
-                self.sent.add(item)
-            elif kind == "A":
-                self.on_disk.add(item)
-            else:
-                self._received(item, int(fields[4]), last)
-        if lost := self.sent - self.received.keys():
-            self.errors.append(f"{len(lost)} acknowledged sends are missing, for example {sorted(lost)[:3]}")
-
-    def _received(self, item: Item, offset: int, last: dict[str, int]) -> None:
-        if item in self.on_disk:
-            self.errors.append(f"{item} came again after its acknowledgement was on disk")
-        if item not in self.received:
-            if item[1] < last[item[0]]:
-                self.errors.append(f"{item} came after {last[item[0]]} of its key")
-            last[item[0]] = item[1]
-        elif self.received[item] == offset:
-            self.redelivered += 1
-        else:
-            self.errors.append(f"{item} was stored twice, at {self.received[item]} and {offset}")
-        self.received[item] = offset
+def judge(lines: list[str], findings: Findings) -> None:
+    """Check what all processes have said, in the order of the clock."""
+    for kind, _, *fields in sorted(map(str.split, lines), key=lambda fields: int(fields[1])):
+        if kind == "E":
+            findings.errors.append(" ".join(fields))
+        elif kind != "O":
+            findings.record(kind, fields[0], int(fields[1]), *fields[2:])
+    findings.check()
 
 
 class Handovers:
@@ -129,7 +106,9 @@ class Handovers:
     def __init__(self, directory: str, processes: int, chance: random.Random) -> None:
         self.directory = directory
         self.chance = chance
-        self.verdict = Verdict()
+        self.findings = Findings()
+        self.pauses: list[float] = []
+        """Seconds."""
         self.made = 0
         self.lines: list[str] = []
         self.sharers = [self.start() for _ in range(processes)]
@@ -142,7 +121,7 @@ class Handovers:
         """Let all make progress, end the holder, let the others make progress, put another in its place."""
         for sharer in self.sharers:
             if not sharer.wait_for_sends(len(sharer.sends) + PROGRESS):
-                self.verdict.errors.append(f"{sharer.name} does not get on")
+                self.findings.errors.append(f"{sharer.name} does not get on")
                 return
         time.sleep(self.chance.uniform(0.0, 0.1))  # the random moment is the point of this program
         pid = (holder(self.directory) or {}).get("pid")
@@ -153,13 +132,13 @@ class Handovers:
         if how == signal.SIGKILL:
             ending.process.kill()
         elif not ending.end(how):
-            self.verdict.errors.append(f"{ending.name} did not close")
+            self.findings.errors.append(f"{ending.name} did not close")
         ending.end(signal.SIGKILL)
         for sharer in others:
             if not sharer.wait_for_sends(len(sharer.sends) + PROGRESS):
-                self.verdict.errors.append(f"{sharer.name} does not get on without {ending.name}")
+                self.findings.errors.append(f"{sharer.name} does not get on without {ending.name}")
                 return
-            self.verdict.pauses.append(longest_gap(sharer.sends, began))
+            self.pauses.append(longest_gap(sharer.sends, began))
         self.lines += ending.lines
         self.sharers = [*others, self.start()]
 
@@ -168,31 +147,28 @@ class Handovers:
         for sharer in self.sharers:
             sharer.wait_for_lines(1)  # a process that has only begun to start does not heed the signal yet
             if not sharer.end(signal.SIGTERM):
-                self.verdict.errors.append(f"{sharer.name} did not close")
+                self.findings.errors.append(f"{sharer.name} did not close")
             self.lines += sharer.lines
-        last = Sharer(self.directory, "last", "threads", "drain")
-        if last.process.wait(PATIENCE * 3) != 0:
-            self.verdict.errors.append("the draining process failed")
-        last.end(signal.SIGKILL)
-        self.verdict.judge(self.lines + last.lines)
+        lines = drain(self.directory, self.findings)
+        judge(self.lines + lines, self.findings)
 
 
-def run(rounds: int, processes: int, seed: int, *, verbose: bool = False) -> Verdict:
-    """So many rounds, then the verdict."""
+def run(rounds: int, processes: int, seed: int, *, verbose: bool = False) -> Handovers:
+    """So many rounds, then the check."""
     with tempfile.TemporaryDirectory(prefix="oms-handover-") as directory:
         handovers = Handovers(directory, processes, random.Random(seed))
         try:
             for number in range(rounds):
                 handovers.round()
-                if handovers.verdict.errors:
+                if handovers.findings.errors:
                     break
                 if verbose and number % 10 == 9:
-                    print(f"{number + 1} hand-overs, pauses {shown(handovers.verdict.pauses)}", flush=True)
+                    print(f"{number + 1} hand-overs, pauses {shown(handovers.pauses)}", flush=True)
             handovers.finish()
         finally:
             for sharer in handovers.sharers:
                 sharer.end(signal.SIGKILL)
-    return handovers.verdict
+    return handovers
 
 
 def longest_gap(times: list[int], since: int) -> float:
@@ -215,15 +191,14 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=int(time.time()))
     options = parser.parse_args()
     print(f"seed {options.seed}")
-    verdict = run(options.rounds, options.processes, options.seed, verbose=True)
+    done = run(options.rounds, options.processes, options.seed, verbose=True)
     print(
-        f"{options.rounds} hand-overs among {options.processes} processes: {len(verdict.sent):,} acknowledged sends, "
-        f"{len(verdict.received):,} received, {verdict.redelivered:,} redelivered, "
-        f"{len(verdict.on_disk):,} acknowledgements on disk; pause p50 / p99 / max {shown(verdict.pauses)}"
+        f"{options.rounds} hand-overs among {options.processes} processes: {done.findings}; "
+        f"pause p50 / p99 / max {shown(done.pauses)}"
     )
-    for text in verdict.errors[:10]:
+    for text in done.findings.errors[:10]:
         print("WRONG:", text)
-    sys.exit(bool(verdict.errors))
+    sys.exit(bool(done.findings.errors))
 
 
 if __name__ == "__main__":

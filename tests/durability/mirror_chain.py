@@ -12,9 +12,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
-import os
-import signal
-import subprocess
 import sys
 import tempfile
 import time
@@ -24,27 +21,10 @@ from pathlib import Path
 from openmessaging.mirror import compare
 from openmessaging.model.spi import Capability
 from openmessaging.testing.servers import SYSTEMS
-from tests.mirror.flights import access_point, fill, mirror
+from tests.mirror.flights import access_point, fill, killed_in_the_middle, mirror
 from tests.servers import serving
 
-ROOT = Path(__file__).parents[2]
 SAME = "identical"
-
-
-def killed(source: str, target: str, state: str, count: int) -> int:
-    """Mirror in another process and kill it when a part is copied; how many messages it said it had copied."""
-    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
-    command = [sys.executable, "-m", "tests.mirror.flights", source, target, state]
-    said = 0
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment) as process:
-        assert process.stdout is not None
-        for line in process.stdout:
-            said += int(line)
-            if said >= count // 4:
-                process.send_signal(signal.SIGKILL)
-                break
-        process.wait()
-    return said
 
 
 async def differing(first: str, target: str) -> str:
@@ -87,7 +67,7 @@ def main(arguments: list[str]) -> int:
             target = place(name, number, Path(folder), stack)
             state = f"{folder}/state-{number}.json"
             started = time.monotonic()
-            said = killed(source, target, state, given.count)
+            said = killed_in_the_middle(source, target, state, given.count)
             rest = asyncio.run(mirror(source, target, state, lambda *_: None))
             difference = asyncio.run(differing(first, target))
             failures += difference.startswith("DIFFERENT")

@@ -13,10 +13,10 @@ import sys
 import tempfile
 import threading
 import time
-from collections import Counter
 
 import openmessaging as oms
 from openmessaging import blocking
+from openmessaging.chaos.queue_history import QueueHistory
 
 
 class Tally:
@@ -27,6 +27,7 @@ class Tally:
         self.received: list[bytes] = []
         self.failures: list[BaseException] = []
         self.sending = True
+        self.tasks_have_sent = threading.Event()
         self.end = 0.0
 
     @property
@@ -37,7 +38,7 @@ class Tally:
 def thread_sender(access_point: blocking.AccessPoint, tally: Tally, name: str) -> None:
     with access_point.create_producer() as producer:
         number = 0
-        while time.monotonic() < tally.end:
+        while not number or time.monotonic() < tally.end:
             bodies = [f"{name}/{number + i}".encode() for i in range(1 + number % 3)]
             number += len(bodies)
             producer.send([producer.create_message("mixed", body) for body in bodies])
@@ -55,7 +56,7 @@ def thread_receiver(access_point: blocking.AccessPoint, tally: Tally) -> None:
 async def task_sender(access_point: oms.AccessPoint, tally: Tally, name: str) -> None:
     async with access_point.create_producer() as producer:
         number = 0
-        while time.monotonic() < tally.end:
+        while not number or time.monotonic() < tally.end:
             body = f"{name}/{number}".encode()
             number += 1
             await producer.send(producer.create_message("mixed", body))
@@ -72,11 +73,14 @@ async def task_receiver(access_point: oms.AccessPoint, tally: Tally) -> None:
 
 
 async def all_tasks(url: str, tally: Tally, tasks: int) -> None:
+    async def send() -> None:
+        try:
+            await asyncio.gather(*(task_sender(access_point, tally, f"task-{number}") for number in range(tasks // 2)))
+        finally:
+            tally.tasks_have_sent.set()
+
     async with oms.connect(url) as access_point:
-        await asyncio.gather(
-            *(task_sender(access_point, tally, f"task-{number}") for number in range(tasks // 2)),
-            *(task_receiver(access_point, tally) for _ in range(tasks - tasks // 2)),
-        )
+        await asyncio.gather(send(), *(task_receiver(access_point, tally) for _ in range(tasks - tasks // 2)))
 
 
 def run(seconds: float, threads: int, tasks: int, patience: float = 60.0) -> Tally:
@@ -109,7 +113,7 @@ def run(seconds: float, threads: int, tasks: int, patience: float = 60.0) -> Tal
                 thread.start()
             for thread in senders:
                 thread.join(seconds + patience)
-            time.sleep(max(0.0, tally.end - time.monotonic()) + 1.0)  # the tasks' senders stop by the same clock
+            tally.tasks_have_sent.wait(seconds + patience)
             tally.sending = False
             for thread in everyone:
                 thread.join(patience)
@@ -119,15 +123,19 @@ def run(seconds: float, threads: int, tasks: int, patience: float = 60.0) -> Tal
 
 def verdict(tally: Tally) -> list[str]:
     """What went wrong, in words; empty when nothing did."""
-    received = Counter(tally.received)
-    wrong = [f"failed: {cause!r}" for cause in tally.failures]
-    lost = [body for body in tally.sent if body not in received]
-    twice = [body for body, times in received.items() if times > 1]
-    if lost:
-        wrong.append(f"{len(lost)} lost, for example {lost[:3]}")
-    if twice:
-        wrong.append(f"{len(twice)} received twice, for example {twice[:3]}")
-    return wrong
+    history = QueueHistory()
+    for body in tally.sent:
+        history.sent(*name_of(body))
+    for body in tally.received:
+        history.delivered(*name_of(body))
+        history.acknowledged(*name_of(body))  # nothing is killed, so nothing may come again
+    found = history.check(ordered=False)
+    return [f"failed: {cause!r}" for cause in tally.failures] + ([] if found.valid else [str(found)])
+
+
+def name_of(body: bytes) -> tuple[str, int]:
+    sender, number = body.decode().split("/")
+    return sender, int(number)
 
 
 def main() -> None:

@@ -96,8 +96,8 @@ def consume(access_point: blocking.AccessPoint, chance: random.Random, *, drain:
         "queue", group="group", order="key", prefetch=20, invisible_time=INVISIBLE
     ) as consumer:
         while not STOP.is_set():
-            messages = consumer.batch_receive(chance.choice((1, 5, 20)), timeout=INVISIBLE + 1 if drain else 0.2)
-            if drain and not messages:
+            messages = consumer.batch_receive(chance.choice((1, 5, 20)), timeout=0.2)
+            if drain and not messages and not access_point.resource_manager().describe_group("queue", "group").lag:
                 return
             say(seen(messages))
             acked, refused, lines = judged(messages, chance)

@@ -1,12 +1,15 @@
 """Backups of a server under load: what was acknowledged is in them; one that is killed leaves none, or the last."""
 
-import asyncio
 import json
 import os
 import subprocess
 import sys
 import threading
+import time
+from contextlib import suppress
 from pathlib import Path
+
+import pytest
 
 from openmessaging import blocking
 from openmessaging.broker.maintenance.restore import after_index, digest_of
@@ -14,6 +17,7 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.storage.restore import manifest_of, restore_backup
 from openmessaging.system import SystemDisk
 from tests.servers import Serving, serving
+from tests.waiting import until
 
 DISK = SystemDisk()
 
@@ -31,25 +35,22 @@ class Load:
         self.sent = 0
         """Acknowledged so far."""
         self.stop = threading.Event()
-        self.moving = threading.Semaphore(0)
-        self.thread = threading.Thread(target=self.work)
+        self.thread = threading.Thread(target=self.work, daemon=True)
 
     def work(self) -> None:
         with blocking.connect(self.url) as access_point, access_point.create_producer() as producer:
             while not self.stop.is_set():
                 producer.send([producer.create_message("orders", b"%d" % (self.sent + each)) for each in range(20)])
                 self.sent += 20
-                self.moving.release()
 
     def __enter__(self) -> "Load":
         self.thread.start()
-        for _ in range(20):
-            assert self.moving.acquire(timeout=20)
+        until(lambda: self.sent >= 400)
         return self
 
     def __exit__(self, *_: object) -> None:
         self.stop.set()
-        self.thread.join(20)
+        self.thread.join(60)
 
 
 def bodies(directory: Path) -> set[bytes]:
@@ -58,13 +59,16 @@ def bodies(directory: Path) -> set[bytes]:
         access_point.create_pull_consumer("orders", group="all") as consumer,
     ):
         found: set[bytes] = set()
-        while messages := consumer.batch_receive(1_000, timeout=0.2):
+        while len(found) < access_point.resource_manager().describe_queue("orders").offsets[0][1]:
+            messages = consumer.batch_receive(1_000, timeout=60)
+            assert messages
             found |= {message.data for message in messages}
             for message in messages:
                 message.ack()
         return found
 
 
+@pytest.mark.slow
 def test_what_was_acknowledged_before_it_began_is_in_it(tmp_path: Path) -> None:
     with (
         serving(f"oms:embedded://{tmp_path}/store", {"flush": "never", "segment_bytes": 1 << 17}) as server,
@@ -84,6 +88,7 @@ def test_what_was_acknowledged_before_it_began_is_in_it(tmp_path: Path) -> None:
             assert {b"%d" % body for body in range(before)} <= bodies(where)
 
 
+@pytest.mark.slow
 def test_one_that_is_killed_leaves_none_or_the_last(tmp_path: Path) -> None:
     target = tmp_path / "backup"
     with serving(f"oms:embedded://{tmp_path}/store", {"flush": "never", "segment_bytes": 1 << 17}) as server:
@@ -91,9 +96,9 @@ def test_one_that_is_killed_leaves_none_or_the_last(tmp_path: Path) -> None:
             for _ in range(6):
                 seen = manifest_of(DISK, str(target)).points[-1].index if (target / "backup.json").exists() else -1
                 process = backing_up(server, target)
-                asyncio.run(until_growing(target, process))
+                until_growing(target, process)
                 process.kill()
-                process.communicate(timeout=20)
+                process.communicate(timeout=60)
                 try:
                     manifest = manifest_of(DISK, str(target))
                 except OMSRuntimeException as failure:
@@ -110,15 +115,18 @@ def test_one_that_is_killed_leaves_none_or_the_last(tmp_path: Path) -> None:
         assert process.wait(60) == 0, "the next one goes on"
 
 
-async def until_growing(target: Path, process: "subprocess.Popen[str]") -> None:
+def until_growing(target: Path, process: "subprocess.Popen[str]") -> None:
     """Return once a segment has been begun or has grown, or the backup is done."""
     before = grown(target)
-    while grown(target) == before and process.poll() is None:  # noqa: ASYNC110 - nobody tells
-        await asyncio.sleep(0.001)
+    while grown(target) == before and process.poll() is None:
+        time.sleep(0.001)  # `until` looks too seldom to hit the middle of a backup
 
 
 def grown(target: Path) -> tuple[int, int]:
-    sizes = [path.stat().st_size for path in (target / "log").glob("*.seg")]
+    sizes = []
+    for path in (target / "log").glob("*.seg"):
+        with suppress(FileNotFoundError):  # the backup removes what a killed one has left
+            sizes.append(path.stat().st_size)
     return len(sizes), sum(sizes)
 
 

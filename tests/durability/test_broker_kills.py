@@ -1,8 +1,11 @@
+import pytest
+
 from tests.durability.broker_kills import run
 
 
+@pytest.mark.slow
 def test_broker_producer_and_consumer_are_killed():
-    verdict = run(rounds=6, seed=1)
-    assert verdict.errors == []
-    assert verdict.sent
-    assert verdict.on_disk
+    findings = run(rounds=6, seed=1)
+    assert findings.errors == []
+    assert findings.counts["S"]
+    assert findings.counts["A"]

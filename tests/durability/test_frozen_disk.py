@@ -55,6 +55,7 @@ def mount(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", str(mount)], check=True)
 
 
+@pytest.mark.system("linux")
 def test_receiving_and_acknowledging_hold_their_time(mount: Path) -> None:
     command = [sys.executable, "-c", CONSUMERS, f"oms:embedded://{mount}/store"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as consumers:

@@ -5,11 +5,13 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from contextlib import closing
 
 import pytest
 
 from openmessaging.simulation.clock import SimulatedClock
 from tests.broker.stores import QUEUE, Client, failure_of, open_client, simulated
+from tests.waiting import until
 
 BODY = bytes(900)
 
@@ -90,29 +92,20 @@ def test_purging_makes_space():
 
 
 def test_the_whole_way_with_maintenance_by_itself():
-    from openmessaging.broker.maintenance import maintenance
+    def sends() -> bool:
+        try:
+            return client.send(b"again").base_offset > 0
+        except Exception as failure:
+            assert failure.code == 1501
+            return False
 
-    disk = simulated(capacity_bytes=2 << 20)
-    before, maintenance.ROUND = maintenance.ROUND, 0.02
-    try:
-        client = open_client("/store", disk=disk, background=True)
+    with closing(open_client("/store", disk=simulated(capacity_bytes=2 << 20), background=True)) as client:
         group = client.join()
         drain(client, group, fill_up(client))
-        from tests.broker.stores import eventually
-
-        def sends() -> bool:
-            try:
-                return client.send(b"again").base_offset > 0
-            except Exception as failure:
-                assert failure.code == 1501
-                return False
-
-        eventually(sends)
-        client.close()
-    finally:
-        maintenance.ROUND = before
+        until(sends)
 
 
+@pytest.mark.system("linux")
 def test_a_real_file_system_that_is_full(tmp_path):
     """On a small file system of its own, where that can be made."""
     mount = tmp_path / "small"

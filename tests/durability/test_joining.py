@@ -1,4 +1,4 @@
-"""A short run of what `make soak` does longer, and that it tells of one that is forgotten."""
+"""A short run of what `make nightly` does longer, and that it tells of one that is forgotten."""
 
 import asyncio
 
@@ -6,14 +6,14 @@ import pytest
 
 from tests.durability import joining
 
+pytestmark = pytest.mark.system("redis")
 
-@pytest.mark.usefixtures("redis_server")  # it can be had here
+
 def test_each_gets_its_messages(capsys: pytest.CaptureFixture[str]) -> None:
     assert joining.main(["redis", "--rounds", "2", "--consumers", "10"]) == 0
     assert capsys.readouterr().out.count("all had all") == 2
 
 
-@pytest.mark.usefixtures("redis_server")
 def test_who_is_forgotten_is_told(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     async def forgotten(*_: object) -> None:
         await asyncio.Event().wait()

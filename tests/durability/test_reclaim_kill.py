@@ -6,21 +6,28 @@ import subprocess
 import sys
 import time
 
+import pytest
+
 from tests.broker.stores import bodies, open_client
 from tests.durability.reclaim_worker import KEPT
+from tests.waiting import until
 
 
 def life(directory, name, rng):
     command = [sys.executable, "-m", "tests.durability.reclaim_worker", str(directory), name]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
-    lines = [process.stdout.readline()]
-    time.sleep(rng.uniform(0.1, 0.5))  # the random moment is the point
-    process.kill()
+    try:
+        lines = [process.stdout.readline()]
+        until(lambda: not (directory / "log" / f"{0:020d}.seg").exists())  # or nothing would be tested
+        time.sleep(rng.uniform(0.1, 0.5))  # the random moment is the point
+    finally:
+        process.kill()
     lines += process.stdout
     process.wait()
     return dict(reversed(line.split()) for line in lines if line.endswith("\n"))
 
 
+@pytest.mark.slow
 def test_offsets_and_messages_stay_when_killed_while_reclaiming(tmp_path):
     rng = random.Random(20261125)
     expected = {}

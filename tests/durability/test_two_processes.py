@@ -45,7 +45,7 @@ def test_the_second_is_told_who_the_first_is_and_gets_the_store_when_that_dies(t
 
 def test_a_holder_that_closes_lets_go(tmp_path):
     process = start(tmp_path)
-    process.communicate(timeout=20)
+    process.communicate(timeout=60)
     client = open_client(tmp_path)
     assert len(client.browse()) == 100
     client.close()

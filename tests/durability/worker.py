@@ -53,8 +53,8 @@ def consume(access_point: blocking.AccessPoint, seed: int, *, drain: bool) -> No
     rng = random.Random(seed)
     with access_point.create_pull_consumer("queue", group="group", order="key", prefetch=50) as consumer:
         while True:
-            messages = consumer.batch_receive(rng.choice((1, 10, 100)), timeout=0.3 if drain else 1)
-            if drain and not messages:
+            messages = consumer.batch_receive(rng.choice((1, 10, 100)), timeout=0.1 if drain else 1)
+            if drain and not messages and not access_point.resource_manager().describe_group("queue", "group").lag:
                 return
             seen = [f"{message.message_key} {message.data.split()[0].decode()}\n" for message in messages]
             say([f"R {line}" for line in seen])

@@ -1,10 +1,13 @@
-"""The 20,000 flights as messages, and a program that mirrors: `python -m tests.mirror.flights FROM TO STATE`.
+"""The 20,000 flights as messages, and a program that mirrors: `python -m tests.mirror.flights FROM TO STATE MOST`.
 
 URLs that begin with `oms:sqlite` are of the example's driver; behind a URL and a space may stand attributes, as JSON.
-Each step prints how many messages it copied.
+Each step prints how many messages it copied. After MOST of them the program waits to be killed.
 """
 
 import asyncio
+import os
+import signal
+import subprocess
 import sys
 from pathlib import Path
 from typing import Any
@@ -56,5 +59,31 @@ async def mirror(source: str, target: str, state: str, progress: Progress) -> in
         return await moving.run(await moving.plan(["flights"]), progress)
 
 
+def killed_in_the_middle(source: str, target: str, state: str, count: int = COUNT) -> int:
+    """Mirror in another process and kill it when a part is copied; how many messages it said it had copied."""
+    command = [sys.executable, "-m", "tests.mirror.flights", source, target, state, str(count * 3 // 4)]
+    environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])}
+    said = 0
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment) as process:
+        try:
+            while said < count // 4:
+                said += int(process.stdout.readline())
+        finally:
+            process.kill()
+    assert process.returncode == -signal.SIGKILL
+    return said
+
+
+def main(source: str, target: str, state: str, most: str) -> None:
+    def report(_: str, more: int) -> None:
+        nonlocal left
+        print(more, flush=True)
+        if (left := left - more) <= 0:  # on a busy machine the kill may be late
+            signal.pause()
+
+    left = int(most)
+    asyncio.run(mirror(source, target, state, report))
+
+
 if __name__ == "__main__":
-    asyncio.run(mirror(*sys.argv[1:4], lambda _, more: print(more, flush=True)))
+    main(*sys.argv[1:])

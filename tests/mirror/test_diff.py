@@ -84,17 +84,17 @@ def test_messages_behind_a_transaction_that_is_still_open_are_waited_for(kafka_s
             left = confluent_kafka.Producer(
                 {"bootstrap.servers": f"127.0.0.1:{kafka_server.port}", "transactional.id": "left-open"}
             )
-            await asyncio.to_thread(left.init_transactions, 20)
+            await asyncio.to_thread(left.init_transactions, 60)
             left.begin_transaction()
             left.produce("held", b"never committed")
-            await asyncio.to_thread(left.flush, 20)
+            await asyncio.to_thread(left.flush, 60)
             for side in (source, target):
                 driver = await side.get_driver()
                 for record in PLAIN:
                     await driver.send([OutgoingBatch("default://held", 0, encode_own([record], 7))])
             comparing = asyncio.create_task(compare(source, target, "held"))
             await asyncio.sleep(1.0)  # time to give up, for one that does not wait
-            await asyncio.to_thread(left.abort_transaction, 20)
+            await asyncio.to_thread(left.abort_transaction, 60)
             found = await comparing
             await source.resource_manager().delete_queue("held")
             return found

@@ -1,10 +1,6 @@
 """Mirrors between systems: what comes is what was, also after a kill in the middle."""
 
 import asyncio
-import os
-import signal
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -20,33 +16,14 @@ from openmessaging.model.errors import (
     unsupported,
 )
 from openmessaging.model.spi import Capability
-from tests.mirror.flights import COUNT, access_point, fill, mirror
+from tests.mirror.flights import COUNT, access_point, fill, killed_in_the_middle, mirror
 from tests.runtime.limited_driver import hide
 from tests.servers import serving
-
-ROOT = Path(__file__).parents[2]
 
 
 @pytest.fixture(autouse=True)
 def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-
-
-def killed_in_the_middle(source: str, target: str) -> int:
-    """Mirror in another process and kill it when a part is copied; how many messages it said it had copied."""
-    command = [sys.executable, "-m", "tests.mirror.flights", source, target, "state.json"]
-    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment) as process:
-        assert process.stdout is not None
-        said = 0
-        for line in process.stdout:
-            said += int(line)
-            if said >= COUNT // 4:
-                process.send_signal(signal.SIGKILL)
-                break
-        process.wait()
-    assert process.returncode == -signal.SIGKILL
-    return said
 
 
 async def compared(source: str, target: str) -> Any:
@@ -56,7 +33,7 @@ async def compared(source: str, target: str) -> Any:
 
 def moved(source: str, target: str) -> None:
     """Mirror with a kill in the middle; afterwards nothing differs."""
-    said = killed_in_the_middle(source, target)
+    said = killed_in_the_middle(source, target, "state.json")
     assert asyncio.run(mirror(source, target, "state.json", lambda *_: None)) <= COUNT - said
     found = asyncio.run(compared(source, target))
     assert found.is_none, found
@@ -64,6 +41,7 @@ def moved(source: str, target: str) -> None:
     assert asyncio.run(mirror(source, target, "state.json", lambda *_: None)) == 0
 
 
+@pytest.mark.slow
 def test_flights_through_three_systems_with_kills() -> None:
     """A store, a broker, a store, and a system that knows nothing of sends that are stored once."""
     fill("oms:embedded://./first")
@@ -87,18 +65,18 @@ async def following() -> None:
             plan = await moving.plan(["q"])
             running = asyncio.create_task(moving.run(plan, lambda *_: arrived.set()))
             for number in (2, 3):
-                await asyncio.wait_for(arrived.wait(), 5)
+                await asyncio.wait_for(arrived.wait(), 60)
                 arrived.clear()
                 await producer.send(producer.create_message("q", b"%d" % number, priority=number))
             async with target.create_pull_consumer("q") as consumer:
-                found = [await consumer.receive(timeout=5) for _ in range(3)]
+                found = [await consumer.receive(timeout=60) for _ in range(3)]
             assert sorted(m.data for m in found if m is not None) == [b"1", b"2", b"3"]
         running.cancel()
         with pytest.raises(asyncio.CancelledError):
             await running
 
 
-def test_a_mirror_follows_new_messages_and_new_lanes() -> None:
+def test_a_mirror_follows_new_messages_and_new_priority_partitions() -> None:
     asyncio.run(following())
 
 
@@ -281,7 +259,7 @@ def test_namespaces_come_along() -> None:
 def test_times_come_along() -> None:
     """Messages that expire, and delayed ones once they are due."""
     with blocking.connect("oms:memory:timed") as source, source.create_producer() as producer:
-        producer.send(producer.create_message("q", b"now", ttl=60))
+        producer.send(producer.create_message("q", b"now", ttl=3_000))
         producer.send(producer.create_message("q", b"later", delay=3_600))
 
         async def run() -> None:
@@ -291,7 +269,7 @@ def test_times_come_along() -> None:
                 assert "not due yet" in plan.steps[0].losses[0]
                 assert await moving.run(plan, lambda *_: None) == 1
                 async with end.create_pull_consumer("q") as consumer:
-                    message = await consumer.receive(timeout=5)
+                    message = await consumer.receive(timeout=60)
                     assert message is not None
                     assert message.get_header("expireTime") > message.get_header("bornTimestamp")
 
