@@ -82,11 +82,11 @@ def overview(health: dict[str, Any], first: Values, second: Values, seconds: flo
         return max(now(name, *labels) - first.get((name, *labels), 0.0), 0.0) / seconds
 
     syncs = rate("oms_sync_seconds_count")
+    protocols = [labels[1] for labels in second if labels[0] == "oms_connections"]
+    protocols.sort(key=lambda name: name != "native")
     server = {
         "ready": "yes" if health["ready"] else "; ".join(health["reasons"]),
-        "connections": ", ".join(
-            f"{int(value)} {labels[1]}" for labels, value in second.items() if labels[0] == "oms_connections"
-        ),
+        "connections": ", ".join(f"{int(second['oms_connections', name])} {name}" for name in protocols),
         "memory": f"{now('process_resident_memory_bytes') / (1 << 20):,.0f} MiB",
         "log": f"{now('oms_store_bytes') / (1 << 20):,.1f} MiB in {now('oms_store_segments'):.0f} files, "
         f"{rate('oms_store_written_bytes_total') / (1 << 20):,.2f} MiB/s",

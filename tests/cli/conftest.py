@@ -16,6 +16,7 @@ from click.testing import CliRunner, Result
 
 from openmessaging import blocking as oms
 from openmessaging.cli import main
+from openmessaging.model.errors import ErrorKind
 
 ROOT = Path(__file__).parents[2]
 
@@ -38,6 +39,7 @@ class Oms:
         self.directory = directory
         self.url = f"oms:embedded://{directory}"
         self.env = {"OMS_URL": self.url, "NO_COLOR": "1", "OMS_DEBUG": "", "COLUMNS": "100"}
+        self.started: list[subprocess.Popen[str]] = []
 
     def __call__(self, *arguments: str, input: str | bytes | None = None, code: int = 0) -> Result:
         """Run in this process, check the exit code."""
@@ -63,6 +65,7 @@ class Oms:
         assert text.stderr.startswith(f"error {found['code']} ") or code == 2
         assert found["reason"] in text.stderr
         assert found["next_step"]
+        assert ErrorKind(found["kind"])
         return found
 
     def popen(self, *arguments: str, **options: Any) -> "subprocess.Popen[str]":
@@ -71,7 +74,8 @@ class Oms:
         pipes: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
         pipes["text"] = True
         command = [sys.executable, "-m", "openmessaging.cli", *arguments]
-        return subprocess.Popen(command, env=environment, **{**pipes, **options})
+        self.started.append(subprocess.Popen(command, env=environment, **{**pipes, **options}))
+        return self.started[-1]
 
     def process(self, *arguments: str, input: str | None = None, code: int = 0) -> tuple[str, str]:
         """Run as a process, check the exit code; what it printed."""
@@ -81,7 +85,7 @@ class Oms:
         assert "Traceback" not in err
         return out, err
 
-    def bury(self, count: int, queue: str = "orders", group: str = "billing") -> list[str]:
+    def dead_letter(self, count: int, queue: str = "orders", group: str = "billing") -> list[str]:
         """Make dead letters; their message ids."""
         with oms.connect(self.url) as access_point:
             with access_point.create_producer() as producer:
@@ -92,14 +96,18 @@ class Oms:
                 ids = [result.message_id for result in producer.send(messages)]
             backoff = oms.Backoff(max_delivery=1)
             with access_point.create_pull_consumer(queue, group, backoff=backoff) as consumer:
-                for message in consumer.batch_receive(count, timeout=5):
+                for message in consumer.batch_receive(count, timeout=60):
                     message.nack(reason="no address")
         return ids
 
 
 @pytest.fixture
-def oms_cli(tmp_path: Path) -> Oms:
-    return Oms(tmp_path / "store")
+def oms_cli(tmp_path: Path) -> Iterator[Oms]:
+    found = Oms(tmp_path / "store")
+    yield found
+    for process in found.started:  # a test that fails leaves none running
+        process.kill()
+        process.wait()
 
 
 class Terminal:

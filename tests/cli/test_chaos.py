@@ -17,6 +17,7 @@ def temporary(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
 
 
+@pytest.mark.slow
 def test_the_guarantees_hold_under_combined_faults(oms_cli: Oms, tmp_path: Path) -> None:
     faults = ("--fault", "leader-kill+minor-delay", "--fault", "leader-partition")
     found = oms_cli.json("chaos", *faults, "--rounds", "2", "--interval", "0", "--clients", "2", "--rate", "40")

@@ -1,6 +1,8 @@
 """`oms conformance`: outcomes, files, exit codes."""
 
 import json
+import shlex
+import sys
 from pathlib import Path
 
 import pytest
@@ -27,7 +29,7 @@ def test_a_failure_is_exit_code_one(tmp_path: Path) -> None:
         "    facts = {'point': 'p', 'capabilities': [], 'maxBodyBytes': 9, 'version': '', 'specVersion': '1.0.0'}\n"
         "    print(json.dumps({'id': request['id'], 'result': facts}), flush=True)\n"
     )
-    adapter = f"python3 {stub}"
+    adapter = shlex.join([sys.executable, str(stub)])
     arguments = ["conformance", "memory", "--case", "access-point.versions", "--adapter", adapter]
     assert run(main, arguments) == 1
 

@@ -2,7 +2,6 @@ import json
 import shutil
 import signal
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,6 +13,7 @@ from openmessaging.connectors import ConnectException, Pipeline, Record, Secret,
 from openmessaging.connectors.pipeline.document import to_yaml
 from openmessaging.connectors.worker import run
 from tests.cli.conftest import ROOT, Oms, Terminal
+from tests.waiting import until
 
 DEADLINE = 200
 
@@ -54,10 +54,7 @@ def started(oms_cli: Oms, *arguments: str) -> Iterator:
 
 
 def wait_for(oms_cli: Oms, name: str, condition) -> None:
-    end = time.monotonic() + DEADLINE
-    while not condition(found := next(each for each in oms_cli.json("connect", "list") if each["name"] == name)):
-        assert time.monotonic() < end, found
-        time.sleep(0.2)
+    until(lambda: next(each for each in oms_cli.json("connect", "list") if each["name"] == name), condition)
 
 
 def test_the_starter_file_works_as_written(oms_cli: Oms):
@@ -68,6 +65,7 @@ def test_the_starter_file_works_as_written(oms_cli: Oms):
     assert "exists" in oms_cli.error("connect", "create", "first.yaml")["reason"]
 
 
+@pytest.mark.slow  # it imports the libraries of all connectors
 @pytest.mark.parametrize("kind", ["source", "sink"])
 def test_a_starter_file_for_every_type(oms_cli: Oms, kind):
     for name in plugins.builtins(kind):
@@ -226,6 +224,7 @@ def test_delete_warns_of_a_replication_slot(oms_cli: Oms):
     assert "pg_drop_replication_slot" in oms_cli("connect", "delete", "p", "--yes").stderr
 
 
+@pytest.mark.slow
 def test_no_secret_in_answers_logs_dead_letters_or_store_files(oms_cli: Oms):
     Path("key").write_text("zebra/in@file\n")
     oms_cli.env["LOGIN"] = "zebra-in-environment"

@@ -4,7 +4,7 @@ LETTERS = ("orders", "billing")
 
 
 def test_list_and_show(oms_cli: Oms) -> None:
-    ids = oms_cli.bury(3)
+    ids = oms_cli.dead_letter(3)
     found = oms_cli.lines("dead-letter", "list", *LETTERS)
     assert [letter["message_id"] for letter in found] == ids
     assert found[0]["properties"]["dead-letter.reason"] == "no address"
@@ -30,7 +30,7 @@ def test_nothing_there(oms_cli: Oms) -> None:
 
 
 def test_redrive_keeps_id_key_and_properties(oms_cli: Oms) -> None:
-    ids = oms_cli.bury(3)
+    ids = oms_cli.dead_letter(3)
     assert oms_cli("dead-letter", "redrive", *LETTERS).stdout == "3 of 3 dead letters were sent back\n"
     assert oms_cli.lines("dead-letter", "list", *LETTERS) == []
     back = oms_cli.lines("receive", "orders", "--group", "billing", "--timeout", "0")
@@ -41,7 +41,7 @@ def test_redrive_keeps_id_key_and_properties(oms_cli: Oms) -> None:
 
 
 def test_dry_run_and_max(oms_cli: Oms) -> None:
-    ids = oms_cli.bury(5)
+    ids = oms_cli.dead_letter(5)
     redrive = ("dead-letter", "redrive", *LETTERS)
     assert oms_cli(*redrive, "--dry-run", "--max", "2").stdout == "2 of 5 dead letters would be sent back\n"
     assert oms_cli.json(*redrive, "--dry-run") == {
@@ -56,7 +56,7 @@ def test_dry_run_and_max(oms_cli: Oms) -> None:
 
 
 def test_to_another_queue(oms_cli: Oms) -> None:
-    oms_cli.bury(2)
+    oms_cli.dead_letter(2)
     assert oms_cli.error("dead-letter", "redrive", *LETTERS, "--to", "nothing")["code"] == 1404
     oms_cli("queue", "create", "aside")
     oms_cli("dead-letter", "redrive", *LETTERS, "--to", "aside")
@@ -64,7 +64,7 @@ def test_to_another_queue(oms_cli: Oms) -> None:
 
 
 def test_a_message_of_unknown_origin_stays(oms_cli: Oms) -> None:
-    oms_cli.bury(1)
+    oms_cli.dead_letter(1)
     oms_cli("send", "orders.billing.dead-letter", "by hand")
     assert oms_cli.json("dead-letter", "redrive", *LETTERS)["redriven"] == 1
     assert len(oms_cli.lines("dead-letter", "list", *LETTERS)) == 1
@@ -73,7 +73,7 @@ def test_a_message_of_unknown_origin_stays(oms_cli: Oms) -> None:
 
 
 def test_where_and_the_guard_against_loops(oms_cli: Oms) -> None:
-    oms_cli.bury(2)
+    oms_cli.dead_letter(2)
     oms_cli("send", "orders.billing.dead-letter", "of unknown origin", "--key", "u")
     redrive = ("dead-letter", "redrive", *LETTERS)
     assert oms_cli.json(*redrive, "--where", "header.messageKey = 'none'")["redriven"] == 0

@@ -39,10 +39,10 @@ def test_a_dead_letter_and_a_good_message(oms_cli: Oms, tmp_path: Path, monkeypa
         with access_point.create_producer() as producer:
             properties = {"color": "red"}
             create = producer.create_message
-            good, bad = (create("orders", b'{"number": %d}' % each, properties=properties, ttl=9) for each in (5, 0))
+            good, bad = (create("orders", b'{"number": %d}' % each, properties=properties, ttl=3600) for each in (5, 0))
             producer.send([good, bad])
         with access_point.create_pull_consumer("orders", group="billing") as consumer:
-            while message := consumer.receive(timeout=0.1):
+            for message in (consumer.receive(timeout=60) for _ in range(2)):
                 message.ack() if message.message_id == good.message_id else message.reject("no")
     shown = oms_cli("debug", "debugged:app", "orders", str(good.message_id)).stdout.splitlines()
     assert shown[0] == "bill returned {'share': 20, 'color': 'red'}"

@@ -2,7 +2,6 @@ import json
 import os
 import signal
 import sys
-import time
 from collections import Counter
 from pathlib import Path
 
@@ -15,6 +14,7 @@ from openmessaging.demo.job import Outcome
 from openmessaging.demo.report import Begun, Drained, Finished, Killed, Opened, Plan, Received, Sent, Step
 from openmessaging.demo.table import FlightCounts
 from tests.cli.conftest import Oms, Terminal
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -40,6 +40,7 @@ def test_the_main_job(oms_cli: Oms) -> None:
     assert "\x1b" not in err
 
 
+@pytest.mark.slow
 def test_three_nodes_lose_nothing_in_five_kills_of_the_leader(oms_cli: Oms, data: str) -> None:
     result = oms_cli("demo", "--nodes", "3", "--data", data, "--json")
     document, err = json.loads(result.stdout), result.stderr
@@ -91,18 +92,21 @@ def test_an_interrupt_stops_the_worker_too(oms_cli: Oms, tmp_path: Path) -> None
         if line.startswith("process "):
             worker = int(line.split()[1])
             break
+    assert worker
     os.killpg(process.pid, signal.SIGINT)
     out, err = process.communicate(timeout=60)
     assert process.returncode == 130
     assert out == ""
     assert "Traceback" not in err
-    deadline = time.monotonic() + 10
-    while time.monotonic() < deadline:
-        try:
-            os.kill(worker, 0)
-        except ProcessLookupError:
-            return
-    pytest.fail("the worker lives on")
+    until(lambda: not is_alive(worker))
+
+
+def is_alive(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return False
+    return True
 
 
 FLIGHT = Flight("2001/01/01 00:00", 61, 100, "ATL", "LAX")

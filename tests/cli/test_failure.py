@@ -19,6 +19,7 @@ def test_an_error_as_json(capsys: pytest.CaptureFixture[str]) -> None:
     assert report(failure, as_json=True) == 1
     assert json.loads(capsys.readouterr().err) == document(failure)
     assert document(failure)["error"]["field"] == "price"
+    assert document(failure)["error"]["kind"] == "bad_argument"
 
 
 def test_usage_and_refusal(capsys: pytest.CaptureFixture[str]) -> None:

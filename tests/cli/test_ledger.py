@@ -4,7 +4,6 @@ import json
 import runpy
 import shutil
 import stat
-import time
 from base64 import b64decode
 from pathlib import Path
 
@@ -16,6 +15,7 @@ from openmessaging.ledger.proofs.keys import Ed25519PublicKey
 from openmessaging.testing.servers.cluster import LocalCluster
 from tests.cli.conftest import ROOT
 from tests.ledger.dledger.samples import SAMPLE
+from tests.waiting import until
 
 VECTORS = (ROOT / "spec" / "vectors" / "proofs.json").read_text()
 KEY = ("--key", "key.pub")
@@ -140,14 +140,8 @@ def test_the_vectors(oms_cli):
             oms_cli(*arguments)
 
 
-def eventually(condition):
-    deadline = time.monotonic() + 120
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.2)
-
-
 @pytest.mark.timeout(600)
+@pytest.mark.slow
 def test_all_nodes_sign_one_tree_across_retention_a_failover_and_a_wiped_node(oms_cli, tmp_path):
     def agree():
         nodes, committed = cluster.nodes.values(), cluster.leader().status()
@@ -169,18 +163,18 @@ def test_all_nodes_sign_one_tree_across_retention_a_failover_and_a_wiped_node(om
     cluster = LocalCluster(3, tmp_path, arguments=["--config", str(config)], settings={"election_timeout": 2.0})
     with cluster, oms.connect(cluster.url, {"OPERATION_TIMEOUT": 120_000}) as mq:
         mq.send("orders", b"pizza")
-        eventually(agree)
+        until(agree, seconds=120)
         prove(oms_cli, "first", store=cluster.followers()[0].store)
         for _ in range(10):
             mq.send("bulk", bytes(30_000))
-        eventually(purged)
-        eventually(lambda: not list(tmp_path.glob(f"*/store/log/{0:020d}.seg")))
+        until(purged, seconds=120)
+        until(lambda: not list(tmp_path.glob(f"*/store/log/{0:020d}.seg")), seconds=120)
         wiped = cluster.leader()
         wiped.kill()
         shutil.rmtree(wiped.store)
         mq.send("orders", b"salad")
         cluster.start()
-        eventually(agree)
+        until(agree, seconds=120)
     prove(oms_cli, "second", "--since", "first", "--queue", "orders", "--offset", "0", store=wiped.store)
     assert oms_cli.json("ledger", "verify", "second", *KEY, "--since", "first")["message"]["body"] == "pizza"
     for node in cluster.nodes.values():

@@ -75,7 +75,7 @@ def test_what_a_reader_did_not_take_is_not_acknowledged(oms_cli: Oms) -> None:
             assert process.stdout is not None
             assert process.stdout.readline().strip() == str(number)
             process.stdout.close()
-            assert process.wait(10) == 141
+            assert process.wait(60) == 141
     group = oms_cli.json("group", "describe", "orders", "g")
     assert (group["lag"], group["in_flight"], group["retrying"]) == (12, 0, 0)
 

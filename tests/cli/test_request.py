@@ -2,6 +2,7 @@
 
 from openmessaging import blocking as oms
 from tests.cli.conftest import Oms
+from tests.waiting import until
 
 
 def handler(request: oms.Request) -> object:
@@ -57,8 +58,7 @@ def test_nobody_there_and_too_late(oms_cli: Oms) -> None:
         assert oms_cli.error("request", "prices", "tea")["code"] == 1503
 
         def wait(request: oms.Request) -> None:
-            while not request.is_cancelled():
-                pass
+            until(request.is_cancelled)
 
         with access_point.create_service("slow", wait):
             assert oms_cli.error("request", "slow", "--timeout", "0.05s")["code"] == 1410

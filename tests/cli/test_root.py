@@ -3,7 +3,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from typing import Any
 
 import click
@@ -13,6 +12,7 @@ from click.testing import CliRunner
 from openmessaging.cli import main
 from openmessaging.cli.root import COMMANDS
 from tests.cli.conftest import ROOT, Oms
+from tests.waiting import until
 
 
 def walk(command: click.Command, path: tuple[str, ...] = ()) -> list[tuple[tuple[str, ...], click.Command]]:
@@ -77,7 +77,7 @@ def test_output_is_utf8_on_every_locale(oms_cli: Oms) -> None:
     oms_cli("send", "orders", "grün 大好き")
     oms_cli.env["PYTHONIOENCODING"] = "cp1252"
     with oms_cli.popen("receive", "orders", "--peek", "--json", text=False) as process:
-        out, err = process.communicate(timeout=30)
+        out, err = process.communicate(timeout=60)
     assert (json.loads(out)["body"], err) == ("grün 大好き", b"")
 
 
@@ -115,7 +115,7 @@ def test_an_interrupt_ends_it_cleanly(oms_cli: Oms) -> None:
     process = oms_cli.popen("receive", "orders", "--group", "g", "--follow", "--json")
     assert process.stdout is not None
     assert json.loads(process.stdout.readline())["body"] == "first"
-    time.sleep(0.2)  # so that it waits; it must end cleanly before, too
+    until(lambda: oms_cli.json("group", "describe", "orders", "g")["lag"] == 0)  # then it waits
     process.send_signal(signal.SIGINT)
     _, err = process.communicate(timeout=60)
     assert process.returncode == 130

@@ -33,16 +33,12 @@ def test_it_runs_answers_and_stops(oms_cli: Oms, tmp_path) -> None:
     (tmp_path / "shop.py").write_text(PROGRAM)
     process = oms_cli.popen("run", "shop:app", "--health", "0", cwd=tmp_path)
     assert process.stderr is not None
-    line = ""
-    while "health on" not in line:
-        line = process.stderr.readline()
-    url = line.split()[-1]
-    while "listener(s)" not in line:
-        line = process.stderr.readline()
+    url = next(line for line in process.stderr if "health on" in line).split()[-1]
+    assert any("listener(s)" in line for line in process.stderr)
     with urllib.request.urlopen(url) as answer:
         assert answer.status == 200
     process.send_signal(signal.SIGTERM)
-    _, rest = process.communicate(timeout=30)
+    _, rest = process.communicate(timeout=60)
     assert process.returncode == 0
     assert "shop has stopped" in rest
     with pytest.raises(urllib.error.URLError):

@@ -58,8 +58,9 @@ def test_list_pause_resume_delete(oms_cli: Oms) -> None:
 
 def test_what_came_to_its_end_is_over(oms_cli: Oms) -> None:
     oms_cli("schedule", "create", "s", "q", "x", "--every", "100ms", "--count", "1")
-    assert oms_cli("receive", "q", "--group", "g", "--timeout", "5").stdout == "x\n"
+    assert oms_cli("receive", "q", "--group", "g", "--timeout", "60", "--max", "1").stdout == "x\n"
     assert "next      over\n" in oms_cli("schedule", "show", "s").stdout
+    assert oms_cli.json("queue", "describe", "q")["offsets"] == [[0, 1]]
 
 
 def test_steps_that_grow(oms_cli: Oms) -> None:

@@ -15,8 +15,9 @@ def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-@pytest.mark.usefixtures("nats_server")  # it can be had here
+@pytest.mark.system("nats")
 def test_one_is_started_listed_and_ended(oms_cli: Oms, state: Path) -> None:
+    Nats.require()
     url = oms_cli("servers", "up", "nats").stdout.strip()
     try:
         assert url.startswith("oms:nats://127.0.0.1:")
@@ -35,13 +36,22 @@ def test_one_is_started_listed_and_ended(oms_cli: Oms, state: Path) -> None:
     assert oms_cli("servers", "down").stdout == ""
 
 
-def test_what_cannot_be_had_says_what_to_install(oms_cli: Oms, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture
+def without_nats(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Nats, "programs", {"nats-server-of-another-world": "pip install it"})
-    monkeypatch.setattr(Nats, "launch", lambda self: self.program("nats-server-of-another-world"))
+
+
+@pytest.mark.usefixtures("without_nats")
+def test_the_list_says_what_to_install(oms_cli: Oms) -> None:
     assert "pip install it" in oms_cli("servers", "list").stdout
+    assert oms_cli("servers", "up", "nuts", code=2).stdout == ""
+
+
+@pytest.mark.system("nats")  # it tries to start one
+@pytest.mark.usefixtures("without_nats")
+def test_what_cannot_be_started_says_what_to_install(oms_cli: Oms) -> None:
     result = oms_cli("servers", "up", "nats", "--json", code=1)
     assert "pip install it" in json.loads(result.stderr)["error"]["reason"]
-    assert oms_cli("servers", "up", "nuts", code=2).stdout == ""
 
 
 def test_the_names_are_those_of_the_systems() -> None:

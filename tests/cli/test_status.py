@@ -22,7 +22,7 @@ def test_what_is_behind_shows(node: Serving, capsys: pytest.CaptureFixture[str])
     with blocking.connect(node.url) as access_point, access_point.create_producer() as producer:
         producer.send([producer.create_message("orders", b"x") for _ in range(3)])
         with access_point.create_pull_consumer("orders", group="g", prefetch=1) as consumer:
-            message = consumer.receive(timeout=5)
+            message = consumer.receive(timeout=60)
             assert message is not None
             message.ack()
             consumer.flush()
@@ -52,11 +52,13 @@ def test_ready_or_not(node: Serving, capsys: pytest.CaptureFixture[str], monkeyp
     [
         ([], 2, "give the URL"),
         (["orders"], 2, "is no address of a server"),
-        (["http://127.0.0.1:1"], 1, "Check that the server is running"),
+        (["http://127.0.0.1:{}"], 1, "Check that the server is running"),
     ],
 )
-def test_no_server(arguments: list[str], code: int, text: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(main, ["status", *arguments]) == code
+def test_no_server(
+    arguments: list[str], code: int, text: str, unused_port: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run(main, ["status", *(each.format(unused_port) for each in arguments)]) == code
     assert text in capsys.readouterr().err
 
 
