@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from itertools import chain, repeat
+from types import ModuleType
 from typing import Any, TypeVar
 
 import msgspec
@@ -30,6 +32,17 @@ def requires(access_point: AccessPoint, library: str, extra: str, hint: str = ""
         raise error(10000, f"{access_point.url} needs {library}: {cause}", next_step=step) from cause
 
 
+class _Package(ModuleType):
+    def __setattr__(self, name: str, value: object) -> None:
+        if name != "driver" or not isinstance(value, ModuleType):
+            super().__setattr__(name, value)
+
+
+def keep_entry_point(package: str) -> None:
+    """Keep a package's attribute `driver`, its factory, when the submodule of that name is imported later."""
+    sys.modules[package].__class__ = _Package
+
+
 class Servers(msgspec.Struct):
     """A system's addresses and the credentials for it."""
 
@@ -50,9 +63,13 @@ class Servers(msgspec.Struct):
 
 def default_partitions(attributes: Mapping[str, Any]) -> int | None:
     """The partition count of auto-created queues, or None without `auto_create`. Raises OMSRuntimeException 1418."""
-    partitions = int(attributes.get("partitions") or 1)
+    given, step = attributes.get("partitions") or 1, "Give a whole number, 1 or more"
+    try:
+        partitions = int(given)
+    except (TypeError, ValueError, OverflowError):
+        raise error(1418, f"partitions: {given!r} is not a number", next_step=step, field="partitions") from None
     if partitions < 1:
-        raise error(1418, f"partitions: {partitions} is less than 1", field="partitions")
+        raise error(1418, f"partitions: {partitions} is less than 1", next_step=step, field="partitions")
     return partitions if attributes.get("auto_create", True) else None
 
 

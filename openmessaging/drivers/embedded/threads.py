@@ -33,13 +33,14 @@ from openmessaging.model.spi import (
     SubscriptionDefaults,
     SubscriptionSpec,
 )
+from openmessaging.model.timed_call import TimedCall
 from openmessaging.model.transaction import InDoubt, Preparation, Settlement
 from openmessaging.system.clock import Flag
 
 CAPABILITIES = frozenset(Capability)
 
 
-class _Send:
+class _Send(TimedCall):
     """The driver's `send` method. `within` is the same with a timeout in seconds, and `now` is its fast path."""
 
     def __init__(self, runner: Runner) -> None:

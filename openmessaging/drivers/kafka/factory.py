@@ -7,7 +7,7 @@ import time
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from openmessaging.drivers.connecting import requires
+from openmessaging.drivers.connecting import default_partitions, requires
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.errors import error
 from openmessaging.model.spi import FactoryDefaults
@@ -59,7 +59,7 @@ class KafkaFactory(FactoryDefaults):
         with requires(access_point, "confluent-kafka", "kafka"):
             from openmessaging.drivers.kafka.driver import KafkaDriver
         timeout = float(attributes.get("OPERATION_TIMEOUT") or _DEFAULT_TIMEOUT_MS) / 1000
-        partitions = int(attributes.get("partitions", 1)) if attributes.get("auto_create", True) else None
+        partitions = default_partitions(attributes)
         settings = settings_of(access_point, attributes)
         return await KafkaDriver.connect(access_point.url, settings, timeout, partitions)
 

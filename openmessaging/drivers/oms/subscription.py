@@ -345,8 +345,9 @@ def too_late(spec: SubscriptionSpec, steps: Sequence[Step]) -> OMSRuntimeExcepti
 class LeaseExtender:
     """Extends leases from a separate thread and connection while the consumer's event loop is blocked."""
 
-    def __init__(self, channel: Channel, spec: SubscriptionSpec) -> None:
+    def __init__(self, channel: Channel, spec: SubscriptionSpec, idle_timeout: float = EXTENDER_IDLE_TIMEOUT) -> None:
         self._channel = channel
+        self._idle_timeout = idle_timeout
         self._spec = msgspec.structs.replace(spec, broadcast=False, update=False)  # closing must keep the group
         self._pending: SimpleQueue[tuple[int, float]] = SimpleQueue()
         self._mutex = threading.Lock()
@@ -363,7 +364,7 @@ class LeaseExtender:
     def _run(self) -> None:
         while True:
             try:
-                asked = [self._pending.get(timeout=EXTENDER_IDLE_TIMEOUT)]
+                asked = [self._pending.get(timeout=self._idle_timeout)]
             except Empty:
                 with self._mutex:
                     if self._pending.empty():

@@ -58,7 +58,12 @@ class PulsarDriver(PartialDriver):
     )
 
     def __init__(
-        self, link: Link, default_partitions: int, durability: Durability, ack_timeout: float, largest: int = _LARGEST
+        self,
+        link: Link,
+        default_partitions: int | None,
+        durability: Durability,
+        ack_timeout: float,
+        largest: int = _LARGEST,
     ) -> None:
         super().__init__()
         self.max_body_bytes = largest - _FIELD_BYTES
@@ -251,7 +256,7 @@ def _ends(internal_stats: dict[str, Any]) -> tuple[int, int]:
 
 
 async def open_driver(
-    address: Address, default_partitions: int, durability: Durability, ack_timeout: float
+    address: Address, default_partitions: int | None, durability: Durability, ack_timeout: float
 ) -> PulsarDriver:
     """Connect and check that the cluster responds. `ack_timeout`: how long acks are retried, in seconds. Raises
     OMSRuntimeException 10000, 1401."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from openmessaging.drivers.connecting import Servers, requires
+from openmessaging.drivers.connecting import Servers, default_partitions, requires
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.spi import Driver, Durability, FactoryDefaults
 
@@ -40,7 +40,7 @@ class PulsarFactory(FactoryDefaults):
             tls=servers.tls,
             authority=attributes.get("TLS_AUTHORITY"),
         )
-        partitions = int(attributes.get("partitions", 1)) if attributes.get("auto_create", True) else 0
+        partitions = default_partitions(attributes)
         durability = Durability(attributes.get("durability", "memory"))
         ack_timeout = max(float(attributes.get("OPERATION_TIMEOUT", 0)) / 1000, _ACK_TIMEOUT)
         return await open_driver(address, partitions, durability, ack_timeout)

@@ -20,9 +20,9 @@ _PLAIN = 0
 
 
 class Topics:
-    """The topics of a tenant. `default_partitions` applies to auto-created queues; 0 disables auto-creation."""
+    """The topics of a tenant. `default_partitions` applies to auto-created queues; None disables it."""
 
-    def __init__(self, link: Link, default_partitions: int) -> None:
+    def __init__(self, link: Link, default_partitions: int | None) -> None:
         self._link = link
         self._default_partitions = default_partitions
         self._known: dict[str, int] = {}

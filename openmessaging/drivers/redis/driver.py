@@ -79,7 +79,7 @@ class RedisDriver(Admin):
     max_body_bytes = 16 << 20
     one_answer = True
 
-    def __init__(self, hosts: Hosts, link: Link, default_partitions: int) -> None:
+    def __init__(self, hosts: Hosts, link: Link, default_partitions: int | None) -> None:
         super().__init__(link, default_partitions)
         self._hosts = hosts
         self._sends = Link(hosts)
@@ -279,7 +279,7 @@ def _full(parts: Sequence[_Part], following: _Part) -> bool:
     return sum(part.count for part in parts) + following.count > CALL_MESSAGES or size > CALL_BYTES
 
 
-async def open_driver(hosts: Hosts, url: str, default_partitions: int) -> RedisDriver:
+async def open_driver(hosts: Hosts, url: str, default_partitions: int | None) -> RedisDriver:
     """Connect and check the server's version and mode. Raises OMSRuntimeException 10000, 1401."""
     link = Link(hosts)
     try:

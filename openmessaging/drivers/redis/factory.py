@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from openmessaging.drivers.connecting import Servers, requires
+from openmessaging.drivers.connecting import Servers, default_partitions, requires
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.spi import Driver, FactoryDefaults
 
@@ -23,7 +23,7 @@ class RedisFactory(FactoryDefaults):
             from openmessaging.drivers.redis.driver import open_driver
             from openmessaging.drivers.redis.link import Hosts
         hosts = Hosts(Servers.of(access_point, attributes))
-        partitions = int(attributes.get("partitions", 1)) if attributes.get("auto_create", True) else 0
+        partitions = default_partitions(attributes)
         return await open_driver(hosts, access_point.url, partitions)
 
 

@@ -28,7 +28,7 @@ _POLL_INTERVAL = 0.2
 class Reader(PartialDriver):
     """The driver's base: the command connection and cached queue metadata."""
 
-    def __init__(self, link: Link, default_partitions: int) -> None:
+    def __init__(self, link: Link, default_partitions: int | None) -> None:
         super().__init__()
         self._link = link
         self._default_partitions = default_partitions
