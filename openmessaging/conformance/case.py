@@ -100,6 +100,8 @@ class Outcome(msgspec.Struct):
     seconds: float
     text: str = ""
     """The reason if it did not pass, or a note."""
+    retried: bool = False
+    """Whether it failed beside other cases, and the status is that of a second run alone."""
 
 
 _cases: dict[str, Case] = {}

@@ -175,6 +175,15 @@ class Pull:
         await self._kit.call("release", handle=self.handle)
 
 
+async def first_deliveries(*consumers: Pull) -> list[Got]:
+    """Let all consumers receive for a second at a time, until at least one gets a message; return what they got."""
+    for _ in range(int(SOON)):
+        found = await asyncio.gather(*(each.receive(1.0) for each in consumers))
+        if got := [each for each in found if each is not None]:
+            return got
+    return []
+
+
 class Push:
     """A push consumer of the implementation with one listener."""
 

@@ -28,6 +28,11 @@ class Report(msgspec.Struct):
         """Cases that failed."""
         return [each for each in self.outcomes if each.status is Status.FAIL]
 
+    @property
+    def retried(self) -> list[Outcome]:
+        """Cases that failed beside others and were run again alone."""
+        return [each for each in self.outcomes if each.retried]
+
     def counts(self, cases: Iterable[str] | None = None) -> Counter[Status]:
         """The number of cases per status, for the given cases or all."""
         chosen = None if cases is None else set(cases)

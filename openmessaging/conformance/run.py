@@ -1,7 +1,7 @@
 """The runner: loads the cases, runs them concurrently, and decides their outcomes.
 
 Disruptive cases run alone. A case that fails concurrently may have timed out on a busy machine, so it is rerun alone
-and that result counts.
+and that result counts; its outcome is marked `retried`.
 """
 
 from __future__ import annotations
@@ -126,7 +126,7 @@ class _Run:
             return
         if again and status is not Status.FAIL:
             text = f"{text}; alone. Beside others: {self._failures[case.id]}".removeprefix("; ")
-        outcome = Outcome(case.id, status, seconds, text)
+        outcome = Outcome(case.id, status, seconds, text, retried=again)
         self.outcomes[case.id] = outcome
         if self._progress is not None:
             self._progress(case, outcome)

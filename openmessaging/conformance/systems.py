@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import secrets
-import signal
+import subprocess
 import sys
 import tempfile
 from collections.abc import Sequence
@@ -21,7 +20,8 @@ from openmessaging.conformance.child import Child
 from openmessaging.conformance.protocol import Implementation
 from openmessaging.model.access_point import resolve
 from openmessaging.model.errors import error
-from openmessaging.testing.servers import SYSTEMS, Server, free_port
+from openmessaging.testing.servers import SYSTEMS, Server
+from openmessaging.testing.servers.oms import OmsServer, child_environment
 
 
 class Secured(msgspec.Struct, frozen=True):
@@ -116,8 +116,6 @@ class System:
         return f"oms:{point.driver}://{account}127.0.0.1:{proxy.port}/{point.region or 'local'}", proxy
 
 
-READY = 30.0
-"""Seconds until a node must answer."""
 MINE = "mine"
 """The queue prefix that the user of a secured node may use."""
 
@@ -141,105 +139,8 @@ class Embedded(System):
         self._folder.cleanup()
 
 
-class Node:
-    """`oms serve` as a process of its own."""
-
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        self._ports = (free_port(), free_port())
-        self._process: asyncio.subprocess.Process | None = None
-
-    def url(self, driver: str) -> str:
-        """Its URL for the driver `oms` or `http`."""
-        return f"oms:{driver}://127.0.0.1:{self._ports[driver == 'http']}/local"
-
-    async def start(self) -> None:
-        """Start it, and wait until it answers."""
-        package = str(Path(__file__).parent.parent.parent)
-        tcp, http = self._ports
-        with (self._folder / "serve.log").open("ab") as log:
-            self._process = await asyncio.create_subprocess_exec(
-                *[sys.executable, "-m", "openmessaging.cli", "serve", "--store", str(self._folder / "store")],
-                *["--listen", f"127.0.0.1:{tcp}", "--http", f"127.0.0.1:{http}", "--json"],
-                stdout=asyncio.subprocess.PIPE,
-                stderr=log,
-                env={**os.environ, "PYTHONPATH": package},
-            )
-        assert self._process.stdout is not None
-        line = await asyncio.wait_for(self._process.stdout.readline(), READY)
-        if not line:
-            raise TimeoutError(f"oms serve ended: {(self._folder / 'serve.log').read_text()[-2000:]}")
-        json.loads(line)
-
-    async def end(self, number: signal.Signals) -> None:
-        """End it by a signal."""
-        process, self._process = self._process, None
-        if process is not None and process.returncode is None:
-            process.send_signal(number)
-            try:
-                await asyncio.wait_for(process.wait(), 20)
-            except TimeoutError:
-                process.kill()
-                await process.wait()
-
-
-class Served(System):
-    """A node of `oms serve`, reached by the native protocol (`oms`) or through HTTP (`http`)."""
-
-    restarts = True
-
-    def __init__(self, driver: str, adapter: Sequence[str] | None = None) -> None:
-        self._folder = tempfile.TemporaryDirectory(prefix="oms-conformance-")
-        self._node = Node(Path(self._folder.name))
-        self._secured: tuple[Node, Secured] | None = None
-        self._driver = driver
-        self._securing = asyncio.Lock()
-        super().__init__(self._node.url(driver), driver, adapter=adapter)
-
-    async def start(self) -> None:
-        """Start the node."""
-        await self._node.start()
-
-    async def stop(self) -> None:
-        """Stop the nodes, and delete their stores."""
-        await self._node.end(signal.SIGTERM)
-        if self._secured is not None:
-            await self._secured[0].end(signal.SIGTERM)
-        self._folder.cleanup()
-
-    async def restart(self) -> None:
-        """Kill the node (SIGKILL) and start it on the same store."""
-        await self._node.end(signal.SIGKILL)
-        await self._node.start()
-
-    async def secured(self) -> Secured:
-        """A second node, with a user `kit` who may use queues that begin with `mine`."""
-        async with self._securing:
-            if self._secured is None:
-                folder = Path(self._folder.name) / "secured"
-                folder.mkdir()
-                key = await self._add_user(folder)
-                node = Node(folder)
-                await node.start()
-                self._secured = (node, Secured(node.url(self._driver), key, MINE))
-            return self._secured[1]
-
-    async def _add_user(self, folder: Path) -> str:
-        package = str(Path(__file__).parent.parent.parent)
-        grant = f"send,receive,look default://{MINE}*"
-        process = await asyncio.create_subprocess_exec(
-            *[sys.executable, "-m", "openmessaging.cli", "user", "add", "kit", "--grant", grant],
-            *["--store", str(folder / "store"), "--json"],
-            stdout=asyncio.subprocess.PIPE,
-            env={**os.environ, "PYTHONPATH": package},
-        )
-        printed, _ = await process.communicate()
-        token: str = json.loads(printed)["token"]
-        return token
-
-
 class Real(System):
-    """Another system's server, started by `openmessaging.testing.servers`."""
+    """A server that is started by `openmessaging.testing.servers`."""
 
     restarts = True
 
@@ -268,6 +169,51 @@ class Real(System):
     async def restart(self) -> None:
         """Kill it, and start it on the same data."""
         await asyncio.to_thread(self._server.restart)
+
+
+class Served(System):
+    """A node of `oms serve`, reached by the native protocol (`oms`) or through HTTP (`http`)."""
+
+    restarts = True
+
+    def __init__(self, driver: str, adapter: Sequence[str] | None = None) -> None:
+        self._driver = driver
+        self._node = OmsServer(http=True)
+        self._secured_node: OmsServer | None = None
+        self._secured: asyncio.Task[Secured] | None = None
+        super().__init__(self._url_of(self._node), driver, adapter=adapter)
+
+    def _url_of(self, node: OmsServer) -> str:
+        return f"oms:http://127.0.0.1:{node.http_port}/local" if self._driver == "http" else node.url
+
+    async def start(self) -> None:
+        """Start the node."""
+        await asyncio.to_thread(self._node.start)
+
+    async def stop(self) -> None:
+        """Stop the nodes, and delete their stores."""
+        if self._secured is not None:
+            await asyncio.wait([self._secured])
+        for node in filter(None, (self._node, self._secured_node)):
+            await asyncio.to_thread(node.__exit__)
+
+    async def restart(self) -> None:
+        """Kill the node (SIGKILL) and start it on the same store."""
+        await asyncio.to_thread(self._node.restart)
+
+    async def secured(self) -> Secured:
+        """A second node, with a user `kit` who may use queues that begin with `mine`."""
+        if self._secured is None:  # one start serves all cases, also if the first to ask runs out of time
+            self._secured = asyncio.create_task(asyncio.to_thread(self._start_secured))
+        return await asyncio.shield(self._secured)
+
+    def _start_secured(self) -> Secured:
+        node = self._secured_node = OmsServer(http=True)
+        grant = f"send,receive,look default://{MINE}*"
+        command = [*node.command, "user", "add", "kit", "--grant", grant, "--store", str(node.store), "--json"]
+        printed = subprocess.check_output(command, env=child_environment())  # noqa: S603 - a command of ours
+        node.start()
+        return Secured(self._url_of(node), json.loads(printed)["token"], MINE)
 
 
 OURS = ("embedded", "memory", "oms", "http")

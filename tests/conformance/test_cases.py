@@ -20,14 +20,16 @@ SKIPPED = {
     "http": {"errors"},
 }
 """Sections of which something cannot be tried: no users, no connection, queues by the server's setting."""
+JOBS = {"rabbitmq": 6, "kafka": 6}
+"""Concurrent cases. These servers take long to set up a queue, and share two cores with the kit."""
 
 
 async def _run(name: str) -> Report:
     """A run whose result is stored: continuous integration makes the page of the documentation from it."""
     system = find(name)
-    await system.start()
     try:
-        report = await run(system, all_cases())
+        await system.start()
+        report = await run(system, all_cases(), jobs=JOBS.get(name, 12))
     finally:
         await system.stop()
     RESULTS.mkdir(parents=True, exist_ok=True)
@@ -48,10 +50,12 @@ def test_cases_have_stable_names() -> None:
     assert all(re.fullmatch(r"[a-z-]+\.[a-z0-9-]+", case.id) for case in all_cases())
 
 
-@pytest.mark.parametrize("name", ["memory", "embedded", "oms", "http"])
+@pytest.mark.parametrize(
+    "name", ["memory", *(pytest.param(name, marks=pytest.mark.slow) for name in ("embedded", "oms", "http"))]
+)
 def test_ours_passes_everything_and_declares_everything(name: str) -> None:
     report = asyncio.run(_run(name))
-    assert [(each.case, each.text) for each in report.failed] == []
+    assert [(each.case, each.text) for each in report.failed + report.retried] == []
     others = [each for each in report.outcomes if each.status is not Status.PASS]
     assert {each.status for each in others} <= {Status.SKIPPED}
     assert {each.case.partition(".")[0] for each in others} <= SKIPPED[name]
@@ -59,10 +63,12 @@ def test_ours_passes_everything_and_declares_everything(name: str) -> None:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("name", ["redis", "nats", "rabbitmq", "kafka"])
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=pytest.mark.system(name)) for name in ("redis", "nats", "rabbitmq", "kafka")]
+)
 def test_others_pass_what_they_declare(name: str) -> None:
     report = asyncio.run(_run(name))
-    assert [(each.case, each.text) for each in report.failed] == []
+    assert [(each.case, each.text) for each in report.failed + report.retried] == []
 
 
 def test_every_case_stands_in_the_module_of_its_section() -> None:

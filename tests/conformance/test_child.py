@@ -13,13 +13,14 @@ from openmessaging.conformance.protocol import Gone, Refusal
 from openmessaging.conformance.report import Report
 from openmessaging.conformance.run import all_cases, run
 from openmessaging.conformance.systems import find
+from openmessaging.testing.servers import Missing
 
 ADAPTER = [sys.executable, "-m", "openmessaging.conformance.adapter"]
 SCRIPT = Path(__file__).parents[2] / "spec/conformance/adapter.mjs"
 
 
 async def _talk() -> None:
-    child = await Child.start([*ADAPTER, "oms:memory:"])
+    child = await Child.start([*ADAPTER, "oms:memory:child"])
     facts = await child.perform("connect", {})
     assert facts["specVersion"] == "1.0.0"
     with pytest.raises(Refusal) as refused:
@@ -30,7 +31,7 @@ async def _talk() -> None:
     waiting = asyncio.ensure_future(child.perform("receive", {"consumer": consumer, "timeout": 60.0}))
     await asyncio.sleep(0.05)
     waiting.cancel()
-    assert await asyncio.wait_for(child.perform("receive", {"consumer": consumer, "timeout": 0.01}), 5) == []
+    assert await asyncio.wait_for(child.perform("receive", {"consumer": consumer, "timeout": 0.01}), 30) == []
     await child.close()
     with pytest.raises(Gone):
         await child.perform("connect", {})
@@ -65,16 +66,19 @@ async def _run(name: str, adapter: list[str], sections: set[str]) -> Report:
         await system.stop()
 
 
+@pytest.mark.slow
 def test_this_library_over_stdio() -> None:
     report = asyncio.run(_run("embedded", ADAPTER, {"model", "settlement", "push", "shutdown"}))
-    assert [(each.case, each.text) for each in report.failed] == []
+    assert [(each.case, each.text) for each in report.failed + report.retried] == []
     assert report.counts()[Status.PASS] == len(report.outcomes)
 
 
-@pytest.mark.skipif(shutil.which("node") is None, reason="Node.js is not installed")
+@pytest.mark.system("node")
 def test_the_adapter_of_node_over_http() -> None:
+    if shutil.which("node") is None:
+        raise Missing("Node.js is not installed; try `apt-get install nodejs`")
     sections = {case.section for case in all_cases()} - {"faults", "security"}
     report = asyncio.run(_run("http", ["node", str(SCRIPT)], sections))
-    assert [(each.case, each.text) for each in report.failed] == []
+    assert [(each.case, each.text) for each in report.failed + report.retried] == []
     assert report.counts()[Status.PASS] >= 180
     assert not report.counts()[Status.UNDECLARED]

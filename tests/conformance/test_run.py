@@ -87,6 +87,7 @@ def test_what_fails_beside_others_is_tried_once_more(alone: bool, times: int, st
     (found,) = asyncio.run(run(Stubbed(Stub([], [])), [case])).outcomes
     assert found.status is status
     assert "too late" in found.text
+    assert found.retried is not alone
 
 
 def test_a_case_that_hangs_fails() -> None:

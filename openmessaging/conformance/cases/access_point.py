@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from openmessaging.conformance.case import case, equal, that
 from openmessaging.conformance.kit import Kit
+from openmessaging.testing.servers import free_port
 
 URL = "specification 1.0.0, access point"
 
@@ -16,13 +17,13 @@ async def _illegal(kit: Kit, url: str, code: int = 10001) -> None:
 @case("access-point.no-driver", URL, "access-points")
 async def no_driver(kit: Kit) -> None:
     """A URL without a driver is illegal (10001)."""
-    await _illegal(kit, "oms://alice@rocketmq.apache.org/us-east")
+    await _illegal(kit, f"oms://alice@localhost:{free_port()}/us-east")
 
 
 @case("access-point.no-region", URL, "access-points")
 async def no_region(kit: Kit) -> None:
     """A URL with an empty region is illegal (10001)."""
-    await _illegal(kit, "oms:rocketmq://alice@rocketmq.apache.org/")
+    await _illegal(kit, f"oms:rocketmq://alice@localhost:{free_port()}/")
 
 
 @case("access-point.no-prefix", URL, "access-points")

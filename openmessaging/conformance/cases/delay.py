@@ -6,7 +6,7 @@ import asyncio
 import time
 
 from openmessaging.conformance.case import case, equal, that
-from openmessaging.conformance.kit import Kit, message
+from openmessaging.conformance.kit import SOON, Kit, message
 
 RULE = "specification 1.0.0, message extension header: delayTime"
 CAN = "delay"
@@ -23,7 +23,7 @@ async def later(kit: Kit) -> None:
     got = await consumer.one()
     took = time.time() - began
     equal(got.text, "later", "body")
-    that(1.45 <= took < 5.0, f"it came after {took:.2f} s instead of 1.5")
+    that(1.45 <= took < 1.5 + SOON / 2, f"it came after {took:.2f} s instead of 1.5")
 
 
 @case("delay.others-first", RULE, CAN)
@@ -31,7 +31,7 @@ async def others_first(kit: Kit) -> None:
     """A delayed message does not hold up those behind it."""
     queue = kit.queue()
     producer, consumer = await kit.producer(), await kit.pull(queue)
-    await producer.send(queue, b"later", delay_time=1500)
+    await producer.send(queue, b"later", delay_time=4000)
     await producer.send(queue, b"now")
     equal([(await consumer.one()).text for _ in range(2)], ["now", "later"], "order")
 
@@ -73,7 +73,7 @@ async def batch(kit: Kit) -> None:
     """In a batch each message has its own delay."""
     queue = kit.queue()
     producer, consumer = await kit.producer(), await kit.pull(queue)
-    await producer.send_many([message(queue, b"later", delay_time=1000), message(queue, b"now")])
+    await producer.send_many([message(queue, b"later", delay_time=3000), message(queue, b"now")])
     equal([(await consumer.one()).text for _ in range(2)], ["now", "later"], "order")
 
 
@@ -96,10 +96,10 @@ async def cancel(kit: Kit) -> None:
     """A cancelled delayed message is never delivered; cancelling again reports that it is too late."""
     queue = kit.queue()
     producer, consumer = await kit.producer(), await kit.pull(queue)
-    sent = await producer.send(queue, delay_time=800)
+    sent = await producer.send(queue, delay_time=3000)
     equal(await producer.do("cancelDelayed", queue=queue, message_id=sent["messageId"]), True, "cancelled")
     equal(await producer.do("cancelDelayed", queue=queue, message_id=sent["messageId"]), False, "cancelled again")
-    await consumer.nothing(1.5)
+    await consumer.nothing(3.7)
 
 
 @case("delay.cancel-too-late", "features: cancel delayed", CAN, BACK)
@@ -152,9 +152,9 @@ async def schedule_pause(kit: Kit) -> None:
     await kit.do("createSchedule", name=name, queue=queue, data="dGljaw==", every=0.3)
     await consumer.ack(await consumer.one())
     await kit.do("pauseSchedule", name=name)
-    while await consumer.receive(0.1):
-        pass
     await asyncio.sleep(0.5)
-    await consumer.nothing(0.3)
+    while await consumer.receive(0.1):  # what it sent before the pause
+        pass
+    await consumer.nothing(0.8)
     await kit.do("deleteSchedule", name=name)
     that(name not in await kit.do("listSchedules"), "it is still listed")

@@ -75,9 +75,11 @@ async def retries(kit: Kit) -> None:
     """A message that failed and expires before its next delivery is not redelivered."""
     queue = kit.queue()
     producer, consumer = await kit.producer(), await kit.pull(queue)
-    await producer.send(queue, expire_time=_in(1.0))
-    await consumer.nack(await consumer.one(), 1.5)
-    await consumer.nothing(2.2)
+    await producer.send(queue)  # the first message waits for the queue and the group to be set up
+    await consumer.ack(await consumer.one())
+    await producer.send(queue, expire_time=_in(3.0))
+    await consumer.nack(await consumer.one(), 3.5)
+    await consumer.nothing(4.2)
 
 
 @case("expiry.others-stay", RULE, CAN)

@@ -226,6 +226,7 @@ async def two_consumers(kit: Kit) -> None:
 async def nothing_hangs(kit: Kit) -> None:
     """Without a connection, a send fails in bounded time with a matching error code."""
     queue = kit.queue()
+    await (await kit.pull(queue)).close()  # setting up the queue may take longer than the short timeout
     point, proxy = await kit.proxied(OPERATION_TIMEOUT=3000)
     producer = await kit.producer(point)
     await producer.send(queue)
@@ -244,6 +245,7 @@ async def nothing_hangs(kit: Kit) -> None:
 async def silence(kit: Kit) -> None:
     """When connections stay open but carry nothing, send, receive and close end within their timeouts."""
     queue = kit.queue()
+    await (await kit.pull(queue)).close()  # setting up the queue may take longer than the short timeout
     point, proxy = await kit.proxied(OPERATION_TIMEOUT=SILENT_MS)
     producer, consumer = await kit.producer(point), await kit.pull(queue, point=point)
     await producer.send(queue)

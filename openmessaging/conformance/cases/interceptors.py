@@ -88,7 +88,7 @@ async def one_way(kit: Kit) -> None:
     future = await producer.do("sendAsync", message=message(kit.queue(), b"async"))
     await kit.call("future", future=future)
     await kit.call("flush", service=producer.handle)
-    for _ in range(50):
+    for _ in range(500):
         found = await kit.call("intercepted", service=producer.handle)
         if len(found) == 4:
             break
@@ -108,7 +108,7 @@ async def push(kit: Kit) -> None:
     consumer = await kit.push(queue, interceptors=_two())
     await producer.send(queue)
     await consumer.messages(1)
-    for _ in range(100):
+    for _ in range(500):
         found = await _events(kit, consumer.handle)
         if len(found) == 4:
             break

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from openmessaging.conformance.case import case, equal, that
-from openmessaging.conformance.kit import Kit, message
+from openmessaging.conformance.kit import Kit, first_deliveries, message
 
 RULE = "specification 1.0.0, message extension header: messageKey"
 KEY = "key-order"
@@ -73,8 +73,7 @@ async def two_consumers(kit: Kit) -> None:
     one = await kit.pull(queue, order="key", prefetch=1)
     two = await kit.pull(queue, order="key", prefetch=1)
     await producer.send_many([message(queue, str(n), key="a") for n in range(2)])
-    taking = [asyncio.ensure_future(each.receive(1.0)) for each in (one, two)]
-    got = [each for each in await asyncio.gather(*taking) if each is not None]
+    got = await first_deliveries(one, two)
     equal([each.text for each in got], ["0"], "what is in flight")
 
 

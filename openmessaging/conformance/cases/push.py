@@ -69,7 +69,7 @@ async def batch_success(kit: Kit) -> None:
     queue = kit.queue()
     producer = await kit.producer()
     await producer.send_many([message(queue, str(n)) for n in range(3)])
-    options: dict[str, Any] = {"ack": "manual", "invisible_time": 1.0, "max_processing": 1.0, "backoff": FAST}
+    options: dict[str, Any] = {"ack": "manual", "invisible_time": 3.0, "max_processing": 3.0, "backoff": FAST}
     push = await kit.push(queue, {"first": True}, batch=True, batch_size=3, **options)
     got = await push.messages(4)
     counts: dict[str, int] = {}
@@ -84,10 +84,10 @@ async def manual(kit: Kit) -> None:
     """In manual mode, a message acknowledged through the context is not redelivered."""
     queue = kit.queue()
     producer = await kit.producer()
-    push = await kit.push(queue, {"ack": True}, ack="manual", invisible_time=1.0)
+    push = await kit.push(queue, {"ack": True}, ack="manual", invisible_time=3.0)
     await producer.send(queue, b"once")
     await push.messages(1)
-    await asyncio.sleep(1.5)
+    await asyncio.sleep(3.5)
     equal(len(await push.messages(1)), 1, "deliveries")
 
 
@@ -185,15 +185,15 @@ async def lease_renewed(kit: Kit) -> None:
     """A listener that takes longer than the invisible time keeps its message, within the consume timeout."""
     queue = kit.queue()
     producer = await kit.producer()
-    push = await kit.push(queue, {"hold": True}, invisible_time=1.0)
-    other = await kit.pull(queue, invisible_time=1.0)
+    push = await kit.push(queue, {"hold": True}, invisible_time=3.0)
+    other = await kit.pull(queue, invisible_time=3.0)
     await other.close()
     await producer.send(queue, b"slow")
     await push.messages(1)
-    other = await kit.pull(queue, invisible_time=1.0)
-    await other.nothing(2.5)
+    other = await kit.pull(queue, invisible_time=3.0)
+    await other.nothing(4.5)
     await kit.call("letGo", listener=push.listener)
-    await other.nothing(1.5)
+    await other.nothing(3.5)
 
 
 @case("push.dead-letter", f"{RULE}; dead letters", PUSH, "dead-letter")

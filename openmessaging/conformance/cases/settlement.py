@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from openmessaging.conformance.case import case, equal, that
-from openmessaging.conformance.kit import Kit, Pull, message
+from openmessaging.conformance.kit import Kit, Pull, first_deliveries, message
 
 ACK = "runtime, consumers: ack"
 LEASE = "runtime, consumers: unacknowledged messages may be redelivered"
@@ -18,17 +18,17 @@ FAST = {"initial": 0.05, "factor": 1.0, "jitter": 0.0, "maxDelivery": 3}
 async def ack(kit: Kit) -> None:
     """An acknowledged message is not redelivered, even after the invisible time."""
     queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue, invisible_time=1.0)
+    producer, consumer = await kit.producer(), await kit.pull(queue, invisible_time=3.0)
     await producer.send(queue)
     await consumer.ack(await consumer.one())
-    await consumer.nothing(1.6)
+    await consumer.nothing(3.6)
 
 
 @case("settlement.ack-lasts", ACK, "keep")
 async def ack_lasts(kit: Kit) -> None:
     """An acknowledged and flushed message is not delivered to the group's next consumer."""
     queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue, invisible_time=2.0)
+    producer, consumer = await kit.producer(), await kit.pull(queue, invisible_time=3.0)
     await producer.send(queue, b"done")
     await producer.send(queue, b"open")
     for _ in range(2):
@@ -37,7 +37,7 @@ async def ack_lasts(kit: Kit) -> None:
             await consumer.ack(got)
     await kit.call("flush", service=consumer.handle)
     await consumer.close()
-    following = await kit.pull(queue, invisible_time=2.0)
+    following = await kit.pull(queue, invisible_time=3.0)
     got = await following.one()
     equal(got.text, "open", "body")
 
@@ -57,7 +57,7 @@ async def ack_twice(kit: Kit) -> None:
 async def ack_out_of_order(kit: Kit) -> None:
     """Messages may be acknowledged in any order; only the unacknowledged ones are redelivered."""
     queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue, invisible_time=1.5, backoff=FAST)
+    producer, consumer = await kit.producer(), await kit.pull(queue, invisible_time=3.0, backoff=FAST)
     await producer.send_many([message(queue, str(n)) for n in range(5)])
     got = {each.text: each for each in await consumer.take(5, ack=False)}
     await consumer.ack(got["4"], got["1"])
@@ -72,10 +72,10 @@ async def ack_out_of_order(kit: Kit) -> None:
 async def ack_by_text(kit: Kit) -> None:
     """A receipt's text is enough to acknowledge."""
     queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue, invisible_time=1.0)
+    producer, consumer = await kit.producer(), await kit.pull(queue, invisible_time=3.0)
     await producer.send(queue)
     await consumer.ack(await consumer.one(), as_text=True)
-    await consumer.nothing(1.6)
+    await consumer.nothing(3.6)
 
 
 @case("settlement.bad-receipt", "runtime, message receipt")
@@ -103,14 +103,14 @@ async def lease_expires(kit: Kit) -> None:
     """An unsettled message is redelivered after its invisible time, not before, with a higher delivery count."""
     queue = kit.queue()
     producer, consumer = await kit.producer(), await kit.pull(queue, invisible_time=1.0, backoff=FAST)
+    began = time.monotonic()
     sent = await producer.send(queue)
     first = await consumer.one()
-    began = time.monotonic()
     again = await consumer.one()
     took = time.monotonic() - began
     equal((first.count, again.count), (1, 2), "delivery counts")
     equal(again.id, sent["messageId"], "message id")
-    that(took > 0.5, f"it came again after {took:.2f} s")
+    that(took > 0.9, f"it came again after {took:.2f} s")
 
 
 @case("settlement.ack-too-late", LEASE, "lease")
@@ -133,20 +133,19 @@ async def lease_holds(kit: Kit) -> None:
     producer = await kit.producer()
     one, two = await kit.pull(queue), await kit.pull(queue)
     await producer.send(queue)
-    got = [await one.receive(1.0), await two.receive(1.0)]
-    equal(len([each for each in got if each]), 1, "deliveries")
+    equal(len(await first_deliveries(one, two)), 1, "deliveries")
 
 
 @case("settlement.extend", LEASE, "lease", "extend-lease")
 async def extend(kit: Kit) -> None:
     """An extended lease lasts for the requested time."""
     queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue, invisible_time=1.0)
+    producer, consumer = await kit.producer(), await kit.pull(queue, invisible_time=3.0)
     await producer.send(queue)
     got = await consumer.one()
     await consumer.do("extend", receipt=got.receipt, seconds=20.0)
-    other = await kit.pull(queue, invisible_time=1.0)
-    await other.nothing(2.0)
+    other = await kit.pull(queue, invisible_time=3.0)
+    await other.nothing(4.0)
     await consumer.ack(got)
 
 
@@ -178,8 +177,9 @@ async def nack_delay(kit: Kit) -> None:
     queue = kit.queue()
     producer, consumer = await kit.producer(), await kit.pull(queue)
     await producer.send(queue)
-    await consumer.nack(await consumer.one(), 1.0)
+    first = await consumer.one()
     began = time.monotonic()
+    await consumer.nack(first, 1.0)
     again = await consumer.one()
     took = time.monotonic() - began
     equal(again.count, 2, "delivery count")
@@ -205,9 +205,9 @@ async def nack_others(kit: Kit) -> None:
     queue = kit.queue()
     producer, consumer = await kit.producer(), await kit.pull(queue, prefetch=1)
     await producer.send(queue, b"bad")
-    await consumer.nack(await consumer.one(), 3.0)
+    await consumer.nack(await consumer.one(), 8.0)
     await producer.send(queue, b"good")
-    equal((await consumer.one(2.5)).text, "good", "body")
+    equal((await consumer.one(7.5)).text, "good", "body")
 
 
 @case("settlement.nack-after-ack", NACK)
@@ -232,8 +232,8 @@ async def backoff_grows(kit: Kit) -> None:
     waits = []
     got = await consumer.one()
     for _ in range(2):
-        await consumer.nack(got, None)
         began = time.monotonic()
+        await consumer.nack(got, None)
         got = await consumer.one()
         waits.append(time.monotonic() - began)
     that(waits[0] >= 0.25 and waits[1] >= 0.8, f"it waited {waits[0]:.2f} and {waits[1]:.2f} s, not 0.3 and 0.9")

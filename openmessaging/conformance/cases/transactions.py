@@ -150,7 +150,7 @@ async def acknowledge(kit: Kit) -> None:
     """A transaction commits its acknowledgements together with its sends."""
     source, target = kit.queue("in"), kit.queue("out")
     producer = await kit.producer()
-    consumer = await kit.pull(source, invisible_time=1.5)
+    consumer = await kit.pull(source, invisible_time=3.0)
     await producer.send(source, b"in")
     got = await consumer.one()
     transaction = await kit.handle("begin", producer=producer.handle)
@@ -158,7 +158,7 @@ async def acknowledge(kit: Kit) -> None:
     await kit.call("transactionAck", transaction=transaction, consumer=consumer.handle, receipts=[got.receipt])
     await kit.call("commit", transaction=transaction)
     equal((await (await kit.pull(target, kit.group("out"))).one()).text, "out", "body")
-    await consumer.nothing(2.0)
+    await consumer.nothing(3.5)
 
 
 @case("transactions.rolled-back", WHOLE, CAN)
@@ -166,7 +166,7 @@ async def rolled_back(kit: Kit) -> None:
     """A transaction that is rolled back sends nothing, and its messages are redelivered."""
     source, target = kit.queue("in"), kit.queue("out")
     producer = await kit.producer()
-    consumer = await kit.pull(source, invisible_time=1.0)
+    consumer = await kit.pull(source, invisible_time=3.0)
     await producer.send(source, b"in")
     got = await consumer.one()
     transaction = await kit.handle("begin", producer=producer.handle)
