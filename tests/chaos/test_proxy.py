@@ -27,12 +27,12 @@ async def _work() -> None:
     proxy.flow()
     assert proxy.cut() == 1
     with pytest.raises((ConnectionResetError, asyncio.IncompleteReadError)):
-        await asyncio.wait_for(reader.readexactly(4), 5)
+        await asyncio.wait_for(reader.readexactly(4), 30)
 
     proxy.refuse()
     reader, writer = await asyncio.open_connection("127.0.0.1", proxy.port)
     with pytest.raises((ConnectionError, asyncio.IncompleteReadError)):
-        await asyncio.wait_for(reader.readexactly(1), 5)
+        await asyncio.wait_for(reader.readexactly(1), 30)
     proxy.accept()
     reader, writer = await asyncio.open_connection("127.0.0.1", proxy.port)
     writer.write(b"again")

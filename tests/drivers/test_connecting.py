@@ -10,6 +10,7 @@ import pytest
 import openmessaging as oms
 from openmessaging.drivers.connecting import reconnect
 from openmessaging.model.errors import OMSTimeOutException, error
+from tests.drivers.clock import hurried
 
 
 @pytest.mark.parametrize(("failure", "retried"), [(ConnectionError(), True), (error(1410, "too slow"), False)])
@@ -21,7 +22,7 @@ async def test_only_connection_errors_are_retried(failure: Exception, retried: b
         raise failure
 
     with pytest.raises(type(failure)):
-        await reconnect(dial, OSError, asyncio.get_running_loop().time() + 0.5)
+        await hurried(reconnect(dial, OSError, asyncio.get_running_loop().time() + 30))
     assert (len(calls) > 1) is retried
 
 

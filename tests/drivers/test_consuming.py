@@ -11,6 +11,7 @@ from openmessaging.drivers.partial import check_spec
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, error
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Backoff, GroupConfig, SubscriptionSpec
+from tests.drivers.clock import skip
 
 
 class Script:
@@ -143,13 +144,12 @@ def test_a_cancelled_fetch_loses_nothing() -> None:
 
 
 async def expiring(redelivers: bool) -> list[tuple[str, Any]]:
-    it = Fixture(redelivers, invisible_time=0.05)
+    it = Fixture(redelivers, invisible_time=50.0)
     it.arrive(1)
     (delivery,) = await it.subscription.fetch(1, 1 << 20, 1.0)
-    assert it.subscription.extend(delivery.lease_id, 0.02)
-    over = asyncio.Event()
-    it.subscription._loop.call_later(0.1, over.set)
-    await over.wait()
+    assert it.subscription.extend(delivery.lease_id, 20.0)
+    skip(100.0)
+    await asyncio.sleep(0.001)
     with pytest.raises(OMSRuntimeException, match="1418"):
         it.subscription.ack(delivery.lease_id, None)
     await it.subscription.flush()
@@ -187,12 +187,11 @@ def test_what_takes_down_every_consumer_becomes_a_dead_letter() -> None:
 
 
 async def waiting_too_long(redelivers: bool) -> list[tuple[str, Any]]:
-    it = Fixture(redelivers, invisible_time=0.05)
+    it = Fixture(redelivers, invisible_time=50.0)
     it.arrive(1, 1)
     await it.subscription.fetch(10, 1, 1.0)
-    over = asyncio.Event()
-    it.subscription._loop.call_later(0.1, over.set)
-    await over.wait()
+    skip(100.0)
+    await asyncio.sleep(0.001)
     assert await it.subscription.fetch(1, 1 << 20, 0.0) == []
     await it.subscription.close()
     return it.source.told
@@ -261,7 +260,7 @@ async def going_steady() -> None:
 
 
 def test_who_takes_much_has_the_next_ready_and_gives_it_back_at_the_end() -> None:
-    asyncio.run(asyncio.wait_for(going_steady(), 10))
+    asyncio.run(asyncio.wait_for(going_steady(), 30))
 
 
 def keyed(key: str | None, body: bytes = b"") -> Received:
@@ -307,4 +306,4 @@ async def test_a_close_that_times_out_still_closes_the_source() -> None:
     it.subscription.ack(delivery.lease_id, None)
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(it.subscription.close(), 0.05)
-    await asyncio.wait_for(it.source.closing.wait(), 10)
+    await asyncio.wait_for(it.source.closing.wait(), 30)

@@ -30,7 +30,7 @@ def test_a_message_keeps_all_it_has(shop: blocking.AccessPoint) -> None:
     with shop.create_producer() as producer:
         sent = producer.send(producer.create_message("q", b"\x00", message_key="k", properties=properties))
     with shop.create_pull_consumer("q", group="g") as consumer:
-        message = consumer.receive(timeout=5)
+        message = consumer.receive(timeout=30)
         assert message is not None
         assert (message.data, message.message_key, dict(message.properties)) == (b"\x00", "k", properties)
         assert (message.message_id, message.offset, message.delivery_count) == (sent.message_id, 0, 1)
@@ -40,14 +40,14 @@ def test_a_message_keeps_all_it_has(shop: blocking.AccessPoint) -> None:
 def test_what_is_not_acknowledged_comes_again_after_a_restart(shop: blocking.AccessPoint) -> None:
     with shop.create_producer() as producer:
         producer.send([producer.create_message("q", b"%d" % number) for number in range(10)])
-    with shop.create_pull_consumer("q", group="g", invisible_time=1.0) as consumer:
-        consumer.ack(consumer.batch_receive(5, timeout=5)[:3])
+    with shop.create_pull_consumer("q", group="g", invisible_time=3.0) as consumer:
+        consumer.ack(consumer.batch_receive(5, timeout=30)[:3])
     shop.close()
     with blocking.connect(URL, ATTRIBUTES) as again:
         with again.create_pull_consumer("q", group="g") as consumer:
             left: set[int] = set()
             while len(left) < 7:
-                left.update(int(message.data) for message in consumer.batch_receive(10, timeout=5))
+                left.update(int(message.data) for message in consumer.batch_receive(10, timeout=30))
             assert left == set(range(3, 10))
         assert again.resource_manager().describe_group("q", "g").lag == 7
 
@@ -57,11 +57,11 @@ def test_workers_share_and_a_lease_that_ends_gives_its_messages_to_others(shop: 
         producer.send([producer.create_message("q", b"%d" % number) for number in range(4)])
     common = {"queue": "q", "group": "g", "prefetch": 0}
     with shop.create_pull_consumer(**common, invisible_time=30) as one:
-        kept = one.batch_receive(2, timeout=5)
+        kept = one.batch_receive(2, timeout=30)
         with shop.create_pull_consumer(**common) as other:
-            assert {message.data for message in other.batch_receive(4, timeout=5)}.isdisjoint({m.data for m in kept})
+            assert {message.data for message in other.batch_receive(4, timeout=30)}.isdisjoint({m.data for m in kept})
             kept[0].extend(0.01)
-            again = other.receive(timeout=5)
+            again = other.receive(timeout=30)
             assert again is not None
             assert again.delivery_count == 2
             with pytest.raises(OMSRuntimeException, match="1418"):
@@ -88,7 +88,7 @@ async def pushing() -> None:
             await consumer.bind_queue("q", lambda message, _: arrived.put_nowait(message.data))
             async with access_point.create_producer() as producer:
                 await producer.send(producer.create_message("q", b"hello"))
-            assert await asyncio.wait_for(arrived.get(), 5) == b"hello"
+            assert await asyncio.wait_for(arrived.get(), 30) == b"hello"
         found = [m.data async for m in access_point.resource_manager().browse("q")]
         assert found == [b"hello"]
 

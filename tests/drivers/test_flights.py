@@ -13,6 +13,7 @@ import pytest
 import openmessaging as oms
 from openmessaging.demo import data
 from openmessaging.demo.table import FlightCounts
+from openmessaging.testing.servers import SYSTEMS
 
 LEASE = 6.0
 """Seconds after which what the killed one had comes to another; Kafka's brokers wait no shorter."""
@@ -115,7 +116,7 @@ async def fly(system: str, url: str, count: int) -> None:
 
 @pytest.mark.timeout(200)
 @pytest.mark.parametrize("count", [6_000, pytest.param(20_000, marks=pytest.mark.soak)])
-@pytest.mark.parametrize("system", ["artemis", "kafka", "mosquitto", "nats", "pulsar", "rabbitmq", "redis", "rocketmq"])
+@pytest.mark.parametrize("system", [pytest.param(name, marks=pytest.mark.system(name)) for name in SYSTEMS])
 def test_all_flights_arrive_though_a_consumer_is_killed(
     system: str, count: int, request: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -10,6 +10,7 @@ from openmessaging.model.batch import encode_own
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, error
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Durability, OutgoingBatch, Placement
+from tests.waiting import until_async
 
 
 class Heap(PartialDriver):
@@ -69,8 +70,7 @@ async def holding_up() -> None:
     heap = Heap()
     heap.gate.clear()
     sick = asyncio.ensure_future(heap.send([batch("sick")]))
-    while not heap.puts:  # noqa: ASYNC110
-        await asyncio.sleep(0)
+    await until_async(lambda: heap.puts)
     gate, heap.gate = heap.gate, asyncio.Event()
     heap.gate.set()
     after = asyncio.ensure_future(heap.send([batch("sick")]))

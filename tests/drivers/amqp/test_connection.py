@@ -15,7 +15,6 @@ from openmessaging.drivers.amqp.links import LinkEnded
 from openmessaging.testing.servers import Artemis
 from openmessaging.testing.servers.server import listens
 from tests.drivers.amqp.conftest import send, take
-from tests.drivers.real import real
 
 
 class Closed(Artemis):
@@ -55,11 +54,13 @@ class Closed(Artemis):
 
 @pytest.fixture(scope="module")
 def closed() -> Iterator[Artemis]:
-    with real(Closed) as server:
+    with Closed() as server:
         assert isinstance(server, Artemis)
         yield server
 
 
+@pytest.mark.soak
+@pytest.mark.system("artemis")
 async def test_tls_and_accounts(closed: Artemis, queue: str) -> None:
     tls = {"TLS_AUTHORITY": str(closed.folder / "ca.pem")}
 

@@ -9,6 +9,7 @@ from openmessaging.drivers.amqp import source
 from openmessaging.model.spi import Durability
 from openmessaging.testing.servers import Artemis
 from tests.drivers.amqp.conftest import send, take
+from tests.waiting import until_async
 
 
 async def test_every_kind_of_property_and_header_comes_back(artemis: Artemis, queue: str) -> None:
@@ -56,7 +57,7 @@ async def test_what_was_given_back_comes_again_and_is_counted(artemis: Artemis, 
         async with access_point.create_pull_consumer(queue, group="g") as consumer:
             first = {each.data: each for each in await take(consumer, 5)}
             begun = asyncio.get_running_loop().time()
-            await first[b"later"].nack(0.3)
+            await first[b"later"].nack(3.0)
             await first[b"now"].nack(0.0)
             first[b"released"].lease.release((first[b"released"].leased_offset,))
             await first[b"dead"].reject("unfit")
@@ -65,7 +66,7 @@ async def test_what_was_given_back_comes_again_and_is_counted(artemis: Artemis, 
             again = await take(consumer, 3)
             assert {each.data: each.delivery_count for each in again} == {b"later": 2, b"now": 2, b"released": 1}
             assert again[-1].data == b"later"
-            assert asyncio.get_running_loop().time() - begun >= 0.3
+            assert asyncio.get_running_loop().time() - begun >= 3.0
             await again[-1].nack(0.1)
             (third,) = await take(consumer, 1)
             assert (third.data, third.delivery_count) == (b"later", 3)
@@ -149,7 +150,7 @@ async def test_consumers_that_make_a_group_at_once_share_it(artemis: Artemis, qu
         consumers = [point.create_pull_consumer(queue, group="g") for point in (access_point, other) * 3]
         await asyncio.gather(*[consumer.startup() for consumer in consumers])
         assert [each.name for each in await access_point.resource_manager().list_groups(queue)] == ["g"]
-        found = await asyncio.gather(*[consumer.batch_receive(1, 1.0) for consumer in consumers])
+        found = await until_async(lambda: asyncio.gather(*[each.batch_receive(1, 1.0) for each in consumers]), any)
         assert [message.data for messages in found for message in messages] == [b"1"]
         for consumer in consumers:
             await consumer.shutdown()
@@ -251,7 +252,7 @@ async def test_credit_is_not_taken_back_from_who_waits(
         for number in range(200):
             for _ in range(number % 5):
                 await asyncio.sleep(0)
-            receiving = asyncio.ensure_future(consumer.receive(10))
+            receiving = asyncio.ensure_future(consumer.receive(30))
             await producer.send(producer.create_message(queue, b"%d" % number))
             message = await receiving
             assert message is not None

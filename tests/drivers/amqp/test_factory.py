@@ -19,7 +19,7 @@ def test_without_the_client_it_says_what_to_install(monkeypatch: pytest.MonkeyPa
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, "proton", None)
     with pytest.raises(oms.OMSRuntimeException, match="proton") as caught:
-        asyncio.run(driver.open(parse("oms:amqp://localhost/r"), {}))
+        asyncio.run(driver.open(parse(f"oms:amqp://127.0.0.1:{free_port()}/r"), {}))
     assert caught.value.code == 10000
     assert 'pip install "openmessaging[amqp]"' in caught.value.next_step
 
@@ -27,7 +27,7 @@ def test_without_the_client_it_says_what_to_install(monkeypatch: pytest.MonkeyPa
 @pytest.mark.parametrize("attributes", [{"partitions": -1}, {"TLS_AUTHORITY": "nowhere.pem"}])
 def test_wrong_attributes_are_refused(attributes: dict[str, object]) -> None:
     with pytest.raises(oms.OMSRuntimeException) as caught:
-        asyncio.run(driver.open(parse("oms:amqp://localhost/r"), attributes))
+        asyncio.run(driver.open(parse(f"oms:amqp://127.0.0.1:{free_port()}/r"), attributes))
     assert caught.value.code == 1418
 
 

@@ -16,6 +16,7 @@ from openmessaging.model.spi import Driver, GroupConfig, OutgoingBatch, Subscrip
 from openmessaging.wire.operations import OPERATIONS
 from tests.broker.stores import QUEUE, SMALL, Client, CountingDisk, bodies, config, simulated
 from tests.drivers.embedded.test_threads import outgoing as _outgoing
+from tests.waiting import until_async
 
 SPEC = SubscriptionSpec(QUEUE, "g", config())
 
@@ -27,14 +28,6 @@ def outgoing(driver, *messages):
 def opened(directory, disk=None, **options):
     store = open_store(str(directory), StoreOptions(**{"segment_bytes": SMALL, **options}), disk=disk)
     return EmbeddedDriver(BlockingEmbeddedDriver(store, store.close))
-
-
-async def wait_for(condition):
-    for _ in range(5000):
-        if condition():
-            return
-        await asyncio.sleep(0.001)
-    raise AssertionError("it did not happen")
 
 
 async def code_of(awaitable):
@@ -192,7 +185,7 @@ def test_fetch_and_read_wait(tmp_path):
         subscription = await driver.subscribe(SPEC)
         fetching = asyncio.ensure_future(subscription.fetch(10, 1 << 20, 20))
         reading = asyncio.ensure_future(driver.read(QUEUE, 0, 0, 10, 20))
-        await wait_for(lambda: driver.runner.receivers.waiting and driver.runner.readers.waiting)
+        await until_async(lambda: driver.runner.receivers.waiting and driver.runner.readers.waiting)
         await asyncio.to_thread(driver._blocking.send, [outgoing(driver, "a")])
         assert bodies(await fetching) == bodies(await reading) == ["a"]
 
@@ -203,7 +196,7 @@ def test_a_cancelled_fetch_loses_nothing(tmp_path):
     async def work(driver):
         subscription = await driver.subscribe(SPEC)
         fetching = asyncio.ensure_future(subscription.fetch(10, 1 << 20, 20))
-        await wait_for(lambda: driver.runner.receivers.waiting)
+        await until_async(lambda: driver.runner.receivers.waiting)
         fetching.cancel()
         with pytest.raises(asyncio.CancelledError):
             await fetching
@@ -213,7 +206,7 @@ def test_a_cancelled_fetch_loses_nothing(tmp_path):
         assert delivery.attempt == 1
 
         fetching = asyncio.ensure_future(subscription.fetch(10, 1 << 20, 20))
-        await wait_for(lambda: driver.runner.receivers.waiting)
+        await until_async(lambda: driver.runner.receivers.waiting)
         await driver.send([outgoing(driver, "b")])
         fetching.cancel()  # woken and cancelled, in whatever order
         await asyncio.wait([fetching])
@@ -230,7 +223,7 @@ def test_closing_ends_every_wait_with_1503(tmp_path):
             asyncio.ensure_future(subscription.fetch(10, 1 << 20, 60)),
             asyncio.ensure_future(driver.read(QUEUE, 0, 0, 10, 60)),
         ]
-        await wait_for(lambda: driver.runner.receivers.waiting and driver.runner.readers.waiting)
+        await until_async(lambda: driver.runner.receivers.waiting and driver.runner.readers.waiting)
         await driver.close()
         assert [await code_of(wait) for wait in waits] == [1503, 1503]
         assert await code_of(driver.send([outgoing(driver, "a")])) == 1503

@@ -10,8 +10,9 @@ import pytest
 
 from openmessaging.drivers.embedded import EmbeddedFactory
 from openmessaging.model.access_point import parse
-from tests.broker.stores import code_of, eventually, failure_of
+from tests.broker.stores import code_of, failure_of
 from tests.drivers.embedded.test_threads import QUEUE, bodies, outgoing
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -104,8 +105,8 @@ def test_an_opening_that_was_cancelled_is_closed(factory, tmp_path):
     asyncio.run(main())
     go_on.set()
     del factory._enter
-    eventually(lambda: os.path.exists(tmp_path / "LOCK") or any(tmp_path.iterdir()))
-    eventually(lambda: not factory._stores)
+    until(lambda: os.path.exists(tmp_path / "LOCK") or any(tmp_path.iterdir()))
+    until(lambda: not factory._stores)
     factory.open_blocking(at(tmp_path), {}).close()
 
 

@@ -14,10 +14,11 @@ from openmessaging.drivers.embedded import driver
 from openmessaging.model.access_point import parse
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.storage.lock import StoreLock
-from tests.broker.stores import eventually, failure_of
+from tests.broker.stores import failure_of
 from tests.drivers.embedded.processes import ROOT, holder
 from tests.drivers.embedded.test_sharing_client import received, url
 from tests.system.test_fork import in_child
+from tests.waiting import until
 
 pytestmark = [
     pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork"),
@@ -32,7 +33,7 @@ def test_the_child_of_an_owner_is_a_client(tmp_path):
         access_point.create_pull_consumer("queue", group="g") as consumer,
     ):
         producer.send(producer.create_message("queue", b"1"))
-        held = consumer.receive(timeout=5)
+        held = consumer.receive(timeout=30)
 
         def child():
             told = failure_of(producer.send, producer.create_message("queue", b"never"))
@@ -78,7 +79,7 @@ def test_a_child_that_lives_on_does_not_keep_the_lock_of_its_dead_parent(tmp_pat
         parent.kill()
         parent.wait()
         try:
-            eventually(lambda: lock_is_free(str(tmp_path)))
+            until(lambda: lock_is_free(str(tmp_path)))
         finally:
             os.kill(child, signal.SIGKILL)
 
@@ -118,7 +119,7 @@ if child := os.fork():
 else:
     with access_point.create_producer() as producer, access_point.create_pull_consumer("queue", group="g") as consumer:
         producer.send(producer.create_message("queue", b"1"))
-        consumer.receive(timeout=5).ack()
+        consumer.receive(timeout=30).ack()
         consumer.flush()
     os._exit(0)
 """

@@ -15,7 +15,7 @@ import pytest
 
 import openmessaging as oms
 from openmessaging import blocking
-from openmessaging.drivers.embedded import driver, endpoint, sharing_client
+from openmessaging.drivers.embedded import driver, endpoint
 from openmessaging.drivers.oms import link
 from openmessaging.model.access_point import parse
 from openmessaging.model.errors import OMSRuntimeException
@@ -23,7 +23,9 @@ from openmessaging.storage.lock import LOCK, StoreLock
 from openmessaging.storage.lock import holder as said_holder
 from openmessaging.testing.servers.server import wait_until_stopped
 from tests.broker.stores import code_of, failure_of, open_client
+from tests.drivers.clock import hurried
 from tests.drivers.embedded.processes import ROOT, holder
+from tests.waiting import until_async
 
 
 def url(directory):
@@ -98,27 +100,25 @@ def test_options_are_those_of_the_owner(tmp_path):
             assert producer.send(producer.create_message("queue", b"x")).durability == "memory", "as the holder's"
 
 
-def test_an_owner_that_is_stopped_is_named_and_not_replaced(tmp_path, monkeypatch):
-    monkeypatch.setattr(sharing_client, "OPEN_TIMEOUT", 0.2)
-    monkeypatch.setattr(link, "HELLO_TIMEOUT", 0.2)
+def test_an_owner_that_is_stopped_is_named_and_not_replaced(tmp_path):
     with holder(tmp_path) as process:
         process.send_signal(signal.SIGSTOP)
         wait_until_stopped(process.pid)
         try:
-            failure = failure_of(blocking.connect(url(tmp_path)).startup)
+            failure = failure_of(asyncio.run, hurried(oms.connect(url(tmp_path)).startup()))
             assert failure.code == 1503
             assert f"process {process.pid} on host {socket.gethostname()}" in failure.reason
             assert "does not answer" in failure.reason
             assert failure.next_step
         finally:
             process.send_signal(signal.SIGCONT)
-            monkeypatch.undo()
         with blocking.connect(url(tmp_path)) as access_point:
             assert access_point.resource_manager().list_queues() == {"default://queue"}
 
 
+@pytest.mark.slow
 def test_a_client_of_an_owner_that_stalls_has_its_answers_in_time(tmp_path):
-    attributes = {"OPERATION_TIMEOUT": 1000}
+    attributes = {"OPERATION_TIMEOUT": 5000}
     with holder(tmp_path) as process:
         with blocking.connect(url(tmp_path)):
             pass  # the holder has imported now what serves
@@ -139,8 +139,7 @@ def test_a_client_of_an_owner_that_stalls_has_its_answers_in_time(tmp_path):
             process.send_signal(signal.SIGCONT)
 
 
-def test_an_owner_on_another_machine_is_named(tmp_path, monkeypatch):
-    monkeypatch.setattr(sharing_client, "REMOTE_OWNER_TIMEOUT", 0.0)
+def test_an_owner_on_another_machine_is_named(tmp_path):
     client = open_client(tmp_path)  # without an endpoint, as one that cannot be reached
     (tmp_path / LOCK).write_text(json.dumps({"pid": 7, "host": "elsewhere", "started_ms": 1}))
     failure = failure_of(blocking.connect(url(tmp_path)).startup)
@@ -158,17 +157,19 @@ def test_an_owner_of_another_version_is_named(tmp_path, monkeypatch):
         assert f"process {process.pid} on" in failure.reason
 
 
-def test_a_store_that_is_damaged_is_not_taken_over(tmp_path):
-    with (
-        holder(tmp_path) as process,
-        blocking.connect(url(tmp_path), {"OPERATION_TIMEOUT": 1000}) as access_point,
-        access_point.create_producer() as producer,
-    ):
-        producer.send(producer.create_message("queue", b"x"))
-        (tmp_path / "log").rename(tmp_path / "gone")
-        (tmp_path / "log").write_text("no directory")
-        process.kill()
-        assert code_of(producer.send, producer.create_message("queue", b"x")) in (1410, 1503)
+async def test_a_store_that_is_damaged_is_not_taken_over(tmp_path):
+    with holder(tmp_path) as process:
+        async with oms.connect(url(tmp_path)) as access_point, access_point.create_producer() as producer:
+            await producer.send(producer.create_message("queue", b"x"))
+            (tmp_path / "log").rename(tmp_path / "gone")
+            (tmp_path / "log").write_text("no directory")
+            process.kill()
+            process.wait()
+            channel = (await access_point.get_driver())._channel
+            await until_async(lambda: isinstance(channel._problem, OMSRuntimeException))  # it tried to take over
+            with pytest.raises(OMSRuntimeException) as caught:
+                await hurried(producer.send(producer.create_message("queue", b"x")))
+            assert caught.value.code in (1410, 1503)
 
 
 def test_serving_needs_the_lock(tmp_path):
@@ -212,6 +213,7 @@ with blocking.connect("oms:embedded://" + sys.argv[1]) as access_point, access_p
 """
 
 
+@pytest.mark.slow
 def test_eight_processes_open_a_directory_at_once(tmp_path):
     command = [sys.executable, "-c", OPENER, str(tmp_path)]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "cwd": ROOT}

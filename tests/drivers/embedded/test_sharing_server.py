@@ -10,20 +10,22 @@ import sys
 import threading
 import time
 
+import pytest
+
 from openmessaging import blocking
-from openmessaging.drivers.embedded import driver, endpoint, sharing_server
+from openmessaging.drivers.embedded import driver, endpoint
 from openmessaging.drivers.embedded.endpoint import read_endpoint
 from openmessaging.drivers.embedded.sharing_client import open_client
 from openmessaging.model.access_point import parse
-from tests.broker.stores import eventually
 from tests.drivers.embedded.processes import ROOT, holder
+from tests.waiting import until
 
 LONE = """
 import sys
 from openmessaging import blocking
 with blocking.connect("oms:embedded://" + sys.argv[1]) as access_point, access_point.create_producer() as producer:
     producer.send(producer.create_message("queue", b"x"))
-    print([name for name in sys.modules if name.startswith(("openmessaging.server", "openmessaging.drivers.oms"))])
+    print([name for name in sys.modules if name.startswith(("openmessaging.serv", "openmessaging.drivers.oms"))])
 """
 
 
@@ -48,7 +50,7 @@ def test_its_thread_sleeps(tmp_path):
     time.sleep(0.3)  # nothing happens: that is what is measured
     assert sum(map(time.clock_gettime, clocks)) - used < 0.05
     one.close()
-    eventually(lambda: hosts() <= before)
+    until(lambda: hosts() <= before)
 
 
 def connections(tmp_path):
@@ -72,25 +74,23 @@ def test_clients_come_and_go(tmp_path):
 
     assert connections(tmp_path) == 0
     asyncio.run(visit())
-    eventually(lambda: connections(tmp_path) == 0)
+    until(lambda: connections(tmp_path) == 0)
     one.close()
 
 
-def test_who_does_not_prove_it_does_not_come_in(tmp_path, monkeypatch):
+@pytest.mark.parametrize("proof", [bytes(64), pytest.param(b"", marks=pytest.mark.slow)], ids=["wrong", "none"])
+def test_who_does_not_prove_it_does_not_come_in(tmp_path, monkeypatch, proof):
     monkeypatch.setattr(endpoint, "TRANSPORT", "tcp")
-    monkeypatch.setattr(sharing_server, "HANDSHAKE_TIMEOUT", 2.0)
-    one = driver.open_blocking(parse(f"oms:embedded://{tmp_path}"), {})
-    port = read_endpoint(str(tmp_path)).port
-    with socket.create_connection(("127.0.0.1", port), 5) as silent:
-        assert silent.recv(1) == b"", "hung up on"
-    with socket.create_connection(("127.0.0.1", port), 5) as wrong:
-        wrong.sendall(bytes(64))
-        wrong.settimeout(5)
-        assert len(wrong.recv(64)) == 64
+    with (
+        contextlib.closing(driver.open_blocking(parse(f"oms:embedded://{tmp_path}"), {})),
+        socket.create_connection(("127.0.0.1", read_endpoint(str(tmp_path)).port), 60) as stranger,
+    ):
+        if proof:
+            stranger.sendall(proof)
+            assert len(stranger.recv(64)) == 64
         with contextlib.suppress(ConnectionResetError):
-            assert wrong.recv(1) == b""
-    assert connections(tmp_path) == 0
-    one.close()
+            assert stranger.recv(1) == b"", "hung up on"
+        assert connections(tmp_path) == 0
 
 
 def test_without_any_endpoint_the_store_opens_all_the_same(tmp_path, monkeypatch, caplog):

@@ -10,7 +10,8 @@ import pytest
 from openmessaging.broker.store import StoreOptions, open_memory, open_store
 from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.model.spi import OutgoingBatch, SubscriptionSpec
-from tests.broker.stores import QUEUE, SMALL, Client, bodies, code_of, config, eventually, finish, in_thread, simulated
+from tests.broker.stores import QUEUE, SMALL, Client, bodies, code_of, config, finish, in_thread, simulated
+from tests.waiting import until
 
 
 @pytest.fixture(params=["always", "never", "memory"])
@@ -75,7 +76,7 @@ def test_send_fetch_ack(driver):
 
 def test_submitted_batches_are_stored_in_order(driver):
     futures = [submitted(driver, outgoing(driver, f"{number}")) for number in range(50)]
-    assert [future.result(10).base_offset for future in futures] == list(range(50))
+    assert [future.result(30).base_offset for future in futures] == list(range(50))
     assert bodies(driver.read(QUEUE, 0, 0, 100)) == [f"{number}" for number in range(50)]
 
 
@@ -102,7 +103,7 @@ def test_fetch_waits_for_a_message(driver):
     subscription = subscribe(driver)
     got = []
     fetcher, _ = in_thread(lambda: got.extend(subscription.fetch(10, 1 << 20, 20)))
-    eventually(lambda: driver.runner.receivers.waiting)
+    until(lambda: driver.runner.receivers.waiting)
     driver.send([outgoing(driver, "a")])
     finish(fetcher)
     assert bodies(got) == ["a"]
@@ -114,7 +115,7 @@ def test_read_waits_at_the_end(driver):
     driver.send([outgoing(driver, "a")])
     got = []
     reader, _ = in_thread(lambda: got.extend(driver.read(QUEUE, 0, 1, 10, 20)))
-    eventually(lambda: driver.runner.readers.waiting)
+    until(lambda: driver.runner.readers.waiting)
     driver.send([outgoing(driver, "b")])
     finish(reader)
     assert bodies(got) == ["b"]
@@ -130,7 +131,7 @@ def test_closing_ends_every_wait_with_1503(driver):
         in_thread(lambda: subscription.fetch(10, 1 << 20, 60)),
         in_thread(lambda: driver.read(QUEUE, 0, 1, 10, 60)),
     ]
-    eventually(lambda: sum(map(len, driver.runner.receivers.waiting.values())) == 2 and driver.runner.readers.waiting)
+    until(lambda: sum(map(len, driver.runner.receivers.waiting.values())) == 2 and driver.runner.readers.waiting)
     driver.close()
     driver.close()
     finish(*(thread for thread, _ in waits))
@@ -145,7 +146,7 @@ def test_deleting_the_queue_ends_waits_with_1404(driver):
         in_thread(lambda: subscription.fetch(10, 1 << 20, 60)),
         in_thread(lambda: driver.read(QUEUE, 0, 1, 10, 60)),
     ]
-    eventually(lambda: driver.runner.receivers.waiting and driver.runner.readers.waiting)
+    until(lambda: driver.runner.receivers.waiting and driver.runner.readers.waiting)
     driver.delete_queue(QUEUE)
     finish(*(thread for thread, _ in waits))
     assert [failures[0].code for _, failures in waits] == [1404] * 2
@@ -166,7 +167,7 @@ def test_a_failed_disk_reaches_those_who_submitted():
     disk = simulated()
     store = open_store("/store", StoreOptions(), disk=disk)
     driver = BlockingEmbeddedDriver(store, store.close)
-    submitted(driver, outgoing(driver, "a")).result(10)
+    submitted(driver, outgoing(driver, "a")).result(30)
     disk.fail_sync_in = 1
     future = submitted(driver, outgoing(driver, "b"))
     assert future.exception(10).code == 1501

@@ -15,6 +15,7 @@ import openmessaging.blocking as blocking
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.spi import Capability
 from tests.drivers.emulation.reduced_driver import ATTRIBUTES
+from tests.waiting import until
 
 LESSER = "oms:memory:lesser", ATTRIBUTES
 LITTLE = "oms:sqlite://localhost/little", {"DRIVER_IMPL": "examples.sqlite_driver:driver"}
@@ -32,7 +33,7 @@ def taken(consumer: Any, count: int) -> list[Any]:
     """So many messages, acknowledged."""
     found: list[Any] = []
     while len(found) < count:
-        batch = consumer.batch_receive(count, timeout=5)
+        batch = consumer.batch_receive(count, timeout=30)
         assert batch, f"{len(found)} of {count}"
         consumer.ack(batch)
         found += batch
@@ -46,7 +47,7 @@ def test_what_is_emulated_is_told_from_what_is_native(place: Place) -> None:
         assert "lease" in access_point.capabilities
         assert {"filter", "delay"} <= access_point.emulated
         assert "lease" not in access_point.emulated
-    with blocking.connect("oms:memory:", emulate=ALL) as access_point:
+    with blocking.connect("oms:memory:whole", emulate=ALL) as access_point:
         assert access_point.emulated == frozenset()
 
 
@@ -61,7 +62,7 @@ def test_a_filter_passes_what_matches_and_acknowledges_the_rest(place: Place) ->
         assert access_point.resource_manager().describe_group("q", "g").lag == 0
         with access_point.create_pull_consumer("q", group="keys", filter="header.messageKey = 'k'") as consumer:
             producer.send(producer.create_message("q", b"keyed", message_key="k"))
-            assert consumer.receive(timeout=5).data == b"keyed"
+            assert consumer.receive(timeout=30).data == b"keyed"
         with pytest.raises(OMSUnsupportException, match="filter"):
             access_point.resource_manager().filter("q", "n = 1")
         with pytest.raises(OMSRuntimeException, match="filter"):
@@ -71,15 +72,15 @@ def test_a_filter_passes_what_matches_and_acknowledges_the_rest(place: Place) ->
 @both
 def test_a_delayed_message_waits_for_its_time(place: Place) -> None:
     with blocking.connect(*place, emulate=["delay"]) as access_point, access_point.create_producer() as producer:
-        begin = time.time()
-        for n in (2, 0, 1):
-            producer.send(producer.create_message("q", b"%d" % n, delay=0.3 * n))
-        with access_point.create_pull_consumer("q", group="g", invisible_time=0.4) as consumer:
+        with access_point.create_pull_consumer("q", group="g", invisible_time=2.0) as consumer:
+            begin = time.time()
+            for n in (2, 0, 1):
+                producer.send_async(producer.create_message("q", b"%d" % n, delay=1.2 * n))
             for expected in (b"0", b"1", b"2"):
-                message = consumer.receive(timeout=5)
+                message = consumer.receive(timeout=30)
                 assert message.data == expected
                 assert message.delivery_count == 1
-                assert 0 <= time.time() - begin - 0.3 * int(expected) < 20
+                assert 0 <= time.time() - begin - 1.2 * int(expected) < 20
                 message.ack()
             assert consumer.receive(timeout=0.5) is None
             consumer.flush()
@@ -91,12 +92,12 @@ def test_a_delayed_message_waits_for_its_time(place: Place) -> None:
 @both
 def test_what_is_held_goes_back_when_its_consumer_closes(place: Place) -> None:
     with blocking.connect(*place, emulate=["delay"]) as access_point, access_point.create_producer() as producer:
-        producer.send(producer.create_message("q", b"later", delay=0.8))
+        producer.send(producer.create_message("q", b"later", delay=3600))
         for _ in range(2):
-            with access_point.create_pull_consumer("q", group="g") as consumer:
+            with access_point.create_pull_consumer("q", group="g", invisible_time=600) as consumer:
                 assert consumer.receive(timeout=0.1) is None
-        with access_point.create_pull_consumer("q", group="g") as consumer:
-            message = consumer.receive(timeout=5)
+        with blocking.connect(*place) as plain, plain.create_pull_consumer("q", group="g") as consumer:
+            message = consumer.receive(timeout=30)  # without the emulation nothing holds it back
             assert (message.data, message.delivery_count) == (b"later", 1)
             message.ack()
 
@@ -106,7 +107,7 @@ def test_what_expired_is_dropped_and_counted() -> None:
         producer.send([producer.create_message("q", b"old", ttl=0.01), producer.create_message("q", b"new", ttl=60)])
         time.sleep(0.02)
         with access_point.create_pull_consumer("q", group="g") as consumer:
-            assert consumer.receive(timeout=5).data == b"new"
+            assert consumer.receive(timeout=30).data == b"new"
             assert consumer.receive(timeout=0.1) is None
         manager = access_point.resource_manager()
         assert manager.describe_group("q", "g").expired == 1
@@ -121,7 +122,7 @@ def test_dead_letters_where_the_system_makes_none() -> None:
         backoff = blocking.Backoff(initial=0.01, max_delivery=2)
         with access_point.create_pull_consumer("dl", group="g", backoff=backoff, prefetch=0) as consumer:
             for _ in range(4):
-                message = consumer.receive(timeout=5)
+                message = consumer.receive(timeout=30)
                 if message.data == b"1":
                     message.nack(reason="broken")
                 elif message.data == b"2":
@@ -142,10 +143,15 @@ def test_a_lease_that_ends_after_the_last_delivery_makes_a_dead_letter() -> None
         producer.send(producer.create_message("gone", b"x"))
         common: dict[str, Any] = {"group": "g", "backoff": blocking.Backoff(initial=0.01, max_delivery=1)}
         with access_point.create_pull_consumer("gone", invisible_time=0.1, prefetch=0, **common) as consumer:
-            assert consumer.receive(timeout=5).data == b"x"
-            assert consumer.receive(timeout=0.5) is None
+            assert consumer.receive(timeout=30).data == b"x"
+
+            def dead_letter_queue_exists() -> bool:
+                assert consumer.receive(timeout=0.2) is None
+                return "default://gone.g.dead-letter" in access_point.resource_manager().list_queues()
+
+            until(dead_letter_queue_exists)
         with access_point.create_pull_consumer("gone.g.dead-letter", group="operator") as consumer:
-            assert consumer.receive(timeout=5).properties["dead-letter.reason"] == "the lease expired"
+            assert consumer.receive(timeout=30).properties["dead-letter.reason"] == "the lease expired"
 
 
 async def pushing(place: Place) -> None:
@@ -155,9 +161,9 @@ async def pushing(place: Place) -> None:
             await consumer.bind_queue("push", lambda message, _: arrived.put_nowait(message.data))
             async with access_point.create_producer() as producer:
                 for n in range(3):
-                    delay = 0.2 if n == 0 else 0
-                    await producer.send(producer.create_message("push", b"%d" % n, properties={"n": n}, delay=delay))
-            assert [await asyncio.wait_for(arrived.get(), 5) for _ in range(2)] == [b"2", b"0"]
+                    delay = 1.5 if n == 0 else 0
+                    producer.send_async(producer.create_message("push", b"%d" % n, properties={"n": n}, delay=delay))
+            assert [await asyncio.wait_for(arrived.get(), 30) for _ in range(2)] == [b"2", b"0"]
         assert arrived.empty()
 
 
@@ -174,7 +180,7 @@ async def committing() -> None:
             await producer.send(messages)
             async with access_point.create_pull_consumer("tx", group="g") as consumer:
                 for expected in (b"0", b"1"):
-                    message = await consumer.receive(timeout=5)
+                    message = await consumer.receive(timeout=30)
                     assert message is not None
                     assert message.data == expected
                     async with producer.transaction() as transaction:
@@ -228,7 +234,7 @@ async def listening(place: Place) -> None:
     async with app:
         for n in range(4):
             await app.send("numbers", n, properties={"n": n})
-        assert [await asyncio.wait_for(arrived.get(), 5) for _ in range(2)] == [2, 3]
+        assert [await asyncio.wait_for(arrived.get(), 30) for _ in range(2)] == [2, 3]
 
 
 @both

@@ -2,21 +2,12 @@
 
 import time
 import uuid
-from collections.abc import Iterator
 
 import pytest
 
 import openmessaging.blocking as blocking
 from openmessaging.model.errors import OMSUnsupportException
 from openmessaging.testing.servers import Server
-from openmessaging.testing.servers.redis import Redis
-from tests.drivers.real import real
-
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[Server]:
-    with real(Redis) as started:
-        yield started
 
 
 @pytest.fixture
@@ -24,9 +15,9 @@ def queue() -> str:
     return f"orders-{uuid.uuid4().hex[:8]}"
 
 
-def test_delay_filter_and_expiry_over_redis(server: Server, queue: str) -> None:
+def test_delay_filter_and_expiry_over_redis(redis_server: Server, queue: str) -> None:
     with blocking.connect(
-        server.url, requires=["delay", "filter", "expiry"], emulate=["delay", "filter", "expiry"]
+        redis_server.url, requires=["delay", "filter", "expiry"], emulate=["delay", "filter", "expiry"]
     ) as access_point:
         with access_point.create_pull_consumer(queue, group="g"):
             pass  # now the group is there
@@ -41,7 +32,7 @@ def test_delay_filter_and_expiry_over_redis(server: Server, queue: str) -> None:
             queue, group="g", filter="colour = 'red'", invisible_time=0.3
         ) as consumer:
             for expected in (b"now", b"late"):
-                message = consumer.receive(timeout=5)
+                message = consumer.receive(timeout=30)
                 assert message is not None
                 assert (message.data, message.delivery_count) == (expected, 1)
                 message.ack()
@@ -52,27 +43,30 @@ def test_delay_filter_and_expiry_over_redis(server: Server, queue: str) -> None:
         assert (group.lag, group.expired) == (0, 1)
 
 
-def test_another_consumer_gets_what_was_held_when_its_holder_is_gone(server: Server, queue: str) -> None:
+def test_another_consumer_gets_what_was_held_when_its_holder_is_gone(redis_server: Server, queue: str) -> None:
     """A connection that ends without a word: the message comes again, late by no more than the invisible time."""
-    with blocking.connect(server.url, emulate=["delay"]) as access_point, access_point.create_producer() as producer:
+    with (
+        blocking.connect(redis_server.url, emulate=["delay"]) as access_point,
+        access_point.create_producer() as producer,
+    ):
         producer.send(producer.create_message(queue, b"held", delay=1.0))
-        holder = blocking.connect(server.url, emulate=["delay"])
+        holder = blocking.connect(redis_server.url, emulate=["delay"])
         held = holder.create_pull_consumer(queue, group="g", invisible_time=1.0)
         held.startup()
         assert held.receive(timeout=0.3) is None
         held.shutdown()
         holder.close()
         with access_point.create_pull_consumer(queue, group="g", invisible_time=1.0) as consumer:
-            message = consumer.receive(timeout=10)
+            message = consumer.receive(timeout=30)
             assert message is not None
             assert message.data == b"held"
             message.ack()
 
 
-def test_without_leave_it_is_refused(server: Server, queue: str) -> None:
+def test_without_leave_it_is_refused(redis_server: Server, queue: str) -> None:
     with pytest.raises(OMSUnsupportException, match="delay, filter: required"):
-        blocking.connect(server.url, requires=["delay", "filter"]).startup()
-    with blocking.connect(server.url) as access_point, access_point.create_producer() as producer:
+        blocking.connect(redis_server.url, requires=["delay", "filter"]).startup()
+    with blocking.connect(redis_server.url) as access_point, access_point.create_producer() as producer:
         with pytest.raises(OMSUnsupportException, match="delayTime"):
             producer.send(producer.create_message(queue, b"", delay=1))
         with pytest.raises(OMSUnsupportException, match="filter"):

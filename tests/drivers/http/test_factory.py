@@ -3,19 +3,15 @@
 import asyncio
 import base64
 import contextlib
-import json
-import random
-import signal
 import ssl
-import subprocess
 import sys
-from collections import Counter
 from pathlib import Path
 
 import pytest
 import trustme
 
 import openmessaging as oms
+from openmessaging.chaos.proxy import Proxy
 from openmessaging.drivers.http import factory
 from openmessaging.drivers.oms import link
 from openmessaging.model.access_point import parse
@@ -25,9 +21,12 @@ from openmessaging.server.http.app import create
 from openmessaging.server.http.listener import HttpListener
 from openmessaging.server.node import Node
 from openmessaging.serving.security.passwords import hash_password
-from tests.firewall import Between
+from openmessaging.testing.servers import OmsServer, free_port
+from tests.drivers.clock import skip
+from tests.drivers.oms.test_channel import through_restarts, through_tearing_connections
 from tests.servers import serving
 from tests.serving.security.helpers import add_user
+from tests.waiting import until_async
 
 HTTP = {"listen": "127.0.0.1:0"}
 
@@ -42,89 +41,17 @@ async def send_one(url: str, attributes: dict | None = None) -> int:
 
 
 @pytest.mark.parametrize("websockets", [True, False])
-@pytest.mark.parametrize("seed", range(2))
-def test_connections_that_tear_at_any_byte(tmp_path: Path, seed: int, websockets: bool) -> None:
-    async def work(port: int, native: str) -> None:
-        async with Between(port, random.Random(seed), websockets=websockets) as proxy:
-            received: Counter[bytes] = Counter()
-            total = 400
-            async with (
-                oms.connect(f"oms:http://127.0.0.1:{proxy.port}/test") as access_point,
-                access_point.create_producer() as producer,
-            ):
-
-                async def send(sender: int) -> None:
-                    for number in range(total // 4):
-                        await producer.send(producer.create_message("orders", b"%d.%d" % (sender, number)))
-
-                async with access_point.create_pull_consumer("orders", group="g") as consumer:
-                    sending = asyncio.gather(*(send(sender) for sender in range(4)))
-                    while len(received) < total:
-                        message = await consumer.receive(timeout=20)
-                        assert message is not None, f"{len(received)} of {total}"
-                        received[message.data] += 1
-                        await message.ack()
-                    await sending
-            async with oms.connect(native) as direct:
-                info = await direct.resource_manager().describe_queue("orders")
-                assert info.messages == total, "each was stored once, whatever had to be sent again"
-            assert proxy.torn > 3, "the test tears too seldom to show anything"
-            assert sum(received.values()) - total <= 40 * proxy.torn, "redelivered is only what was in flight"
-
+@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.slow)])
+async def test_connections_that_tear_at_any_byte(tmp_path: Path, seed: int, websockets: bool) -> None:
     with serving(f"oms:embedded://{tmp_path}/store", {"flush": "never"}, http=HTTP) as server:
-        run(work(server.node.http.port, server.url))
+        proxy = Proxy("127.0.0.1", server.node.http.port, websockets=websockets)
+        await through_tearing_connections("http", proxy, seed, server.url)
 
 
-def start(store: Path, port: int) -> "subprocess.Popen[str]":
-    program = [sys.executable, "-m", "openmessaging.cli", "serve", "--store", str(store), "--json"]
-    program += ["--listen", "127.0.0.1:0", "--http", f"127.0.0.1:{port}"]
-    process = subprocess.Popen(program, stdout=subprocess.PIPE, text=True)
-    assert process.stdout is not None
-    assert json.loads(process.stdout.readline())["url"]
-    return process
-
-
-def test_a_server_that_is_killed_and_comes_back(tmp_path: Path, unused_port: int) -> None:
-    async def work() -> None:
-        process = start(tmp_path / "store", unused_port)
-        try:
-            async with (
-                oms.connect(f"oms:http://127.0.0.1:{unused_port}/test") as access_point,
-                access_point.create_producer() as producer,
-            ):
-                await producer.send(producer.create_message("orders", b"first"))
-                confirmed, progress = {b"first"}, asyncio.Event()
-
-                async def send() -> None:
-                    for number in range(200):
-                        body = b"%d" % number
-                        await producer.send(producer.create_message("orders", body))
-                        confirmed.add(body)
-                        progress.set()
-
-                sending = asyncio.ensure_future(send())
-                for _ in range(2):
-                    seen = len(confirmed)
-                    while len(confirmed) < seen + 40:
-                        progress.clear()
-                        await progress.wait()
-                    process.kill()
-                    process.wait()
-                    process = start(tmp_path / "store", unused_port)
-                await sending
-                received: set[bytes] = set()
-                async with access_point.create_pull_consumer("orders", group="g") as consumer:
-                    while confirmed - received:
-                        message = await consumer.receive(timeout=10)
-                        assert message is not None
-                        received.add(message.data)
-                        await message.ack()
-                assert (await access_point.resource_manager().describe_queue("orders")).messages == 201
-        finally:
-            process.send_signal(signal.SIGTERM)
-            assert process.wait(20) == 0
-
-    run(work())
+@pytest.mark.slow
+async def test_a_server_that_is_killed_and_comes_back(tmp_path: Path) -> None:
+    with OmsServer(tmp_path, http=True) as server:
+        await through_restarts(server, f"oms:http://127.0.0.1:{server.http_port}/test", 2)
 
 
 def test_without_a_server(unused_port: int) -> None:
@@ -137,13 +64,15 @@ def test_the_next_host_is_taken(tmp_path: Path, unused_port: int) -> None:
         run(send_one(f"oms:http://127.0.0.1:{unused_port},127.0.0.1:{server.node.http.port}/test"))
 
 
-def test_a_websocket_that_is_opened_and_says_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(link, "HELLO_TIMEOUT", 0.3)
+def test_a_websocket_that_is_opened_and_says_nothing(tmp_path: Path) -> None:
+    async def answer_only_the_upgrade(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:
+        sink.write(await source.readuntil(b"\r\n\r\n"))
 
-    async def swallow(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:
-        sink.write(await source.read(1 << 16))
-        while await source.read(1 << 16):
-            monkeypatch.setattr(link, "HELLO_TIMEOUT", 60)  # for the next attempt, which is to succeed
+    async def swallow(source: asyncio.StreamReader) -> None:
+        await source.read(1)  # HELLO
+        skip(link.HELLO_TIMEOUT)
+        with contextlib.suppress(OSError):
+            await source.read()
 
     async def copy(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError):
@@ -156,7 +85,7 @@ def test_a_websocket_that_is_opened_and_says_nothing(tmp_path: Path, monkeypatch
         data = await reader.read(1 << 16)
         inner.write(data)
         if b"websocket" in data:
-            await asyncio.gather(swallow(reader, inner), swallow(inner_reader, writer))
+            await asyncio.gather(swallow(reader), answer_only_the_upgrade(inner_reader, writer))
         else:
             await asyncio.gather(copy(reader, inner), copy(inner_reader, writer))
         writer.close()
@@ -268,7 +197,7 @@ def test_without_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "aiohttp", None)
     monkeypatch.delitem(sys.modules, "openmessaging.drivers.http.transports", raising=False)
     with pytest.raises(OMSRuntimeException, match=r'pip install "openmessaging\[http\]"'):
-        run(factory.HttpFactory().open(parse("oms:http://localhost/test"), {}))
+        run(factory.HttpFactory().open(parse(f"oms:http://127.0.0.1:{free_port()}/test"), {}))
 
 
 @pytest.mark.parametrize("websockets", [True, False])
@@ -309,7 +238,7 @@ def test_a_server_that_stops_waits_for_nobody(tmp_path: Path, websockets: bool) 
         await node.start()
         listener = HttpListener(create(node))
         port = await listener.listen("127.0.0.1", 0)
-        async with Between(port, websockets=websockets) as way:
+        async with Proxy("127.0.0.1", port, websockets=websockets) as way:
             access_point = oms.connect(f"oms:http://127.0.0.1:{way.port}/test")
             await access_point.startup()
             await access_point.resource_manager().create_queue("orders")
@@ -317,8 +246,7 @@ def test_a_server_that_stops_waits_for_nobody(tmp_path: Path, websockets: bool) 
             async with asyncio.timeout(5):
                 await node.server.close()
                 await listener.close()
-                while node.server.connections:  # noqa: ASYNC110 - nobody tells
-                    await asyncio.sleep(0)
+                await until_async(lambda: not node.server.connections)
             await node.close()
             await access_point.shutdown()
 

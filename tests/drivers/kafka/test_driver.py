@@ -9,6 +9,7 @@ import openmessaging as oms
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Capability, Durability
 from tests.drivers.kafka.conftest import opened, receive, run, send
+from tests.waiting import until_async
 
 
 async def refused(call: Any) -> int:
@@ -89,10 +90,7 @@ def test_a_queue_is_emptied(kafka: Any, queue: str) -> None:
 
 
 async def following(iterator: Any) -> Any:
-    for _ in range(1000):
-        if await iterator.has_next():  # transactions are seen some time after they were told to be done
-            break
-        await asyncio.sleep(0.01)
+    await until_async(iterator.has_next)  # transactions are seen some time after they were told to be done
     return await iterator.next()
 
 

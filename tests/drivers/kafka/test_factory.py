@@ -66,7 +66,7 @@ def test_a_port_where_nobody_is_fails_in_time() -> None:
 
 
 def test_a_setting_that_the_client_does_not_know_is_named() -> None:
-    failure = failing("oms:kafka://127.0.0.1/eu", {"KAFKA_SETTINGS": {"no.such.thing": 1}})
+    failure = failing(f"oms:kafka://127.0.0.1:{free_port()}/eu", {"KAFKA_SETTINGS": {"no.such.thing": 1}})
     assert failure.code == 1418
     assert "no.such.thing" in failure.reason
 
@@ -82,6 +82,6 @@ def test_without_the_extra_it_says_how_to_install_it(monkeypatch: pytest.MonkeyP
     for name in [name for name in sys.modules if name.startswith("openmessaging.drivers.kafka.")]:
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setattr(builtins, "__import__", without)
-    failure = failing("oms:kafka://127.0.0.1/eu", {})
+    failure = failing(f"oms:kafka://127.0.0.1:{free_port()}/eu", {})
     assert failure.code == 10000
     assert 'pip install "openmessaging[kafka]"' in failure.next_step

@@ -1,7 +1,5 @@
 """A consumer's place in a group of a real Kafka."""
 
-import threading
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -11,6 +9,7 @@ from openmessaging.drivers.kafka.feed import Feed
 from openmessaging.drivers.kafka.groups import committed
 from openmessaging.drivers.kafka.membership import Broadcast, Membership
 from tests.drivers.kafka.conftest import opened, run
+from tests.waiting import until
 
 
 class GroupMember:
@@ -24,18 +23,8 @@ class GroupMember:
             "enable.auto.commit": False,
             "heartbeat.interval.ms": 500,
         }
-        self._changed = threading.Condition()
-        self.feed = Feed(settings, queue, self._signal)
-        self.group = Membership({**settings, "group.id": queue}, queue, {0: 3}, self.feed, self._signal)
-
-    def _signal(self, *_: object) -> None:
-        with self._changed:
-            self._changed.notify_all()
-
-    def wait_until(self, what: Callable[[], bool]) -> None:
-        """Something holds, sooner or later; partitions that are given make no signal, so it is looked at, too."""
-        with self._changed:
-            assert any(self._changed.wait_for(what, 0.05) for _ in range(600))
+        self.feed = Feed(settings, queue, lambda *_: None)
+        self.group = Membership({**settings, "group.id": queue}, queue, {0: 3}, self.feed, lambda *_: None)
 
     def close(self) -> None:
         """Leave."""
@@ -51,15 +40,15 @@ async def made(kafka: Any, queue: str) -> None:
 def test_partitions_are_shared_and_come_back(kafka: Any, queue: str) -> None:
     run(made(kafka, queue))
     one = GroupMember(kafka, queue)
-    one.wait_until(lambda: len(one.feed.trackers) == 2)
+    until(lambda: len(one.feed.trackers) == 2)
     kept = dict(one.feed.trackers)
     two = GroupMember(kafka, queue)
-    two.wait_until(lambda: len(two.feed.trackers) == 1)
+    until(lambda: len(two.feed.trackers) == 1)
     assert len(one.feed.trackers) == 1
     assert [tracker.lost for tracker in kept.values()].count(True) == 1
     assert one.feed.trackers.keys().isdisjoint(two.feed.trackers)
     one.close()
-    two.wait_until(lambda: len(two.feed.trackers) == 2)
+    until(lambda: len(two.feed.trackers) == 2)
     two.close()
     assert two.group.commit().result(20) is None  # that is done
 
@@ -78,7 +67,7 @@ def test_it_asks_until_the_coordinator_says_where_to_begin(
 
     monkeypatch.setattr("openmessaging.drivers.kafka.membership.committed", refusing)
     member = GroupMember(kafka, queue)
-    member.wait_until(lambda: len(member.feed.trackers) == 2)
+    until(lambda: len(member.feed.trackers) == 2)
     assert not refusals
     assert member.group.failure is None
     member.close()

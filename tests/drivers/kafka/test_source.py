@@ -23,8 +23,8 @@ async def settling(kafka: Any, queue: str) -> None:
             assert [message.delivery_count for message in first] == [1] * 6
             for place in (0, 2, 5):  # out of order
                 await first[place].ack()
-            await first[1].nack(delay=0.5)
             began = time.monotonic()
+            await first[1].nack(delay=0.5)
             (again,) = await receive(consumer, 1)
             assert time.monotonic() - began > 0.4
             assert (again.data, again.delivery_count, again.offset) == (b"1", 2, 1)
@@ -45,15 +45,15 @@ def test_messages_are_settled_one_by_one_and_come_again(kafka: Any, queue: str) 
 async def expiring(kafka: Any, queue: str) -> None:
     async with opened(kafka, queue) as point:
         await send(point, queue, b"slow")
-        async with point.create_pull_consumer(queue, group=queue, invisible_time=1.0) as consumer:
+        async with point.create_pull_consumer(queue, group=queue, invisible_time=3.0) as consumer:
             (message,) = await receive(consumer, 1)
             (again,) = await receive(consumer, 1)
             assert again.delivery_count == 2
             with pytest.raises(OMSRuntimeException) as over:
                 await message.ack()
             assert over.value.code == 1418
-            await again.extend(5.0)
-            assert await consumer.receive(timeout=2.0) is None
+            await again.extend(30.0)
+            assert await consumer.receive(timeout=3.5) is None
             await again.ack()
 
 

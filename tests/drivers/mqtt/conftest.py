@@ -6,14 +6,17 @@ from collections.abc import Iterator
 import pytest
 
 from openmessaging.testing.servers import Server
-from openmessaging.testing.servers.mosquitto import Mosquitto
-from tests.drivers.real import real
+from openmessaging.testing.servers.plugin import serve
 
 
 @pytest.fixture(scope="module")
-def server() -> Iterator[Server]:
-    with real(Mosquitto) as started:
-        yield started
+def mosquitto_server(request: pytest.FixtureRequest) -> Iterator[Server]:
+    yield from serve(request, "mosquitto")
+
+
+@pytest.fixture
+def server(mosquitto_server: Server) -> Server:
+    return mosquitto_server
 
 
 @pytest.fixture

@@ -3,12 +3,14 @@
 import asyncio
 import subprocess
 import time
-from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 import pytest
 import trustme
 
 import openmessaging as oms
+from openmessaging.chaos.proxy import Proxy
 from openmessaging.drivers.mqtt import session
 from openmessaging.model.batch import encode_own
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, OMSSecurityException
@@ -17,89 +19,63 @@ from openmessaging.model.spi import OutgoingBatch
 from openmessaging.testing.servers import Server, mosquitto
 from openmessaging.testing.servers.mosquitto import Mosquitto
 from openmessaging.testing.servers.server import free_port, listens
-from tests.drivers.real import real
-from tests.firewall import Between
+from tests.drivers.workload import Workload
+from tests.waiting import until_async
 
 COUNT = 1_200
 
 
-class Flow:
-    """A producer of numbered messages and two named consumers, over something that breaks."""
+class Resending(Workload):
+    """Sends a message until it is taken: after a restart nobody subscribes until the consumers are back."""
 
-    def __init__(self, url: str, queue: str) -> None:
-        self.url, self.queue = url, queue
-        self.acknowledged: set[bytes] = set()
-        self.seen: Counter[bytes] = Counter()
-        self.ready, self.third, self.all = asyncio.Semaphore(0), asyncio.Event(), asyncio.Event()
+    async def send(self, producer: oms.Producer, message: oms.Message) -> oms.SendResult:
+        async def attempt() -> oms.SendResult | None:
+            with suppress(OMSDestinationException):
+                return await producer.send(message)
 
-    async def produce(self) -> None:
-        for _ in range(2):
-            await self.ready.acquire()
-        async with oms.connect(self.url) as access_point, access_point.create_producer() as producer:
-            for begin in range(0, COUNT, 20):
-                messages = [producer.create_message(self.queue, b"%d" % at) for at in range(begin, begin + 20)]
-                await asyncio.gather(*[self.send(producer, message) for message in messages])
-                self.acknowledged.update(message.data for message in messages)
+        return await until_async(attempt, lambda result: result is not None)
 
-    async def send(self, producer: oms.Producer, message: oms.Message) -> None:
-        """Until it is taken: after a restart nobody subscribes until the consumers are back."""
-        while True:
-            try:
-                await producer.send(message)
-            except OMSDestinationException:
-                await asyncio.sleep(0.05)
-            else:
-                return
-
-    async def consume(self, name: str) -> None:
-        access_point = oms.connect(self.url, {"CLIENT_ID": name})
-        async with access_point, access_point.create_pull_consumer(self.queue, group="g") as consumer:
-            self.ready.release()
-            while not self.all.is_set():
-                messages = await consumer.batch_receive(20, 0.3)
-                self.seen.update(message.data for message in messages)
-                await consumer.ack(messages)
-                if len(self.seen) > COUNT // 3:
-                    self.third.set()
-                if len(self.seen) == COUNT:
-                    self.all.set()
-
-    async def run(self, disturb: asyncio.Task[None]) -> None:
-        async with asyncio.timeout(200):
-            await asyncio.gather(self.produce(), self.consume("one"), self.consume("two"), disturb)
-        assert len(self.acknowledged) == COUNT
-        assert self.seen.keys() == self.acknowledged, "nothing acknowledged is lost"
+    def identity(self, message: oms.ReceivedMessage) -> None:
+        """A message that is sent again gets a new id."""
 
 
-def test_nothing_is_lost_when_the_broker_restarts(queue: str) -> None:
-    async def work(server: Server) -> None:
-        flow = Flow(server.url, queue)
+async def through_a_fault(url: str, queue: str, fault: Callable[[], Awaitable[object]]) -> None:
+    workload = Resending(queue, COUNT, 20)
 
-        async def restart() -> None:
-            await flow.third.wait()
-            await asyncio.to_thread(server.stop)
-            await asyncio.to_thread(server.start)
+    async def faults() -> None:
+        await workload.until_received(COUNT // 3)
+        await fault()
 
-        await flow.run(asyncio.ensure_future(restart()))
+    async with (
+        oms.connect(url, {"CLIENT_ID": "one"}) as first,
+        first.create_pull_consumer(queue, group="g") as one,
+        oms.connect(url, {"CLIENT_ID": "two"}) as second,
+        second.create_pull_consumer(queue, group="g") as two,
+        oms.connect(url) as access_point,
+        access_point.create_producer() as producer,
+    ):
+        await workload.run(producer, [one, two], faults)
+    workload.check()
 
-    with real(Mosquitto) as server:
-        asyncio.run(work(server))
+
+@pytest.mark.system("mosquitto")
+async def test_nothing_is_lost_when_the_broker_restarts(queue: str) -> None:
+    async def restart() -> None:
+        await asyncio.to_thread(server.stop)
+        await asyncio.to_thread(server.start)
+
+    with Mosquitto() as server:
+        await through_a_fault(server.url, queue, restart)
 
 
-def test_nothing_is_lost_over_torn_connections(server: Server, queue: str) -> None:
-    async def work() -> None:
-        async with Between(server.port) as between:
-            flow = Flow(f"oms:mqtt://127.0.0.1:{between.port}/local", queue)
+async def test_nothing_is_lost_over_torn_connections(server: Server, queue: str) -> None:
+    async def cut() -> None:
+        for _ in range(3):
+            proxy.cut()
+            await asyncio.sleep(0.3)
 
-            async def tear() -> None:
-                await flow.third.wait()
-                for _ in range(3):
-                    between.tear()
-                    await asyncio.sleep(0.3)
-
-            await flow.run(asyncio.ensure_future(tear()))
-
-    asyncio.run(work())
+    async with Proxy("127.0.0.1", server.port) as proxy:
+        await through_a_fault(f"oms:mqtt://127.0.0.1:{proxy.port}/local", queue, cut)
 
 
 def test_a_port_without_a_broker_is_told_at_once(server: Server, queue: str) -> None:
@@ -119,17 +95,16 @@ def test_a_port_without_a_broker_is_told_at_once(server: Server, queue: str) -> 
 def test_a_break_costs_a_consumer_without_a_name_nothing(server: Server, queue: str) -> None:
     async def work() -> None:
         async with (
-            Between(server.port) as between,
+            Proxy("127.0.0.1", server.port) as proxy,
             oms.connect(server.url) as direct,
-            oms.connect(f"oms:mqtt://127.0.0.1:{between.port}/local") as torn,
+            oms.connect(f"oms:mqtt://127.0.0.1:{proxy.port}/local") as torn,
             direct.create_producer() as producer,
             torn.create_pull_consumer(queue, group="g") as consumer,
         ):
-            between.target, there = free_port(), between.target
-            between.tear()
+            proxy.refuse()
             for number in range(10):
                 await producer.send(producer.create_message(queue, b"%d" % number))
-            between.target = there
+            proxy.accept()
             assert [(await consumer.receive(30)).data for _ in range(10)] == [b"%d" % number for number in range(10)]
 
     asyncio.run(work())
@@ -138,20 +113,20 @@ def test_a_break_costs_a_consumer_without_a_name_nothing(server: Server, queue: 
 def test_what_was_done_does_not_come_again_when_the_broker_did_not_hear_so(server: Server, queue: str) -> None:
     async def work() -> None:
         async with (
-            Between(server.port) as between,
+            Proxy("127.0.0.1", server.port) as proxy,
             oms.connect(server.url) as direct,
-            oms.connect(f"oms:mqtt://127.0.0.1:{between.port}/local") as torn,
+            oms.connect(f"oms:mqtt://127.0.0.1:{proxy.port}/local") as torn,
             direct.create_producer() as producer,
             torn.create_pull_consumer(queue, group="g") as consumer,
         ):
             await producer.send(producer.create_message(queue, b"done"))
             message = await consumer.receive(30)
-            between.loses_requests = True
+            proxy.drops_requests = True
             await message.ack()
             await consumer.flush()
             await asyncio.sleep(0.05)  # the acknowledgement is on its way, and gets lost
-            between.loses_requests = False
-            between.tear()
+            proxy.drops_requests = False
+            proxy.cut()
             await producer.send(producer.create_message(queue, b"next"))
             assert (await consumer.receive(30)).data == b"next"
 
@@ -159,6 +134,7 @@ def test_what_was_done_does_not_come_again_when_the_broker_did_not_hear_so(serve
 
 
 @pytest.mark.parametrize("told", [True, False], ids=["a limit that is known", "one that is found out"])
+@pytest.mark.system("mosquitto")
 def test_a_message_over_the_broker_s_limit_is_refused_alone(
     queue: str, monkeypatch: pytest.MonkeyPatch, told: bool
 ) -> None:
@@ -180,10 +156,11 @@ def test_a_message_over_the_broker_s_limit_is_refused_alone(
             await producer.send(producer.create_message(queue, b"last"))
             assert [len((await consumer.receive(30)).data) for _ in range(2)] == [98_000, 4]
 
-    with real(Mosquitto) as server:
+    with Mosquitto() as server:
         asyncio.run(work(server))
 
 
+@pytest.mark.system("mosquitto")
 def test_more_sends_than_mqtt_can_number_wait_for_their_turn(queue: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("openmessaging.drivers.mqtt.driver.WINDOW", 100)
     monkeypatch.setattr(session, "MAX_PENDING", 150)
@@ -202,10 +179,11 @@ def test_more_sends_than_mqtt_can_number_wait_for_their_turn(queue: str, monkeyp
                     await driver.send([many])
             server.resume()
 
-    with real(Mosquitto) as server:
+    with Mosquitto() as server:
         asyncio.run(work(server))
 
 
+@pytest.mark.system("mosquitto")
 def test_a_send_that_nobody_answers_may_have_been_done(queue: str) -> None:
     async def work(server: Server) -> None:
         async with (
@@ -219,7 +197,7 @@ def test_a_send_that_nobody_answers_may_have_been_done(queue: str) -> None:
                 await producer.send(producer.create_message(queue, b"2"))
             server.resume()
 
-    with real(Mosquitto) as server:
+    with Mosquitto() as server:
         asyncio.run(work(server))
 
 
@@ -244,6 +222,7 @@ class Secure(Mosquitto):
         return listens(self.port)
 
 
+@pytest.mark.system("mosquitto")
 def test_tls_and_accounts(queue: str) -> None:
     async def work(server: Server) -> None:
         url = server.url.replace("//", "//alice@")
@@ -262,5 +241,5 @@ def test_tls_and_accounts(queue: str) -> None:
             async with oms.connect(url, {"TLS": True, "ACCOUNT_KEY": "secret"}):
                 pass
 
-    with real(Secure) as server:
+    with Secure() as server:
         asyncio.run(work(server))

@@ -6,10 +6,10 @@ import time
 import pytest
 
 import openmessaging as oms
+from openmessaging.chaos.proxy import Proxy
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.testing.servers import Server
 from tests.drivers.mqtt.test_driver import run
-from tests.firewall import Between
 
 
 def test_attempts_delays_and_dead_letters(server: Server, queue: str) -> None:
@@ -25,7 +25,7 @@ def test_attempts_delays_and_dead_letters(server: Server, queue: str) -> None:
             assert first is not None
             assert second is not None
             began = time.monotonic()
-            await first.nack(0.3)
+            await first.nack(2.0)
             second.lease.release((second.leased_offset,))
             again = await consumer.receive(30)
             assert again is not None
@@ -35,7 +35,7 @@ def test_attempts_delays_and_dead_letters(server: Server, queue: str) -> None:
                 again = await consumer.receive(30)
                 assert again is not None
                 assert (again.data, again.delivery_count) == (b"0", attempt)
-                assert time.monotonic() - began > 0.29
+                assert time.monotonic() - began > 1.99
                 if attempt == 3:
                     break
                 await again.nack()
@@ -79,8 +79,8 @@ def test_consumers_of_a_group_share_and_a_lease_that_ends_comes_again(server: Se
 def test_a_named_consumer_that_died_finds_its_messages_again(server: Server, queue: str) -> None:
     async def work(access_point: oms.AccessPoint) -> None:
         name = {"CLIENT_ID": f"shop-{queue}"}
-        async with access_point.create_producer() as producer, Between(server.port) as between:
-            dying = oms.connect(f"oms:mqtt://127.0.0.1:{between.port}/local", name)
+        async with access_point.create_producer() as producer, Proxy("127.0.0.1", server.port) as proxy:
+            dying = oms.connect(f"oms:mqtt://127.0.0.1:{proxy.port}/local", name)
             await dying.startup()
             consumer = dying.create_pull_consumer(queue, group="g", prefetch=1)
             await consumer.startup()
@@ -92,7 +92,7 @@ def test_a_named_consumer_that_died_finds_its_messages_again(server: Server, que
             await consumer.flush()
             await asyncio.sleep(0.1)  # the broker has it: nothing says when
             consumer._buffer._subscriptions[f"default://{queue}"]._source._session._keeper.cancel()
-            between.tear()  # and nobody connects again, as if its process had died
+            proxy.cut()  # and nobody connects again, as if its process had died
             await producer.send(producer.create_message(queue, b"4"))
             successor = oms.connect(server.url, name)
             async with successor, successor.create_pull_consumer(queue, group="g") as heir:

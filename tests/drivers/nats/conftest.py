@@ -1,27 +1,25 @@
 """A real server with JetStream for each file of tests."""
 
-import os
 import secrets
 from collections.abc import Iterator
 
 import pytest
 
-from openmessaging.testing.servers import Missing, Nats
+from openmessaging.testing.servers import Nats
+from openmessaging.testing.servers.plugin import serve
 
 SYNCED = {"sync_always": True}
 """What the servers of the tests do."""
 
 
 @pytest.fixture(scope="module")
-def server() -> Iterator[Nats]:
-    try:
-        Nats.require()
-    except Missing as missing:
-        if os.environ.get("CI"):
-            raise
-        pytest.skip(str(missing))
-    with Nats() as running:
-        yield running
+def nats_server(request: pytest.FixtureRequest) -> Iterator[Nats]:
+    yield from serve(request, "nats")
+
+
+@pytest.fixture
+def server(nats_server: Nats) -> Nats:
+    return nats_server
 
 
 @pytest.fixture

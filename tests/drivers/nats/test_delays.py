@@ -13,13 +13,13 @@ from tests.drivers.nats.test_source import taken
 
 async def delaying(server: Nats, queue: str) -> None:
     async with connect(server) as access_point, access_point.create_producer() as producer:
-        due = time.time() + 3.0
+        due = time.time() + 5.0
         await producer.send(producer.create_message(queue, b"now"))
         later = await producer.send(
             producer.create_message(queue, b"later", message_key="k", properties={"p": 1}, deliver_at=due, ttl=60)
         )
         assert later.offset is None or later.offset < 0
-        cancelled = await producer.send(producer.create_message(queue, b"cancelled", delay=3.0))
+        cancelled = await producer.send(producer.create_message(queue, b"cancelled", delay=5.0))
         moved = await producer.send(producer.create_message(queue, b"moved", delay=60, properties={"q": 2.5}))
         manager = access_point.resource_manager()
         assert (await manager.describe_queue(queue)).delayed == 3

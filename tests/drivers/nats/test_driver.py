@@ -12,6 +12,7 @@ from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportExceptio
 from openmessaging.model.spi import Capability, Durability
 from openmessaging.testing.servers import Nats
 from tests.drivers.nats.conftest import SYNCED
+from tests.waiting import until_async
 
 PROPERTIES: dict[str, Any] = {
     "s": "größe",
@@ -128,6 +129,7 @@ async def seeking(server: Nats, queue: str) -> None:
         manager = access_point.resource_manager()
         async with access_point.create_producer() as producer:
             await producer.send([producer.create_message(queue, b"%d" % at, message_key="k") for at in range(5)])
+            await asyncio.sleep(0.01)  # between the times of two messages
             middle = datetime.now(UTC)
             await producer.send([producer.create_message(queue, b"%d" % at, message_key="l") for at in range(5, 10)])
         async with access_point.create_pull_consumer(queue, group="g", prefetch=0) as consumer:
@@ -217,10 +219,9 @@ async def expiring(server: Nats, queue: str) -> None:
             assert message is not None
             assert message.data == b"long"
             await message.ack()
-        deadline = time.monotonic() + 5
-        while (await access_point.resource_manager().describe_queue(queue)).messages != 1:
-            assert time.monotonic() < deadline, "the server has not dropped what expired"
-            await asyncio.sleep(0.1)
+        await until_async(
+            lambda: access_point.resource_manager().describe_queue(queue), lambda info: info.messages == 1
+        )
 
 
 def test_what_expires_is_not_delivered_and_goes(server: Nats, queue: str) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.testing.servers import Nats
+from openmessaging.testing.servers import Nats, free_port
 
 
 class Guarded(Nats):
@@ -44,6 +44,7 @@ async def guarded(server: Nats) -> None:
     assert await code_of(url, {"CREDENTIALS": "nowhere.creds"}) == 10000
 
 
+@pytest.mark.system("nats")
 def test_users_and_keys() -> None:
     with Guarded() as server:
         asyncio.run(guarded(server))
@@ -58,6 +59,7 @@ class Bare(Guarded):
         self.spawn([self.program("nats-server"), "-a", "127.0.0.1", "-p", str(self.port), "-m", str(self.monitor_port)])
 
 
+@pytest.mark.system("nats")
 def test_a_server_without_jetstream_is_told() -> None:
     with Bare() as server:
         assert asyncio.run(code_of(server.url, {})) == 10000
@@ -65,15 +67,16 @@ def test_a_server_without_jetstream_is_told() -> None:
 
 @pytest.mark.parametrize("wrong", [{"partitions": 0}, {"partitions": "1"}, {"sync_always": 1}, {"replicas": 2.0}])
 def test_attributes_are_checked(wrong: dict[str, Any]) -> None:
-    assert asyncio.run(code_of("oms:nats://127.0.0.1:1/local", wrong)) == 1418
+    assert asyncio.run(code_of(f"oms:nats://127.0.0.1:{free_port()}/local", wrong)) == 1418
 
 
-def test_a_key_does_not_go_elsewhere_in_the_clear() -> None:
-    assert asyncio.run(code_of("oms:nats://alice@192.0.2.1/local", {"ACCOUNT_KEY": "secret"})) == 1418
+def test_a_key_does_not_go_elsewhere_in_the_clear(monkeypatch: pytest.MonkeyPatch, unused_port: int) -> None:
+    monkeypatch.setattr("openmessaging.transport.credentials.is_loopback", lambda _: False)
+    assert asyncio.run(code_of(f"oms:nats://alice@127.0.0.1:{unused_port}/local", {"ACCOUNT_KEY": "secret"})) == 1418
 
 
 def test_without_the_client_the_extra_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "nats.aio.client", None)
     with pytest.raises(OMSRuntimeException, match=r"openmessaging\[nats\]") as caught:
-        asyncio.run(oms.connect("oms:nats://127.0.0.1:1/local").startup())
+        asyncio.run(oms.connect(f"oms:nats://127.0.0.1:{free_port()}/local").startup())
     assert caught.value.code == 10000

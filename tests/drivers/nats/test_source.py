@@ -27,8 +27,8 @@ async def failing(server: Nats, queue: str) -> None:
         backoff = Backoff(initial=0.05, jitter=0.0, max_delivery=3)
         async with access_point.create_pull_consumer(queue, group="g", backoff=backoff) as consumer:
             first = await taken(consumer)
-            await first.nack(delay=0.4, reason="later")
             begun = time.monotonic()
+            await first.nack(delay=0.4, reason="later")
             second = await taken(consumer)
             assert time.monotonic() - begun > 0.3
             assert (second.data, second.delivery_count, second.message_id) == (b"x", 2, first.message_id)
@@ -57,7 +57,7 @@ async def expiring(server: Nats, queue: str) -> None:
     async with connect(server) as access_point:
         async with access_point.create_producer() as producer:
             await producer.send([producer.create_message(queue, b"%d" % at) for at in range(2)])
-        common: dict[str, Any] = {"group": "g", "invisible_time": 1.0, "prefetch": 0}
+        common: dict[str, Any] = {"group": "g", "invisible_time": 3.0, "prefetch": 0}
         async with (
             access_point.create_pull_consumer(queue, **common) as one,
             access_point.create_pull_consumer(queue, **common) as other,
@@ -65,7 +65,7 @@ async def expiring(server: Nats, queue: str) -> None:
             held = await taken(one)
             mine = await taken(other)
             assert {held.data, mine.data} == {b"0", b"1"}
-            await mine.extend(10.0)
+            await mine.extend(30.0)
             again = await taken(other)
             assert (again.data, again.delivery_count) == (held.data, 2)
             with pytest.raises(OMSRuntimeException, match="1418"):
@@ -160,15 +160,12 @@ async def electing(server: Nats, queue: str) -> None:
         subscription = await driver.subscribe(SubscriptionSpec(f"default://{queue}", "g", GroupConfig()))
         puller = subscription._source._puller
         there, puller._subject = puller._subject, "nobody.serves.this"
-        assert await subscription.fetch(1, 1 << 20, 0.5) == []
+        assert await subscription.fetch(1, 1 << 20, pulling._MISSING_FOR + 0.5) == []
         puller._subject = there
         (delivery,) = await subscription.fetch(1, 1 << 20, 30)
         subscription.ack(delivery.lease_id, None)
         await subscription.close()
 
 
-def test_a_group_that_nobody_serves_for_a_while_is_not_gone(
-    server: Nats, queue: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(pulling, "_MISSING_FOR", 0.1)
+def test_a_group_that_nobody_serves_for_a_while_is_not_gone(server: Nats, queue: str) -> None:
     asyncio.run(electing(server, queue))

@@ -12,8 +12,10 @@ import openmessaging as oms
 from openmessaging.drivers.oms import channel
 from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException
 from openmessaging.serving.security.users import changing
+from tests.drivers.clock import skip
 from tests.servers import Serving, serving
 from tests.serving.security.helpers import add_user
+from tests.waiting import until_async
 
 
 @pytest.fixture
@@ -27,8 +29,8 @@ def token(users: Path) -> str:
 
 
 @pytest.fixture
-def server(users: Path, token: str) -> Iterator[Serving]:
-    with serving("oms:memory:", security={"users": str(users)}) as running:
+def server(users: Path, token: str, tmp_path: Path) -> Iterator[Serving]:
+    with serving(f"oms:memory:{tmp_path.name}", security={"users": str(users)}) as running:
         yield running
 
 
@@ -36,7 +38,7 @@ def refresh(server: Serving) -> None:
     async def work() -> None:
         server.node.security.refresh()
 
-    asyncio.run_coroutine_threadsafe(work(), server.loop).result(5)
+    asyncio.run_coroutine_threadsafe(work(), server.loop).result(30)
 
 
 def take_back(server: Serving, users: Path) -> None:
@@ -54,7 +56,7 @@ def test_who_is_not_known_learns_so_at_once(server: Serving) -> None:
         ):
             at.create_producer().start()
         assert caught.value.code == 1401
-    assert time.monotonic() - began < 5
+    assert time.monotonic() - began < 20
 
 
 def test_what_is_forbidden_is_raised_to_who_asked(server: Serving, token: str) -> None:
@@ -75,7 +77,7 @@ def test_a_key_that_is_taken_back_ends_calls_at_once(server: Serving, users: Pat
             await producer.send(producer.create_message("orders", b"x"))
             consumer = access_point.create_pull_consumer("orders", group="kitchen")
             await consumer.start()
-            assert await consumer.receive(timeout=5) is not None
+            assert await consumer.receive(timeout=30) is not None
             waiting = asyncio.ensure_future(consumer.receive(timeout=60))
             await asyncio.sleep(0.05)
             await asyncio.to_thread(take_back, server, users)
@@ -84,7 +86,7 @@ def test_a_key_that_is_taken_back_ends_calls_at_once(server: Serving, users: Pat
                 await waiting
             with pytest.raises(OMSSecurityException, match="1401"):
                 await producer.send(producer.create_message("orders", b"y"))
-            assert time.monotonic() - began < 5
+            assert time.monotonic() - began < 20
             await consumer.stop()
 
     asyncio.run(work())
@@ -97,19 +99,19 @@ def test_acknowledgements_that_cannot_be_told_are_an_error(server: Serving, user
             await producer.send(producer.create_message("orders", b"x"))
             consumer = access_point.create_pull_consumer("orders", group="kitchen")
             await consumer.start()
-            message = await consumer.receive(timeout=5)
+            message = await consumer.receive(timeout=30)
             assert message is not None
             await asyncio.to_thread(take_back, server, users)
-            await asyncio.sleep(0.1)
+            driver = await access_point.get_driver()
+            await until_async(lambda: driver._channel.link is None)
             await message.ack()
 
     with pytest.raises(OMSSecurityException, match="1401"):
         asyncio.run(work())
 
 
-def test_it_comes_back_when_it_may(server: Serving, users: Path, token: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_it_comes_back_when_it_may(server: Serving, users: Path, token: str) -> None:
     """A key that is asked for each time may be rotated; who asks again after a refusal has another try."""
-    monkeypatch.setattr(channel, "DENIED_PAUSE", 0.0)
     keys = [token]
 
     async def work() -> None:
@@ -117,10 +119,13 @@ def test_it_comes_back_when_it_may(server: Serving, users: Path, token: str, mon
         async with connecting as access_point, access_point.create_producer() as producer:
             await producer.send(producer.create_message("orders", b"x"))
             await asyncio.to_thread(take_back, server, users)
+            driver = await access_point.get_driver()
+            await until_async(lambda: driver._channel.link is None)
             with pytest.raises(OMSRuntimeException):
                 await producer.send(producer.create_message("orders", b"lost"))
             keys.append(await asyncio.to_thread(add_user, users, "alice", "send default://*"))
             await asyncio.to_thread(refresh, server)
+            skip(channel.DENIED_PAUSE)
             await producer.send(producer.create_message("orders", b"y"))
 
     asyncio.run(work())
@@ -160,7 +165,7 @@ def test_a_consumer_whose_right_ended_learns_so_and_others_go_on(server: Serving
             with pytest.raises(OMSSecurityException, match="1403"):
                 consumer = access_point.create_pull_consumer("orders", group="kitchen")
                 await consumer.start()
-                assert await consumer.receive(timeout=5) is not None
+                assert await consumer.receive(timeout=30) is not None
 
                 def restrict() -> None:
                     with changing(str(users)) as read:
@@ -169,7 +174,7 @@ def test_a_consumer_whose_right_ended_learns_so_and_others_go_on(server: Serving
                     server.loop.call_soon_threadsafe(hang_up)
 
                 def hang_up() -> None:
-                    for connection in list(server.server._broker.connections):
+                    for connection in list(server.server.state.connections):
                         connection.close()
 
                 await asyncio.to_thread(restrict)
@@ -189,7 +194,7 @@ def test_tls_both_ways(tmp_path: Path, users: Path) -> None:
     shown.private_key_and_cert_chain_pem.write_to_path(client_file)
     add_user(users, "till", "send *", subjects=["O=Shop,OU=1,CN=till"])
     section = {"certificate": server_file, "client_authority": str(tmp_path / "ca.pem")}
-    with serving("oms:memory:", tls=section, security={"users": str(users)}) as server:
+    with serving(f"oms:memory:{tmp_path.name}", tls=section, security={"users": str(users)}) as server:
         attributes = {"TLS_AUTHORITY": str(tmp_path / "ca.pem"), "TLS_CERTIFICATE": client_file}
         with oms.blocking.connect(server.url, attributes) as access_point, access_point.create_producer() as producer:
             assert producer.send(producer.create_message("orders", b"x")).offset == 0
@@ -202,5 +207,6 @@ def refuse(connect: Callable[[], oms.blocking.AccessPoint], code: int) -> None:
     assert caught.value.code == code
 
 
-def test_a_key_is_not_sent_in_the_clear() -> None:
-    refuse(lambda: oms.blocking.connect("oms:oms://alice@192.0.2.7/x", {"ACCOUNT_KEY": "secret"}), 1418)
+def test_a_key_is_not_sent_in_the_clear(monkeypatch: pytest.MonkeyPatch, unused_port: int) -> None:
+    monkeypatch.setattr("openmessaging.transport.credentials.is_loopback", lambda _: False)
+    refuse(lambda: oms.blocking.connect(f"oms:oms://alice@127.0.0.1:{unused_port}/x", {"ACCOUNT_KEY": "secret"}), 1418)

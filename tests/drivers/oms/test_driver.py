@@ -1,19 +1,20 @@
 """Requests to services over the network."""
 
 import asyncio
-import socket
 
 import pytest
 
 import openmessaging as oms
 from openmessaging import blocking
 from openmessaging.model.errors import OMSRuntimeException
+from tests.drivers.oms.test_channel import silent_server
 from tests.servers import Serving, serving
+from tests.waiting import until_async
 
 
 @pytest.fixture
-def server():
-    with serving("oms:memory:") as running:
+def server(tmp_path):
+    with serving(f"oms:memory:{tmp_path.name}") as running:
         yield running
 
 
@@ -70,18 +71,16 @@ async def leaving(server: Serving) -> None:
                 await begun.wait()
                 driver = await one.get_driver()
                 second = asyncio.ensure_future(producer.request(producer.create_message("q", b"2"), timeout=30))
-                while not (await access_point.resource_manager().describe_queue("q")).messages >= 2:
-                    pass
+                manager = access_point.resource_manager()
+                await until_async(lambda: manager.describe_queue("q"), lambda info: info.messages >= 2)
                 driver._channel.link.abort()
                 await driver._channel.close()
                 for each in (first, second):
                     each.cancel()
-            waited = asyncio.Event()
-            asyncio.get_running_loop().call_later(0.3, waited.set)
-            await waited.wait()  # longer than a mailbox is believed to be open
+            await until_async(lambda: len(server.server.state.connections) == 1)
+            await asyncio.sleep(0.3)  # longer than a mailbox is believed to be open
             go_on.set()
-            while service.statistics.orphaned + service.statistics.cancelled < 2:
-                await access_point.resource_manager().describe_queue("q")
+            await until_async(lambda: service.statistics.orphaned + service.statistics.cancelled >= 2)
         assert handled == [b"1"], "nobody is called for a requester that is gone"
 
 
@@ -168,8 +167,8 @@ async def stopping(server: Serving) -> None:
     asked = asyncio.ensure_future(producer.request(producer.create_message("q", b"x"), timeout=30))
     await begun.wait()
     closing = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(server.node.close(), server.loop))
-    while (await access_points[0].get_driver())._channel.link is not None:  # noqa: ASYNC110 - until it is asked to leave
-        await asyncio.sleep(0)
+    driver = await access_points[0].get_driver()
+    await until_async(lambda: driver._channel.link is None)  # it is asked to leave
     assert not closing.done()
     go_on.set()
     assert (await asked).data == b"x"
@@ -192,9 +191,9 @@ async def test_what_is_sent_one_by_one_may_be_more_than_a_frame(server: Serving)
         assert [future.result(30).offset for future in futures] == list(range(10))
 
 
-async def test_a_hello_timeout_keeps_its_error_code(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("openmessaging.drivers.oms.link.HELLO_TIMEOUT", 0.05)
-    with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(OMSRuntimeException, match="HELLO") as caught:
-        async with oms.connect(f"oms:oms://127.0.0.1:{silent.getsockname()[1]}/local"):
-            pass
+async def test_a_hello_timeout_keeps_its_error_code() -> None:
+    async with silent_server() as port:
+        with pytest.raises(OMSRuntimeException, match="HELLO") as caught:
+            async with oms.connect(f"oms:oms://127.0.0.1:{port}/local"):
+                pass
     assert caught.value.code == 1410

@@ -11,11 +11,13 @@ import pytest
 
 from openmessaging.drivers.oms.channel import PendingSend
 from openmessaging.drivers.oms.factory import connect, hosts_of, tcp_dial
+from openmessaging.drivers.oms.hosts import SEARCH_TIMEOUT, SLOW_HOST
 from openmessaging.drivers.oms.link import Link, plain_link
 from openmessaging.model.access_point import resolve
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.wire import FrameReader, Kind, Refusal, Welcome, encode_frame
 from openmessaging.wire.bodies import Body, ClusterView, decode_body
+from tests.drivers.clock import skip
 
 HOUR_MS = 3_600_000
 
@@ -76,22 +78,26 @@ async def test_a_silent_leader_is_left_only_for_a_later_term_and_resends_cover_e
         await channel.close()
 
 
-async def test_without_a_leader_the_error_names_the_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("openmessaging.drivers.oms.hosts.SEARCH_TIMEOUT", 3.0)
+async def test_without_a_leader_the_error_names_the_hosts() -> None:
     async with scripted() as a:
         point = resolve(f"oms://{a.address}")
+        searching = asyncio.ensure_future(hosts_of(point, {}, tcp_dial(point, {}))(plain_link))
+        for _ in range(2):
+            await a.probes.get()
+        skip(SEARCH_TIMEOUT)
         with pytest.raises(OMSRuntimeException, match=rf"1503.*no leader was found \({a.address}: "):
-            await hosts_of(point, {}, tcp_dial(point, {}))(plain_link)
+            await searching
 
 
-async def test_slow_single_servers_are_not_probed_on_a_reconnect(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_slow_single_servers_are_not_probed_on_a_reconnect() -> None:
     async def slow_dial(_: object, first: Any, *__: object) -> Any:
         probes.append(first.probe_ms)
+        await asyncio.sleep(0)
+        skip(SLOW_HOST)
         for _ in range(20):
             await asyncio.sleep(0)
         return SimpleNamespace(welcome=SimpleNamespace(cluster=None), abort=lambda: None)
 
-    monkeypatch.setattr("openmessaging.drivers.oms.hosts.SLOW_HOST", 0)
     probes: list[int | None] = []
     hosts = hosts_of(resolve("oms://a.invalid,b.invalid"), {}, slow_dial)
     await hosts(plain_link)

@@ -9,6 +9,7 @@ from typing import Any
 from openmessaging.drivers.oms.in_flight import DONE, InFlightTracker
 from openmessaging.wire import Kind, Started
 from openmessaging.wire.bodies import AT_ONCE, NEVER, SOON, decode_body
+from tests.waiting import until_async
 
 
 class Line:
@@ -65,8 +66,7 @@ def test_one_frame_tells_of_many_messages() -> None:
             one(number, number + 1)
         other(7, 8)
         assert line.out == ["settled", "got", [(1, 0, 1)], "sent"], "the first in the same call"
-        while len(line.reported) < 2:  # noqa: ASYNC110 - nobody tells
-            await asyncio.sleep(0.001)
+        await until_async(lambda: len(line.reported) >= 2)
         assert sorted(line.reported[1]) == [(1, 99, 100), (2, 7, 8)]
 
     asyncio.run(work())
@@ -101,7 +101,7 @@ def test_threads_are_heard_too() -> None:
             assert note is not None
             for number in range(200):
                 note(number, number + 1)
-            asyncio.run_coroutine_threadsafe(noted.reported(), loop).result(10)
+            asyncio.run_coroutine_threadsafe(noted.reported(), loop).result(30)
 
         loop = asyncio.get_running_loop()
         threads = [threading.Thread(target=handle, args=(lease_id,)) for lease_id in range(4)]

@@ -8,21 +8,20 @@ import pytest
 
 from openmessaging import blocking
 from openmessaging.drivers.oms import driver as factory
+from openmessaging.drivers.oms.subscription import LeaseExtender
 from openmessaging.model.access_point import parse
 from openmessaging.model.spi import GroupConfig, SubscriptionSpec
 from tests.servers import serving
+from tests.waiting import until
 
 SPEC = SubscriptionSpec("default://q", "g", GroupConfig())
 
 
-def test_another_thread_extends_leases_over_its_own_connection(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr("openmessaging.drivers.oms.subscription.EXTENDER_IDLE_TIMEOUT", 0.1)
-
+def test_another_thread_extends_leases_over_its_own_connection(caplog: pytest.LogCaptureFixture) -> None:
     async def talk(url: str, leases: dict[int, Any]) -> None:
         driver = await factory.open(parse(url), {})
         subscription = await driver.subscribe(SPEC)
+        extender = subscription._extender = LeaseExtender(driver._channel, SPEC, idle_timeout=0.01)
         [delivery] = await subscription.fetch(1, 1 << 20, 10)
         for _ in range(2):  # a thread of its own each time, for it ends when there is nothing to do
             lease = leases[delivery.lease_id]
@@ -30,8 +29,7 @@ def test_another_thread_extends_leases_over_its_own_connection(
             asks = threading.Thread(target=subscription.extend, args=(delivery.lease_id, 1_000 + before / 1e9))
             asks.start()
             asks.join()
-            working = subscription._extender._thread
-            working.join(10)  # in this loop, which stands still
+            until(lambda: extender._thread is None)  # in this loop, which stands still
             assert lease.deadline_ms > before
         subscription.ack(delivery.lease_id, None)
         await subscription.flush()
@@ -40,8 +38,8 @@ def test_another_thread_extends_leases_over_its_own_connection(
             raise ConnectionRefusedError("nobody is there")
 
         driver._channel._connect = refuse
-        subscription._extender.extend(delivery.lease_id, 1.0)
-        subscription._extender._thread.join(10)
+        extender.extend(delivery.lease_id, 1.0)
+        until(lambda: extender._thread is None)
         await driver.close()
 
     with blocking.connect("oms:memory:extender") as access_point, access_point.create_producer() as producer:

@@ -2,9 +2,6 @@
 
 import asyncio
 import re
-import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +9,7 @@ import pytest
 
 import openmessaging as oms
 from openmessaging import blocking
+from openmessaging.chaos.proxy import Proxy
 from openmessaging.drivers.oms import driver as factory
 from openmessaging.drivers.oms.subscription import too_late
 from openmessaging.model.access_point import parse
@@ -19,8 +17,8 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import GroupConfig, SubscriptionSpec
 from openmessaging.wire import Verb
 from openmessaging.wire.bodies import Step
-from tests.firewall import Between
 from tests.servers import Serving, serving
+from tests.waiting import until, until_async
 
 QUEUE = "default://queue"
 
@@ -44,7 +42,7 @@ def test_what_may_have_been_done_takes_nothing_new_with_it(tmp_path: Path, break
         other = await driver.subscribe(SubscriptionSpec(QUEUE, "other", GroupConfig()))
         one = await driver.subscribe(SubscriptionSpec(QUEUE, "group", GroupConfig()))
         last = await driver.subscribe(SubscriptionSpec(QUEUE, "last", GroupConfig()))
-        (delivery,) = await one.fetch(10, 1 << 20, 1)
+        (delivery,) = await one.fetch(10, 1 << 20, 20)
         one.ack(delivery.lease_id, [0])
         await one.flush()
         reported = Step(Verb.ACK, delivery.lease_id, [0])  # its confirmation was lost
@@ -57,8 +55,7 @@ def test_what_may_have_been_done_takes_nothing_new_with_it(tmp_path: Path, break
         one.ack(delivery.lease_id, [1])
         one.ack(delivery.lease_id, [2])
         if breaks:  # nobody flushes: it is told by itself
-            while one._unconfirmed or one._steps:  # noqa: ASYNC110 - nobody tells
-                await asyncio.sleep(0.01)
+            await until_async(lambda: not (one._unconfirmed or one._steps))
         await one.flush()
         assert await settled(driver, "group") == (0, 0)
         for each in (one, other, last):
@@ -66,111 +63,91 @@ def test_what_may_have_been_done_takes_nothing_new_with_it(tmp_path: Path, break
         await driver.close()
 
     with serving(f"oms:embedded://{tmp_path}/store") as server:
-        asyncio.run(asyncio.wait_for(talk(server.url), 20))
+        asyncio.run(asyncio.wait_for(talk(server.url), 60))
 
 
-@contextmanager
-def between(port: int) -> Iterator[tuple[Between, asyncio.AbstractEventLoop]]:
-    """A proxy in a thread of its own."""
-    loop = asyncio.new_event_loop()
-    thread = threading.Thread(target=loop.run_forever, name="between")
-    thread.start()
-    try:
-        proxy = asyncio.run_coroutine_threadsafe(Between(port).__aenter__(), loop).result(10)
-        yield proxy, loop
-        asyncio.run_coroutine_threadsafe(proxy.__aexit__(), loop).result(10)
-    finally:
-        loop.call_soon_threadsafe(loop.stop)
-        thread.join(10)
-        loop.close()
-
-
-def cut_off_until_leases_expired(server: Serving, proxy: Between, loop: asyncio.AbstractEventLoop, closed: int) -> None:
-    """Tear all connections, let none through until nothing is in flight any more, then all."""
-    port, proxy.target = proxy.target, closed
-    loop.call_soon_threadsafe(proxy.tear)
+def cut_off_until_leases_expired(server: Serving, proxy: Proxy) -> None:
+    """Cut all connections, let none through until nothing is in flight any more, then all."""
+    proxy.refuse()
     with blocking.connect(server.url) as direct:
-        manager = direct.resource_manager()
-        while manager.describe_group("queue", "group").in_flight:
-            threading.Event().wait(0.05)
-    proxy.loses_requests = proxy.loses_answers = False
-    proxy.target = port
+        until(lambda: direct.resource_manager().describe_group("queue", "group").in_flight == 0)
+    proxy.drops_requests = proxy.drops_responses = False
+    proxy.accept()
 
 
 @pytest.mark.parametrize("reported", ["never", "in vain"])
-def test_flush_names_what_came_too_late(tmp_path: Path, unused_port: int, reported: str) -> None:
+def test_flush_names_what_came_too_late(tmp_path: Path, reported: str) -> None:
     """The server was away for longer than a lease lasts; acknowledgements had been told and got lost, or had not."""
 
-    async def talk(server: Serving, proxy: Between, loop: asyncio.AbstractEventLoop) -> None:
+    async def talk(server: Serving, proxy: Proxy) -> None:
         await filled(server.url, 3)
         async with (
             oms.connect(f"oms:oms://127.0.0.1:{proxy.port}/test") as access_point,
-            access_point.create_pull_consumer("queue", group="group", invisible_time=1.0, prefetch=1) as consumer,
+            access_point.create_pull_consumer("queue", group="group", invisible_time=2.0, prefetch=1) as consumer,
         ):
             messages = await consumer.batch_receive(3)
-            proxy.loses_requests = True
+            proxy.drops_requests = True
             if reported == "in vain":
                 await consumer.ack(messages)
                 await asyncio.sleep(0)
-            await asyncio.to_thread(cut_off_until_leases_expired, server, proxy, loop, unused_port)
+            await asyncio.to_thread(cut_off_until_leases_expired, server, proxy)
             if reported == "never":
                 await consumer.ack(messages)
             with pytest.raises(OMSRuntimeException, match=r"too late for lease \d+") as caught:
                 await consumer.flush()
             assert caught.value.code == 1418
             await consumer.flush()  # it is told once
-            again = await consumer.batch_receive(3, timeout=10)
+            again = await consumer.batch_receive(3, timeout=30)
             assert {each.data for each in again} <= {each.data for each in messages}
             await consumer.ack(again)
             await consumer.flush()
 
-    with serving(f"oms:embedded://{tmp_path}/store") as server, between(server.port) as (proxy, loop):
-        asyncio.run(asyncio.wait_for(talk(server, proxy, loop), 30))
+    with serving(f"oms:embedded://{tmp_path}/store") as server, Proxy("127.0.0.1", server.port) as proxy:
+        asyncio.run(asyncio.wait_for(talk(server, proxy), 60))
 
 
-def test_the_blocking_face_names_it_too(tmp_path: Path, unused_port: int) -> None:
-    with serving(f"oms:embedded://{tmp_path}/store") as server, between(server.port) as (proxy, loop):
+def test_the_blocking_face_names_it_too(tmp_path: Path) -> None:
+    with serving(f"oms:embedded://{tmp_path}/store") as server, Proxy("127.0.0.1", server.port) as proxy:
         asyncio.run(filled(server.url, 1))
         with (
             blocking.connect(f"oms:oms://127.0.0.1:{proxy.port}/test") as access_point,
-            access_point.create_pull_consumer("queue", group="group", invisible_time=1.0, prefetch=1) as consumer,
+            access_point.create_pull_consumer("queue", group="group", invisible_time=2.0, prefetch=1) as consumer,
         ):
-            message = consumer.receive(timeout=10)
+            message = consumer.receive(timeout=30)
             assert message is not None
-            cut_off_until_leases_expired(server, proxy, loop, unused_port)
+            cut_off_until_leases_expired(server, proxy)
             message.ack()
             with pytest.raises(OMSRuntimeException, match=r"1418 .*too late for lease"):
                 consumer.flush()
 
 
 def test_what_was_done_before_the_connection_broke_is_not_late(tmp_path: Path) -> None:
-    async def talk(server: Serving, proxy: Between, loop: asyncio.AbstractEventLoop) -> None:
+    async def talk(server: Serving, proxy: Proxy) -> None:
         await filled(server.url, 8)
         driver = await factory.open(parse(f"oms:oms://127.0.0.1:{proxy.port}/test"), {})
         direct = await factory.open(parse(server.url), {})
         one = await driver.subscribe(SubscriptionSpec(QUEUE, "group", GroupConfig()))
-        (delivery,) = await one.fetch(8, 1 << 20, 1)
+        (delivery,) = await one.fetch(8, 1 << 20, 20)
         one.extend(delivery.lease_id, 60)
         await one.flush()
-        proxy.loses_answers = True
+        proxy.drops_responses = True
         one.ack(delivery.lease_id, None)
-        while (await settled(direct, "group"))[1]:  # noqa: ASYNC110 - another process would tell as little
-            await asyncio.sleep(0.01)
-        proxy.loses_answers = False
-        loop.call_soon_threadsafe(proxy.tear)
+        await until_async(lambda: settled(direct, "group"), lambda counts: counts[1] == 0)
+        proxy.drops_responses = False
+        proxy.cut()
         await one.flush()
         await one.close()
         await driver.close()
         await direct.close()
 
-    with serving(f"oms:embedded://{tmp_path}/store") as server, between(server.port) as (proxy, loop):
-        asyncio.run(asyncio.wait_for(talk(server, proxy, loop), 20))
+    with serving(f"oms:embedded://{tmp_path}/store") as server, Proxy("127.0.0.1", server.port) as proxy:
+        asyncio.run(asyncio.wait_for(talk(server, proxy), 60))
 
 
-def test_what_went_back_before_the_server_heard_of_it_was_not_done(tmp_path: Path, unused_port: int) -> None:
+def test_what_went_back_before_the_server_heard_of_it_was_not_done(tmp_path: Path) -> None:
     """The connection broke after the messages came, and before anything that the client said to it arrived."""
 
-    async def talk(server: Serving, proxy: Between, loop: asyncio.AbstractEventLoop) -> None:
+    async def talk(server: Serving, proxy: Proxy) -> None:
         driver = await factory.open(parse(f"oms:oms://127.0.0.1:{proxy.port}/test"), {})
         direct = await factory.open(parse(server.url), {})
         await direct.create_queue(QUEUE, 1, {})
@@ -178,23 +155,23 @@ def test_what_went_back_before_the_server_heard_of_it_was_not_done(tmp_path: Pat
         other = await direct.subscribe(SubscriptionSpec(QUEUE, "group", GroupConfig()))
         coming = asyncio.ensure_future(one.fetch(8, 1 << 20, 20))
         await driver.list_namespaces()  # the server has the fetch
-        proxy.loses_requests = True
+        proxy.drops_requests = True
         await filled(server.url, 3)
         (delivery,) = await coming
         one.ack(delivery.lease_id, None)
         await asyncio.sleep(0)
-        proxy.target = unused_port
-        loop.call_soon_threadsafe(proxy.tear)
+        proxy.refuse()
         (again,) = await other.fetch(8, 1 << 20, 20)
         assert again.last - again.first == 3
-        proxy.loses_requests, proxy.target = False, server.port
+        proxy.drops_requests = False
+        proxy.accept()
         with pytest.raises(OMSRuntimeException, match=r"too late for lease \d+"):
             await one.flush()
         for each in (one, other, driver, direct):
             await each.close()
 
-    with serving(f"oms:embedded://{tmp_path}/store") as server, between(server.port) as (proxy, loop):
-        asyncio.run(asyncio.wait_for(talk(server, proxy, loop), 60))
+    with serving(f"oms:embedded://{tmp_path}/store") as server, Proxy("127.0.0.1", server.port) as proxy:
+        asyncio.run(asyncio.wait_for(talk(server, proxy), 60))
 
 
 def test_leases_that_are_over_are_forgotten(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -207,14 +184,14 @@ def test_leases_that_are_over_are_forgotten(tmp_path: Path, monkeypatch: pytest.
         one = await driver.subscribe(SubscriptionSpec(QUEUE, "group", GroupConfig(invisible_time=0.05)))
         leases = set()
         while len(leases) < 6:
-            leases.update(each.lease_id for each in await one.fetch(1, 1 << 20, 1))
+            leases.update(each.lease_id for each in await one.fetch(1, 1 << 20, 20))
             await asyncio.sleep(0.06)
         assert len(one._deadlines) <= 4
         await one.close()
         await driver.close()
 
     with serving(f"oms:embedded://{tmp_path}/store") as server:
-        asyncio.run(asyncio.wait_for(talk(server.url), 20))
+        asyncio.run(asyncio.wait_for(talk(server.url), 60))
 
 
 def test_an_error_names_a_few_and_counts_the_others() -> None:

@@ -86,14 +86,14 @@ def test_what_fails_comes_again_and_ends_as_a_dead_letter(pulsar_server: Server,
 async def expiring(server: Server, queue: str) -> None:
     async with connect(server) as access_point, access_point.create_producer() as producer:
         await producer.send(producer.create_message(queue, b"slow"))
-        async with access_point.create_pull_consumer(queue, group="g", invisible_time=1.0) as consumer:
+        async with access_point.create_pull_consumer(queue, group="g", invisible_time=3.0) as consumer:
             first = await consumer.receive(timeout=30)
             assert first is not None
-            await first.extend(2.0)
             begun = time.monotonic()
+            await first.extend(4.0)
             again = await consumer.receive(timeout=30)
             assert again is not None
-            assert time.monotonic() - begun > 1.5
+            assert time.monotonic() - begun > 3.5
             assert again.delivery_count == 2
             with pytest.raises(OMSRuntimeException, match="1418"):
                 await first.ack()
@@ -168,7 +168,7 @@ async def delaying(server: Server, queue: str) -> None:
         producer, consumer = access_point.create_producer(), access_point.create_pull_consumer(queue, group="g")
         async with producer, consumer:
             begun = time.time()
-            await producer.send(producer.create_message(queue, b"later", delay=1.5))
+            await producer.send(producer.create_message(queue, b"later", delay=4.0))
             await producer.send(producer.create_message(queue, b"now"))
             seen = []
             for _ in range(2):
@@ -176,7 +176,7 @@ async def delaying(server: Server, queue: str) -> None:
                 seen.append((message.data, time.time() - begun))
                 await message.ack()
             assert [data for data, _ in seen] == [b"now", b"later"]
-            assert seen[1][1] >= 1.5
+            assert seen[1][1] >= 4.0
 
 
 def test_delayed_messages_never_come_early(pulsar_server: Server, queue: str) -> None:
@@ -200,7 +200,7 @@ async def mixing(server: Server, queue: str) -> None:
             stored |= {message.data for message in messages}
         async with access_point.create_pull_consumer(queue, group="g") as consumer:
             while stored:
-                found = await consumer.batch_receive(500, timeout=5)
+                found = await consumer.batch_receive(500, timeout=30)
                 assert found, f"{len(stored)} messages that were confirmed are not there"
                 stored -= {message.data for message in found}
                 await consumer.ack(found)

@@ -6,6 +6,7 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.testing.servers import free_port
 
 
 async def opened(url: str, attributes: dict[str, Any]) -> OMSRuntimeException:
@@ -20,11 +21,12 @@ def test_without_the_client_it_says_what_to_install(monkeypatch: pytest.MonkeyPa
     for name in [name for name in sys.modules if name.startswith("openmessaging.drivers.pulsar.")]:
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, "pulsar", None)
-    failure = asyncio.run(opened("oms:pulsar://127.0.0.1:1/local", {}))
+    failure = asyncio.run(opened(f"oms:pulsar://127.0.0.1:{free_port()}/local", {}))
     assert (failure.code, failure.next_step) == (10000, 'pip install "openmessaging[pulsar]"')
 
 
-def test_a_key_does_not_go_out_in_the_clear() -> None:
+def test_a_key_does_not_go_out_in_the_clear(monkeypatch: pytest.MonkeyPatch, unused_port: int) -> None:
     pytest.importorskip("pulsar")
-    failure = asyncio.run(opened("oms:pulsar://192.0.2.1:6650/local", {"ACCOUNT_KEY": "secret"}))
+    monkeypatch.setattr("openmessaging.transport.credentials.is_loopback", lambda _: False)
+    failure = asyncio.run(opened(f"oms:pulsar://127.0.0.1:{unused_port}/local", {"ACCOUNT_KEY": "secret"}))
     assert failure.code == 1418

@@ -4,98 +4,40 @@ import asyncio
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 
 import pytest
 
 import openmessaging as oms
+from openmessaging.chaos.proxy import Proxy
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.testing.servers import Pulsar, Server, free_port
 from tests.drivers.pulsar.conftest import SYNCED
 from tests.drivers.pulsar.test_driver import connect
-from tests.firewall import Between
+from tests.drivers.workload import PATIENT, Workload, cut_after_lost_responses
 
 pytestmark = pytest.mark.timeout(900)  # a machine may need two minutes for each start of a server
-LONG = 300
-"""Seconds for what a fault delays."""
 MESSAGES = 1_200
 
 
-class Checker:
-    """What was sent and confirmed, and what was received and acknowledged."""
+async def test_connections_that_break_and_a_server_that_is_killed(pulsar_server: Pulsar, queue: str) -> None:
+    workload = Workload(queue, MESSAGES, 50)
 
-    def __init__(self) -> None:
-        self.moved = asyncio.Event()
-        self.confirmed: set[int] = set()
-        self.received: Counter[int] = Counter()
-        self.acknowledged: set[int] = set()
+    async def faults() -> None:
+        for count in (150, 350):
+            await workload.until_sent(count)
+            await cut_after_lost_responses(proxy)
+        await workload.until_sent(600)
+        await asyncio.to_thread(pulsar_server.restart)
 
-    async def produce(self, producer: oms.Producer, queue: str) -> None:
-        for begin in range(0, MESSAGES, 50):
-            numbers = range(begin, begin + 50)
-            await asyncio.gather(*(producer.send(producer.create_message(queue, b"%d" % at)) for at in numbers))
-            self.confirmed |= set(numbers)
-            self.moved.set()
-
-    async def reach(self, count: int) -> None:
-        while len(self.confirmed) < count:
-            self.moved.clear()
-            await self.moved.wait()
-
-    async def consume(self, consumer: oms.PullConsumer) -> None:
-        while len(self.acknowledged) < MESSAGES:
-            messages = await consumer.batch_receive(100, timeout=LONG)
-            assert messages, f"{MESSAGES - len(self.acknowledged)} are missing"
-            self.received.update(int(message.data) for message in messages)
-            await consumer.ack(messages)
-            self.acknowledged |= {int(message.data) for message in messages}
-
-
-@asynccontextmanager
-async def between() -> AsyncIterator[tuple[Pulsar, Between]]:
-    """A server that is reached through something that can cut."""
-    proxy = Between(0)
-    async with proxy:
-        server = Pulsar()
-        server.through, proxy.target = proxy.port, server.far_port
-        try:
-            await asyncio.to_thread(server.start)
-            yield server, proxy
-        finally:
-            await asyncio.to_thread(server.__exit__)
-
-
-async def suffering(queue: str) -> None:
-    checker = Checker()
-    async with between() as (server, proxy):
+    async with Proxy("127.0.0.1", *pulsar_server.between) as proxy:
         url = f"oms:pulsar://127.0.0.1:{proxy.port}/local"
-        attributes = {**SYNCED, **server.attributes, "OPERATION_TIMEOUT": LONG * 1_000}
+        attributes = {**SYNCED, **pulsar_server.attributes, **PATIENT}
         async with oms.connect(url, attributes) as access_point, access_point.create_producer() as producer:
-            consumer = access_point.create_pull_consumer(queue, group="g")
-            await consumer.startup()
-            working = [
-                asyncio.ensure_future(checker.produce(producer, queue)),
-                asyncio.ensure_future(checker.consume(consumer)),
-            ]
-            for at in (150, 350):
-                await checker.reach(at)
-                proxy.loses_answers = True  # what is confirmed now, nobody hears of
-                await asyncio.sleep(0.02)
-                proxy.tear()
-                proxy.loses_answers = False
-            await checker.reach(600)
-            await asyncio.to_thread(server.restart)
-            await asyncio.wait_for(asyncio.gather(*working), LONG)
-            await consumer.shutdown()
+            async with access_point.create_pull_consumer(queue, group="g") as consumer:
+                await workload.run(producer, [consumer], faults)
             stored = [int(message.data) async for message in access_point.resource_manager().browse(queue)]
-    assert checker.confirmed == checker.acknowledged == set(range(MESSAGES))
+    workload.check()
     assert sorted(stored) == list(range(MESSAGES)), "something was stored twice, or not at all"
-
-
-@pytest.mark.usefixtures("pulsar_server")  # which says whether there can be one
-def test_connections_that_break_and_a_server_that_is_killed(queue: str) -> None:
-    asyncio.run(suffering(queue))
 
 
 DIES = """

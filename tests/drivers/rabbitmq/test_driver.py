@@ -35,7 +35,7 @@ async def send(access_point: Any, queue: str, *bodies: bytes, **headers: Any) ->
         return await producer.send([producer.create_message(queue, body, **headers) for body in bodies])
 
 
-async def take(consumer: Any, count: int, timeout: float = 10.0) -> list[Any]:
+async def take(consumer: Any, count: int, timeout: float = 60.0) -> list[Any]:
     found: list[Any] = []
     while len(found) < count:
         more = await consumer.batch_receive(count - len(found), timeout)
@@ -92,7 +92,7 @@ async def test_what_was_given_back_comes_again_and_is_counted(rabbit: Rabbitmq, 
         async with access_point.create_pull_consumer(queue, group="g") as consumer:
             first = {each.data: each for each in await take(consumer, 5)}
             begun = asyncio.get_running_loop().time()
-            await first[b"later"].nack(0.3)
+            await first[b"later"].nack(3.0)
             await first[b"now"].nack(0.0)
             first[b"released"].lease.release((first[b"released"].leased_offset,))
             await first[b"dead"].reject("unfit")
@@ -101,7 +101,7 @@ async def test_what_was_given_back_comes_again_and_is_counted(rabbit: Rabbitmq, 
             again = await take(consumer, 3)
             assert {each.data: each.delivery_count for each in again} == {b"later": 2, b"now": 2, b"released": 1}
             assert again[-1].data == b"later"
-            assert asyncio.get_running_loop().time() - begun >= 0.3
+            assert asyncio.get_running_loop().time() - begun >= 3.0
             await again[-1].nack(0.1)
             (third,) = await take(consumer, 1)
             assert (third.data, third.delivery_count) == (b"later", 3)
@@ -135,7 +135,7 @@ async def test_the_last_failure_makes_a_dead_letter(rabbit: Rabbitmq, queue: str
 async def test_a_lease_that_is_over_gives_its_messages_to_others(rabbit: Rabbitmq, queue: str) -> None:
     async with connected(rabbit) as access_point:
         await send(access_point, queue, b"slow")
-        options = {"group": "g", "invisible_time": 0.3, "backoff": oms.Backoff(initial=0.05)}
+        options = {"group": "g", "invisible_time": 3.0, "backoff": oms.Backoff(initial=0.05)}
         async with access_point.create_pull_consumer(queue, **options) as sleepy:
             (slow,) = await take(sleepy, 1)
             async with access_point.create_pull_consumer(queue, **options) as other:

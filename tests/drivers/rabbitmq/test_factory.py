@@ -8,6 +8,7 @@ import pytest
 import openmessaging as oms
 from openmessaging.drivers.rabbitmq import driver
 from openmessaging.model.access_point import parse
+from openmessaging.testing.servers import free_port
 from openmessaging.testing.servers.rabbitmq import Rabbitmq
 from tests.drivers.rabbitmq.test_driver import send
 
@@ -17,7 +18,7 @@ def test_without_the_client_it_says_what_to_install(monkeypatch: pytest.MonkeyPa
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, "aiormq", None)
     with pytest.raises(oms.OMSRuntimeException) as caught:
-        asyncio.run(driver.open(parse("oms:rabbitmq://localhost/r"), {}))
+        asyncio.run(driver.open(parse(f"oms:rabbitmq://127.0.0.1:{free_port()}/r"), {}))
     assert caught.value.code == 10000
     assert caught.value.next_step == 'pip install "openmessaging[rabbitmq]"'
 
@@ -25,7 +26,7 @@ def test_without_the_client_it_says_what_to_install(monkeypatch: pytest.MonkeyPa
 @pytest.mark.parametrize("attributes", [{"partitions": -1}, {"TLS_AUTHORITY": "nowhere.pem"}])
 def test_wrong_attributes_are_refused(attributes: dict[str, object]) -> None:
     with pytest.raises(oms.OMSRuntimeException) as caught:
-        asyncio.run(driver.open(parse("oms:rabbitmq://localhost/r"), attributes))
+        asyncio.run(driver.open(parse(f"oms:rabbitmq://127.0.0.1:{free_port()}/r"), attributes))
     assert caught.value.code == 1418
 
 

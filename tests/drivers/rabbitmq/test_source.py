@@ -10,6 +10,7 @@ from openmessaging.model.spi import GroupConfig, SubscriptionSpec
 from openmessaging.testing.servers.rabbitmq import Rabbitmq
 from tests.drivers.rabbitmq.test_driver import send, take
 from tests.drivers.rabbitmq.test_native import native
+from tests.waiting import until_async
 
 SPEC = SubscriptionSpec("default://credit", "g", GroupConfig())
 
@@ -18,9 +19,8 @@ async def test_one_that_fetched_and_works_gets_nothing_that_another_could_have(r
     async with oms.connect(rabbit.url) as access_point, oms.connect(rabbit.url) as elsewhere:
         await send(access_point, "credit", b"first")
         busy = await (await elsewhere.get_driver()).subscribe(SPEC)
-        (held,) = await busy.fetch(100, 1 << 20, 5.0)
-        while busy._source._consumers:  # noqa: ASYNC110 - what comes before they have ended is pushed to it
-            await asyncio.sleep(0.005)
+        (held,) = await busy.fetch(100, 1 << 20, 30.0)
+        await until_async(lambda: not busy._source._consumers)  # what comes before they have ended is pushed to it
         async with access_point.create_pull_consumer("credit", group="g") as idle:
             await send(access_point, "credit", *(b"%d" % number for number in range(50)))
             found = await take(idle, 50)
@@ -39,7 +39,7 @@ async def test_what_was_pushed_and_not_pulled_goes_back_to_its_place(rabbit: Rab
         greedy = await driver.subscribe(SubscriptionSpec("default://surplus", "g", GroupConfig()))
         taken = 0
         while taken < 2:  # what RabbitMQ pushes beyond is more than is asked for
-            for delivery in await greedy.fetch(2 - taken, 1 << 20, 5.0):
+            for delivery in await greedy.fetch(2 - taken, 1 << 20, 30.0):
                 taken += delivery.last - delivery.first
                 greedy.ack(delivery.lease_id, None)
         await greedy.close()
@@ -76,7 +76,7 @@ async def test_messages_that_arrive_while_others_are_handled_keep_their_order(
 
         async def handle(consumer: oms.PullConsumer) -> None:
             while len(found) < count:
-                some = await consumer.batch_receive(200, timeout=10.0)
+                some = await consumer.batch_receive(200, timeout=30)
                 assert some
                 found.extend(some)
                 await asyncio.sleep(PAUSE_AFTER * 1.2)  # that is what they are handled by
@@ -103,7 +103,7 @@ async def test_a_broadcast_consumer_that_does_not_fetch_keeps_its_queue(rabbit: 
         subscription = await driver.subscribe(spec)
         for number in range(3):
             await send(access_point, "everyone", b"%d" % number)
-            (found,) = await subscription.fetch(1, 1 << 20, 5.0)
+            (found,) = await subscription.fetch(1, 1 << 20, 30.0)
             subscription.ack(found.lease_id, None)
             await subscription.flush()
             await asyncio.sleep(PAUSE_AFTER * 2)

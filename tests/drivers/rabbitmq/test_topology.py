@@ -12,6 +12,7 @@ import openmessaging as oms
 from openmessaging.drivers.rabbitmq.topology import LONGEST_MS, NAMES, delay_bucket, delay_ms, native_group
 from openmessaging.testing.servers.rabbitmq import Rabbitmq
 from tests.drivers.rabbitmq.test_driver import run, send, take
+from tests.waiting import until_async
 
 
 def control(rabbit: Rabbitmq, *command: str) -> str:
@@ -93,7 +94,7 @@ async def test_only_one_of_many_groups_takes_the_queue_over(rabbit: Rabbitmq) ->
         await send(access_point, "race", b"1")
         consumers = [access_point.create_pull_consumer("race", group=f"g{number}") for number in range(6)]
         await asyncio.gather(*(consumer.startup() for consumer in consumers))
-        found = await asyncio.gather(*(consumer.receive(1) for consumer in consumers))
+        found = await until_async(lambda: asyncio.gather(*(consumer.receive(1) for consumer in consumers)), any)
         assert [each.data for each in found if each is not None] == [b"1"]
         await asyncio.gather(*(consumer.shutdown() for consumer in consumers))
 

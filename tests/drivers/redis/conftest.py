@@ -6,14 +6,17 @@ from collections.abc import Iterator
 import pytest
 
 from openmessaging.testing.servers import Server
-from openmessaging.testing.servers.redis import Redis
-from tests.drivers.real import real
+from openmessaging.testing.servers.plugin import serve
 
 
 @pytest.fixture(scope="module")
-def server() -> Iterator[Server]:
-    with real(Redis) as started:
-        yield started
+def redis_server(request: pytest.FixtureRequest) -> Iterator[Server]:
+    yield from serve(request, "redis")
+
+
+@pytest.fixture
+def server(redis_server: Server) -> Server:
+    return redis_server
 
 
 @pytest.fixture

@@ -4,7 +4,6 @@ import pytest
 import redis.asyncio as redis
 
 import openmessaging as oms
-from openmessaging.drivers.redis import reader
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, OMSUnsupportException
 from openmessaging.testing.servers import Server
 from tests.drivers.redis.test_driver import run
@@ -143,14 +142,12 @@ def test_settings_of_a_group_are_kept_until_they_are_updated(server: Server, que
         for start, found in (("latest", 0), ("earliest", 2), ("ts:1", 2)):
             await send(access_point, queue, 0 if start != "latest" else 2)
             async with access_point.create_pull_consumer(queue, group=f"g-{start}", start=start) as consumer:
-                assert len(await consumer.batch_receive(5, 0.3)) == found
+                assert len(await consumer.batch_receive(5, 30 if found else 0.3)) == found
 
     run(server, work)
 
 
-def test_what_all_groups_have_settled_goes(server: Server, queue: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reader, "TRIM_INTERVAL", 0.0)
-
+def test_what_all_groups_have_settled_goes(server: Server, queue: str) -> None:
     async def work(access_point: oms.AccessPoint) -> None:
         manager = access_point.resource_manager()
         driver = await access_point.get_driver()

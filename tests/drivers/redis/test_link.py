@@ -4,121 +4,84 @@ import asyncio
 import random
 import ssl
 import time
-from collections import Counter
+from collections.abc import Awaitable, Callable
+from functools import partial
 
 import pytest
 import redis.asyncio as redis
 import trustme
 
 import openmessaging as oms
+from openmessaging.chaos.proxy import Proxy
 from openmessaging.drivers.redis import link
 from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException
 from openmessaging.testing.servers import Server
 from openmessaging.testing.servers.redis import Redis
 from openmessaging.testing.servers.server import free_port, listens
-from tests.drivers.real import real
+from tests.drivers.clock import hurried
 from tests.drivers.redis.test_driver import run
-from tests.firewall import Between
+from tests.drivers.workload import PATIENT, Workload
+from tests.waiting import until_async
+
+COUNT = 2_000
 
 
-class Flow:
-    """A producer of numbered messages and two consumers, over something that breaks; judges what came."""
+async def through_a_fault(server: Server, port: int, queue: str, fault: Callable[[], Awaitable[object]]) -> None:
+    workload = Workload(queue, COUNT, 50, refusal=1418)
 
-    def __init__(self, url: str, queue: str, count: int) -> None:
-        self.url, self.queue, self.count = url, queue, count
-        self.acknowledged: set[bytes] = set()
-        self.seen: Counter[bytes] = Counter()
-        self.half = asyncio.Event()
-        self.all = asyncio.Event()
+    async def faults() -> None:
+        await workload.until_received(COUNT // 3)
+        await fault()
 
-    async def produce(self) -> None:
-        async with oms.connect(self.url) as access_point, access_point.create_producer() as producer:
-            for begin in range(0, self.count, 50):
-                numbers = range(begin, begin + 50)
-                messages = [producer.create_message(self.queue, b"%d" % number) for number in numbers]
-                await asyncio.gather(*[producer.send(message) for message in messages])
-                self.acknowledged.update(message.data for message in messages)
-
-    async def consume(self) -> None:
-        async with oms.connect(self.url) as access_point:
-            consumer = access_point.create_pull_consumer(self.queue, group="g", invisible_time=2, prefetch=1)
-            async with consumer:
-                while not self.all.is_set():
-                    for message in await consumer.batch_receive(40, 0.5):
-                        self.seen[message.data] += 1
-                        await message.ack()
-                    if len(self.seen) > self.count // 3:
-                        self.half.set()
-                    if len(self.seen) == self.count:
-                        self.all.set()
-                await consumer.flush()
-
-    async def run(self, disturb: asyncio.Task[None]) -> None:
-        async with asyncio.timeout(200):
-            await asyncio.gather(self.produce(), self.consume(), self.consume(), disturb)
-        assert len(self.acknowledged) == self.count
-        assert self.seen.keys() == self.acknowledged, "nothing acknowledged is lost"
+    url, settings = f"oms:redis://127.0.0.1:{port}/local", {"group": "g", "invisible_time": 2, "prefetch": 1}
+    async with (
+        oms.connect(url) as access_point,
+        access_point.create_producer() as producer,
+        oms.connect(url) as first,
+        first.create_pull_consumer(queue, **settings) as one,
+        oms.connect(url) as second,
+        second.create_pull_consumer(queue, **settings) as two,
+    ):
+        await workload.run(producer, [one, two], faults)
+        await asyncio.gather(one.flush(), two.flush())
+    workload.check()
+    async with redis.Redis(port=server.port) as client:
+        assert (await client.xinfo_stream(queue))["entries-added"] == COUNT
 
 
-async def stored(port: int, queue: str) -> int:
-    client = redis.Redis(port=port)
-    info = await client.xinfo_stream(queue)
-    await client.aclose()
-    return int(info["entries-added"])
+@pytest.mark.system("redis")
+async def test_nothing_is_lost_or_stored_twice_when_the_server_is_killed_and_started(queue: str) -> None:
+    with Redis() as server:
+        await through_a_fault(server, server.port, queue, lambda: asyncio.to_thread(server.restart))
 
 
-def test_nothing_is_lost_or_stored_twice_when_the_server_is_killed_and_started(queue: str) -> None:
-    async def work(server: Server) -> None:
-        flow = Flow(server.url, queue, 2_000)
+async def test_nothing_is_lost_or_stored_twice_over_torn_connections(server: Server, queue: str) -> None:
+    async def cut() -> None:
+        proxy.byte_limit = partial(random.Random(7).randrange, 200, 20_000)
+        proxy.cut()
+        await until_async(lambda: proxy.cut_at_limit >= 3)
+        proxy.byte_limit = None
+        proxy.cut()
 
-        async def restart() -> None:
-            await flow.half.wait()
-            await asyncio.to_thread(server.restart)
-
-        await flow.run(asyncio.ensure_future(restart()))
-        assert await stored(server.port, queue) == 2_000
-
-    with real(Redis) as server:
-        asyncio.run(work(server))
-
-
-def test_nothing_is_lost_or_stored_twice_over_torn_connections(server: Server, queue: str) -> None:
-    async def work() -> None:
-        async with Between(server.port, random.Random(7)) as between:
-            between.chance = None
-            flow = Flow(f"oms:redis://127.0.0.1:{between.port}/local", queue, 2_000)
-
-            async def tear() -> None:
-                await flow.half.wait()
-                between.chance = random.Random(7)
-                for _ in range(3):
-                    between.tear()
-                    await asyncio.sleep(0.1)
-                between.chance = None
-                between.tear()
-
-            await flow.run(asyncio.ensure_future(tear()))
-            assert between.torn
-        assert await stored(server.port, queue) == 2_000
-
-    asyncio.run(work())
+    async with Proxy("127.0.0.1", server.port) as proxy:
+        await through_a_fault(server, proxy.port, queue, cut)
 
 
 def test_what_was_handed_out_over_a_broken_connection_comes_at_once(server: Server, queue: str) -> None:
     async def work() -> None:
         async with (
-            Between(server.port) as between,
-            oms.connect(f"oms:redis://127.0.0.1:{between.port}/local") as access_point,
+            Proxy("127.0.0.1", server.port) as proxy,
+            oms.connect(f"oms:redis://127.0.0.1:{proxy.port}/local") as access_point,
             access_point.create_pull_consumer(queue, group="g", prefetch=1) as consumer,
         ):
             receiving = asyncio.ensure_future(consumer.receive(30))
             await asyncio.sleep(0.3)
-            between.loses_answers = True
+            proxy.drops_responses = True
             async with oms.connect(server.url) as direct, direct.create_producer() as producer:
                 await producer.send(producer.create_message(queue, b"1"))
             await asyncio.sleep(0.1)
-            between.loses_answers = False
-            between.tear()
+            proxy.drops_responses = False
+            proxy.cut()
             began = time.monotonic()
             message = await receiving
             assert message is not None
@@ -148,19 +111,18 @@ def test_the_second_host_is_taken_where_the_first_is_not_there(server: Server, q
     asyncio.run(work())
 
 
-def test_calls_without_a_server_fail_when_patience_ends(queue: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(link, "RETRY_TIMEOUT", 0.3)
-
+@pytest.mark.system("redis")
+def test_calls_without_a_server_fail_when_patience_ends(queue: str) -> None:
     async def work(server: Server) -> None:
-        async with oms.connect(server.url) as access_point, access_point.create_producer() as producer:
+        async with oms.connect(server.url, PATIENT) as access_point, access_point.create_producer() as producer:
             await producer.send(producer.create_message(queue, b"x"))
             server.kill()
             with pytest.raises(OMSRuntimeException, match=r"1503|1410"):
-                await producer.send(producer.create_message(queue, b"y"))
+                await hurried(producer.send(producer.create_message(queue, b"y")))
             server.start()
             await producer.send(producer.create_message(queue, b"z"))
 
-    with real(Redis) as server:
+    with Redis() as server:
         asyncio.run(work(server))
 
 
@@ -199,6 +161,7 @@ def test_flushed_scripts_are_loaded_again(server: Server, queue: str) -> None:
     run(server, work)
 
 
+@pytest.mark.system("redis")
 def test_a_server_without_memory_says_so(queue: str) -> None:
     async def work(server: Server) -> None:
         client = redis.Redis(port=server.port)
@@ -211,7 +174,7 @@ def test_a_server_without_memory_says_so(queue: str) -> None:
             await producer.send(producer.create_message(queue, b"3"))
         await client.aclose()
 
-    with real(Redis) as server:
+    with Redis() as server:
         asyncio.run(work(server))
 
 
@@ -231,6 +194,7 @@ class Secure(Redis):
         return listens(self.port)
 
 
+@pytest.mark.system("redis")
 def test_tls(queue: str) -> None:
     async def work(server: Server) -> None:
         authority = {"TLS_AUTHORITY": str(server.folder / "ca.pem")}
@@ -242,7 +206,7 @@ def test_tls(queue: str) -> None:
             async with oms.connect(server.url, {"TLS": True}):
                 pass
 
-    with real(Secure) as server:
+    with Secure() as server:
         asyncio.run(work(server))
 
 
@@ -254,11 +218,12 @@ class Cluster(Redis):
         self.spawn([*command, "--bind", "127.0.0.1", "--cluster-enabled", "yes", "--cluster-port", str(free_port())])
 
 
+@pytest.mark.system("redis")
 def test_a_cluster_is_refused() -> None:
     async def work(server: Server) -> None:
         with pytest.raises(OMSRuntimeException, match=r"10000.*cluster.*no cluster"):
             async with oms.connect(server.url):
                 pass
 
-    with real(Cluster) as server:
+    with Cluster() as server:
         asyncio.run(work(server))

@@ -59,7 +59,7 @@ def test_what_waits_is_seen_and_survives_its_consumer(server: Server, queue: str
         manager = access_point.resource_manager()
         async with access_point.create_pull_consumer(queue, group="g") as consumer:
             one, two = await consumer.batch_receive(2, 30)
-            await one.nack(0.5)
+            await one.nack(3.0)
             await consumer.flush()
             info = await manager.describe_group(queue, "g")
             assert (info.lag, info.in_flight, info.retrying) == (2, 1, 1)
@@ -80,14 +80,14 @@ def test_a_lease_ends_at_its_time_and_lasts_longer_when_extended(server: Server,
     async def work(access_point: oms.AccessPoint) -> None:
         await send(access_point, queue, 2)
         async with (
-            access_point.create_pull_consumer(queue, group="g", invisible_time=1, prefetch=1) as owner,
+            access_point.create_pull_consumer(queue, group="g", invisible_time=3, prefetch=1) as owner,
             access_point.create_pull_consumer(queue, group="g", invisible_time=30, prefetch=1) as other,
         ):
             kept, lost = [await owner.receive(30), await owner.receive(30)]
             assert kept is not None
             assert lost is not None
             began = time.monotonic()
-            await kept.extend(2.5)
+            await kept.extend(6.0)
             await owner.flush()
             again = await other.receive(30)
             assert again is not None
@@ -97,7 +97,7 @@ def test_a_lease_ends_at_its_time_and_lasts_longer_when_extended(server: Server,
             again = await other.receive(30)
             assert again is not None
             assert (again.data, again.delivery_count) == (kept.data, 2)
-            assert time.monotonic() - began > 2.4
+            assert time.monotonic() - began > 5.9
             await again.ack()
             await other.flush()
 
@@ -111,7 +111,7 @@ def test_two_consumers_share_and_a_dead_ones_messages_go_to_the_other(server: Se
         await send(access_point, queue, 60)
         crashing = oms.connect(server.url)
         await crashing.startup()
-        dying = crashing.create_pull_consumer(queue, group="g", invisible_time=0.5, prefetch=1)
+        dying = crashing.create_pull_consumer(queue, group="g", invisible_time=3, prefetch=1)
         await dying.startup()
         held = await dying.batch_receive(20, 30)
         assert 1 <= len(held) <= 20

@@ -10,7 +10,7 @@ import pytest
 
 from openmessaging.drivers.rocketmq.remoting import Brokers
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.testing.servers import Rocketmq
+from openmessaging.testing.servers import Rocketmq, free_port
 from tests.drivers.rocketmq.conftest import connect, taken
 
 _REGISTER, _SET, _CREATE, _CONFIG, _MAKE_GROUP, _GROUP = 103, 25, 17, 351, 200, 352
@@ -34,8 +34,15 @@ async def kind(found: Brokers, topic: str) -> str:
 async def replicated(server: Rocketmq, queue: str) -> None:
     """The name server hears of a slave, for as long as that is connected."""
     async with brokers(server) as names, connect(server) as access_point:
-        slave = {"brokerName": "broker-a", "brokerAddr": "127.0.0.1:1", "clusterName": "DefaultCluster", "brokerId": 1}
-        await names.ask_names(_REGISTER, {**slave, "haServerAddr": "127.0.0.1:2", "compressed": False, "bodyCrc32": 0})
+        slave = {
+            "brokerName": "broker-a",
+            "brokerAddr": f"127.0.0.1:{free_port()}",
+            "clusterName": "DefaultCluster",
+            "brokerId": 1,
+        }
+        await names.ask_names(
+            _REGISTER, {**slave, "haServerAddr": f"127.0.0.1:{free_port()}", "compressed": False, "bodyCrc32": 0}
+        )
         manager = access_point.resource_manager()
         await manager.create_queue(queue, partitions=2)
         async with access_point.create_producer() as producer:
@@ -55,12 +62,17 @@ async def local_mode(server: Rocketmq, queue: str) -> None:
     server listens there, which answers for both."""
     async with brokers(server) as names, connect(server) as access_point:
         await access_point.resource_manager().create_queue(queue)
-        other = {"brokerName": "broker-b", "brokerAddr": "127.0.0.2:1", "clusterName": "DefaultCluster", "brokerId": 0}
+        other = {
+            "brokerName": "broker-b",
+            "brokerAddr": f"127.0.0.2:{free_port()}",
+            "clusterName": "DefaultCluster",
+            "brokerId": 0,
+        }
         one = {"readQueueNums": 1, "writeQueueNums": 1, "perm": 6, "topicFilterType": "SINGLE_TAG"}
         table = {name: {"topicName": name, **one} for name in (queue, f"{queue}-more")}  # a new broker has several
         version = {"counter": 1, "stateVersion": 0, "timestamp": 1}
         body = json.dumps({"topicConfigTable": table, "dataVersion": version}).encode()
-        fields = {**other, "haServerAddr": "127.0.0.2:2", "compressed": False, "bodyCrc32": 0}
+        fields = {**other, "haServerAddr": f"127.0.0.2:{free_port()}", "compressed": False, "bodyCrc32": 0}
         await names.ask(f"127.0.0.1:{server.names_port}", _REGISTER, fields, body)
         async with connect(server, name_server="") as without_names:
             async with without_names.create_producer() as producer:

@@ -139,9 +139,9 @@ def test_what_it_cannot_do_is_refused(server: Rocketmq, queue: str) -> None:
     asyncio.run(refusing(server, queue))
 
 
-async def code_of(attributes: dict[str, Any], url: str = "oms:rocketmq://127.0.0.1:1/local") -> int:
+async def code_of(attributes: dict[str, Any]) -> int:
     try:
-        await oms.connect(url, attributes).startup()
+        await oms.connect(f"oms:rocketmq://127.0.0.1:{free_port()}/local", attributes).startup()
     except OMSRuntimeException as failure:
         assert failure.next_step
         return failure.code
@@ -150,7 +150,7 @@ async def code_of(attributes: dict[str, Any], url: str = "oms:rocketmq://127.0.0
 
 def test_attributes_and_dead_ports() -> None:
     begun = time.monotonic()
-    assert asyncio.run(code_of({}, f"oms:rocketmq://127.0.0.1:{free_port()}/local")) == 10000
+    assert asyncio.run(code_of({})) == 10000
     assert time.monotonic() - begun < 10
     for wrong in ({"name_server": "x"}, {"sync_flush": 1}, {"ACCOUNT_KEY": "k"}):
         assert asyncio.run(code_of(wrong)) == 1418

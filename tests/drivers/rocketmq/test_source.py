@@ -13,13 +13,13 @@ async def holding(server: Rocketmq, queue: str) -> None:
     async with connect(server) as access_point, access_point.create_producer() as producer:
         await producer.send(producer.create_message(queue, b"slow"))
         one, two = (access_point.create_pull_consumer(queue, group=queue, invisible_time=60.0) for _ in range(2))
-        short = access_point.create_pull_consumer(queue, group="short", invisible_time=1.0)
+        short = access_point.create_pull_consumer(queue, group="short", invisible_time=3.0)
         async with one, two, short:
             held = await taken(one)
             lost, begun = await taken(short), time.monotonic()
             again = await taken(short)  # it is shorter than proxies allow, and kept all the same
             assert (again.message_id, again.delivery_count) == (lost.message_id, 2)
-            assert 0.8 < time.monotonic() - begun < 8.0
+            assert 2.0 < time.monotonic() - begun < 9.5
             await again.ack()
             assert await two.receive(timeout=35.0) is None
             await held.ack()

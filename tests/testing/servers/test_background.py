@@ -5,15 +5,14 @@ from pathlib import Path
 
 import pytest
 
-from openmessaging.testing.servers import SYSTEMS, background
+from openmessaging.testing.servers import background
 from tests.testing.servers.test_server import Broken, Small
 
 
 @pytest.fixture(autouse=True)
 def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    monkeypatch.setitem(SYSTEMS, "small", Small)
-    monkeypatch.setitem(SYSTEMS, "broken", Broken)
+    monkeypatch.setattr(background, "SYSTEMS", {"small": Small, "broken": Broken})
     return background.state_folder()
 
 

@@ -60,7 +60,7 @@ def run(folder: Path, text: str, *options: str, ci: str = "", code: int = 0) -> 
     done = subprocess.run(
         [*command, "-rs", *options],
         cwd=folder,
-        env={**os.environ, "PYTHONPATH": str(ROOT), "CI": ci},
+        env={**os.environ, "PYTHONPATH": str(ROOT), "CI": ci, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
         capture_output=True,
         text=True,
         timeout=90,

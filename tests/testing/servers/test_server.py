@@ -4,11 +4,11 @@ import os
 import socket
 import subprocess
 import sys
-import time
 
 import pytest
 
 from openmessaging.testing.servers.server import PORTS, Server, free_port, listens
+from tests.waiting import until
 
 ECHO = "import http.server, sys; http.server.HTTPServer(('127.0.0.1', int(sys.argv[1])), {}).serve_forever()"
 
@@ -63,9 +63,7 @@ sys.stdin.read()
     assert runs(server)
     starter.kill()
     starter.communicate()
-    deadline = time.monotonic() + 10
-    while runs(server):
-        assert time.monotonic() < deadline
+    until(lambda: not runs(server))
 
 
 def runs(process: int) -> bool:

@@ -1,29 +1,19 @@
-"""Each system is killed, started again with its data, held, let go, ended. Those on Java take long to start: as soak
-tests here, and else in the tests of their drivers."""
+"""Each system is killed, started again with its data, held, let go, ended. Those that take long to start are soak tests
+here, and are killed in the tests of their drivers."""
 
-import os
 import socket
 from collections.abc import Callable
 
 import pytest
 
-from openmessaging.testing.servers import SYSTEMS, Missing, Server
+from openmessaging.testing.servers import SYSTEMS, Server
 from openmessaging.testing.servers.server import listens
 
-LIGHT = ["mosquitto", "nats", "rabbitmq", "redis"]
-ALL = [name if name in LIGHT else pytest.param(name, marks=pytest.mark.soak) for name in SYSTEMS]
-
-
-@pytest.fixture(params=ALL)
-def system(request: pytest.FixtureRequest) -> type[Server]:
-    found = SYSTEMS[request.param]
-    try:
-        found.require()
-    except Missing as missing:
-        if os.environ.get("CI"):
-            raise
-        pytest.skip(str(missing))
-    return found
+LIGHT = ["mosquitto", "nats", "redis"]
+ALL = [
+    pytest.param(system, id=name, marks=[pytest.mark.system(name), *([] if name in LIGHT else [pytest.mark.soak])])
+    for name, system in SYSTEMS.items()
+]
 
 
 def silent(answers: Callable[[], bool]) -> bool:
@@ -33,6 +23,7 @@ def silent(answers: Callable[[], bool]) -> bool:
         return True
 
 
+@pytest.mark.parametrize("system", ALL)
 def test_it_lives_again_after_a_kill_and_can_be_held(system: type[Server]) -> None:
     with system() as server:
         folder = server.folder
