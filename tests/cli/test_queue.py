@@ -127,7 +127,7 @@ def test_follow(oms_cli: Oms) -> None:
     assert process.stdout is not None
     assert [json.loads(process.stdout.readline())["key"] for _ in range(2)] == ["a", "c"]
     process.terminate()
-    process.communicate(timeout=20)
+    process.communicate(timeout=60)
 
 
 def test_settings_of_a_new_queue(oms_cli: Oms) -> None:

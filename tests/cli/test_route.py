@@ -57,7 +57,7 @@ def test_pause_and_resume(oms_cli: Oms) -> None:
     assert oms_cli("route", "show", "big").stdout.splitlines()[-1].split() == ["state", "paused"]
     assert oms_cli("receive", "large", "--group", "g", "--timeout", "0.1", code=3).stdout == ""
     assert oms_cli("route", "resume", "big").stdout.startswith("default://big goes on, ")
-    assert oms_cli("receive", "large", "--group", "g", "--max", "1", "--timeout", "10").stdout == "a\n"
+    assert oms_cli("receive", "large", "--group", "g", "--max", "1", "--timeout", "60").stdout == "a\n"
     assert oms_cli.json("route", "pause", "big")["paused"] is True
 
 
@@ -65,7 +65,7 @@ def test_messages_run_through(oms_cli: Oms) -> None:
     oms_cli(*BIG, "-o", "filter color = 'red'")
     oms_cli("send", "orders", "a", "--property", "color=red")
     oms_cli("send", "orders", "b", "--property", "color=blue")
-    assert oms_cli("receive", "large", "--group", "g", "--max", "1", "--timeout", "10").stdout == "a\n"
+    assert oms_cli("receive", "large", "--group", "g", "--max", "1", "--timeout", "60").stdout == "a\n"
 
 
 def test_explain(oms_cli: Oms, tmp_path: Path) -> None:

@@ -6,8 +6,6 @@ from contextlib import aclosing, asynccontextmanager
 from decimal import Decimal
 
 import pytest
-from aiohttp import web
-from aiohttp.test_utils import RawTestServer
 
 from openmessaging.connectors.builtin.http import HttpSink, client
 from openmessaging.connectors.interface import ConnectException, Context, RetriableException
@@ -15,6 +13,9 @@ from openmessaging.connectors.lint import lint
 from openmessaging.connectors.pipeline import Step
 from openmessaging.connectors.plugins import bind
 from openmessaging.connectors.record import Record
+from tests.connectors.lazy import LazyModule
+
+web, test_utils = LazyModule("aiohttp.web"), LazyModule("aiohttp.test_utils")
 
 ROWS = [{"id": number} for number in range(25)]
 
@@ -27,7 +28,7 @@ async def api(answer):
         found = answer(request, await request.read())
         return found if isinstance(found, web.Response) else web.json_response(found)
 
-    async with RawTestServer(handle) as server:
+    async with test_utils.RawTestServer(handle) as server:
         yield str(server.make_url("/private-path"))
 
 
@@ -109,14 +110,14 @@ async def test_a_query_by_post():
         ({"items": []}, {"records": "rows"}, r"nothing at rows.*\['items'\]"),
         (ROWS, {"pagination": {"type": "page"}}, "same page twice"),
         (ROWS, {"incremental": {"field": "at", "param": "since"}}, "incremental.field"),
-        (web.Response(text="<html>", content_type="text/html"), {}, "text/html that is not JSON"),
-        (web.Response(status=400, text="no such field"), {}, "400: 'no such field'"),
+        (lambda: web.Response(text="<html>", content_type="text/html"), {}, "text/html that is not JSON"),
+        (lambda: web.Response(status=400, text="no such field"), {}, "400: 'no such field'"),
         (ROWS * 10, {}, "smaller pages"),
     ],
 )
 async def test_a_response_that_does_not_fit_fails_the_task(answer, settings, message, monkeypatch):
     monkeypatch.setattr(client, "MAX_RESPONSE_BYTES", 1000)
-    async with api(lambda *_: answer) as url:
+    async with api(lambda *_: answer() if callable(answer) else answer) as url:
         with pytest.raises(ConnectException, match=message) as raised:
             await polled(url=url, **settings)
     assert raised.type is ConnectException

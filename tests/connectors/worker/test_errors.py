@@ -15,7 +15,7 @@ from openmessaging.connectors.worker import TaskStatus, errors
 from openmessaging.connectors.worker.dead_letters import INCOMPLETE, PREFIX, STAGES
 from openmessaging.connectors.worker.intervals import DEFAULT_INTERVALS
 from openmessaging.connectors.worker.sender import Sender
-from openmessaging.model.errors import bad_format, error
+from openmessaging.model.errors import ErrorKind, bad_format, error
 from tests.waiting import until_async
 
 from .support import QUICK, Collected, Connect, down, in_memory, numbers, pipeline, refuse, run, running, stored
@@ -352,3 +352,50 @@ async def test_secrets_reach_no_letter_status_or_log(monkeypatch, caplog):
         kept = [each.record for queue in await mq.resource_manager().list_queues() for each in await stored(mq, queue)]
     assert "log in with ***" in str(kept)
     assert "correct-horse" not in f"{kept} {raised.value} {caplog.text}"
+
+
+@pytest.mark.parametrize("kind", [ErrorKind.LEASE_EXPIRED, ErrorKind.REBALANCED])
+async def test_a_batch_that_the_broker_took_back_is_read_again_with_its_dead_letters(kind, monkeypatch):
+    settle = Sender.settle
+
+    async def too_late(*_):
+        monkeypatch.setattr(Sender, "settle", settle)
+        raise error(1418, "too late", kind=kind)
+
+    monkeypatch.setattr(Sender, "settle", too_late)
+    async with in_memory() as mq:
+        await run(mq, pipeline(source=numbers(3), sink=(sink := Collected(refuse(0))), errors=ALL))
+        assert [each.json() for each in await stored(mq, DEAD)] == [0]
+    assert sink.data == [1, 2]
+
+
+async def test_a_sink_that_cannot_start_is_stopped_and_fails_the_task():
+    calls = []
+
+    class Sink:
+        def start(self, context):
+            raise KeyError("host")
+
+        def put(self, records):
+            calls.append("put")
+
+        def stop(self):
+            calls.append("stop")
+
+    async with in_memory() as mq:
+        with pytest.raises(ConnectException, match="the sink cannot start: KeyError"):
+            await run(mq, pipeline(source=numbers(1), sink=Sink, errors=ALL))
+    assert calls == ["stop"]
+
+
+async def test_a_transform_whose_service_is_down_is_waited_for():
+    failures = [ConnectionError(), TimeoutError()]
+
+    def enrich(record):
+        if failures:
+            raise failures.pop()
+        return record
+
+    async with in_memory() as mq:
+        status = await run(mq, pipeline(source=numbers(2), transforms=[enrich], sink=(sink := Collected()), errors=ALL))
+    assert (sink.data, status.tasks[0].retries, status.tasks[0].dead_letters) == ([0, 1], 2, 0)

@@ -12,11 +12,12 @@ from openmessaging.connectors.worker import Offsets, member
 from openmessaging.connectors.worker.assignment import assign, conflicts
 from openmessaging.connectors.worker.distributed import create_task
 from openmessaging.connectors.worker.intervals import DEFAULT_INTERVALS
-from openmessaging.connectors.worker.store import Store
+from openmessaging.connectors.worker.store import Config, Store, encode_entry
 from openmessaging.errors import OMSRuntimeException
+from openmessaging.model.errors import error
 from tests.waiting import until_async
 
-from .support import QUICK, Collected, Connect, in_memory, numbers, pipeline, reaches, refuse, stored, working
+from .support import QUICK, Collected, Connect, in_memory, numbers, pipeline, reaches, refuse, running, stored, working
 
 TASKS = st.sampled_from([f"p{n // 3}/sink-{n % 3}" for n in range(24)])
 
@@ -211,3 +212,35 @@ async def test_upstream_errors_have_codes_and_reading_creates_nothing():
         assert await code(connect.reset_offsets("p")) == 1406
         await connect.pause("p")
         assert await code(connect.set_offsets("p", Offsets(sinks={"sink": {"q": {0: 0}}}))) == 1418
+
+
+@pytest.mark.parametrize("applied", [True, False])
+async def test_heartbeats_go_on_after_an_outage_of_the_broker(applied, monkeypatch, caplog):
+    async def unavailable(*_):
+        raise error(1503, "it is down")
+
+    async def source(context):
+        yield Record(0, offset=1)
+        await back.wait()
+        yield Record(1, offset=2)
+
+    back, sink = asyncio.Event(), Collected()
+    given = pipeline(source=source, sink=sink)
+    async with in_memory() as mq, working(mq) if applied else running(mq, given):
+        if applied:
+            await Connect(mq).apply(given)
+        await until_async(lambda: sink.data == [0])
+        with monkeypatch.context() as patch:
+            patch.setattr(member.Member, "observe", unavailable)
+            await until_async(lambda: caplog.text.count("waiting for the broker") >= 2)
+        back.set()
+        await until_async(lambda: sink.data == [0, 1])
+
+
+async def test_a_pipeline_of_a_newer_release_holds_up_no_other(caplog):
+    newer = Config({"name": "newer", "sink": "null", "novel": 1}, {"sink-0": "1"})
+    async with in_memory() as mq, working(mq):
+        await Store(mq).configs.put({"newer": encode_entry(newer)})
+        await Connect(mq).apply(pipeline(source=numbers(1), sink=(sink := Collected())))
+        await until_async(lambda: sink.data == [0])
+    assert caplog.text.count("newer/sink-0 cannot be read") == 1

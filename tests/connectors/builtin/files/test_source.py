@@ -152,3 +152,23 @@ def test_json_lines_need_no_heavy_library(tmp_path):
         assert not {"pyarrow", "fsspec", "fastavro"} & set(sys.modules)
     """
     subprocess.run([sys.executable, "-c", program, tmp_path], check=True)
+
+
+def test_a_file_that_grows_during_a_run_is_read_to_its_end(tmp_path, caplog):
+    append(tmp_path / "a.jsonl", "1\n")
+    append(tmp_path / "b.jsonl", "2\n")
+    context, found = Context(), []
+    for record in records(read_files(context, path=str(tmp_path)), context):
+        found.append(record.data)
+        if record.data == 2:
+            append(tmp_path / "a.jsonl", "3\n")
+    assert found == [1, 2, 3]
+    assert "changed during the run" in caplog.text
+
+
+def test_an_empty_file_is_refused_unless_it_has_lines(tmp_path):
+    for name in ("a.jsonl", "a.csv"):
+        (tmp_path / name).touch()
+    assert read(tmp_path / "a.jsonl") == []
+    with pytest.raises(ConnectException, match="is empty"):
+        read(tmp_path / "a.csv")
