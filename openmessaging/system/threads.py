@@ -41,14 +41,15 @@ async def in_thread(function: Callable[..., T], /, *arguments: Any, **named: Any
 class _Worker:
     """A worker thread and its job queue."""
 
-    def __init__(self) -> None:
+    def __init__(self, idle_timeout: float = IDLE_TIMEOUT) -> None:
+        self._idle_timeout = idle_timeout
         self.jobs: SimpleQueue[Callable[[], None]] = SimpleQueue()
         threading.Thread(target=self._work, name="openmessaging-call", daemon=True).start()
 
     def _work(self) -> None:
         while True:
             try:
-                job = self.jobs.get(timeout=IDLE_TIMEOUT)
+                job = self.jobs.get(timeout=self._idle_timeout)
             except Empty:
                 try:
                     _idle.remove(self)

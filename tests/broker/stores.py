@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 import shutil
 import threading
-import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
@@ -21,6 +20,7 @@ from openmessaging.simulation.clock import SimulatedClock
 from openmessaging.simulation.disk import SimulatedDisk
 from openmessaging.system import Disk, SystemDisk
 from openmessaging.system.disk import SystemFile
+from tests.waiting import PATIENCE
 
 QUEUE = "default://orders"
 SMALL = 64 * 1024
@@ -66,7 +66,7 @@ class CountingDisk(SystemDisk):
             self.syncs += 1
             if not self.gate.is_set():
                 self.arrived.set()
-                assert self.gate.wait(20)
+                assert self.gate.wait(PATIENCE)
 
 
 class Client:
@@ -174,14 +174,6 @@ def failure_of(call: Callable[..., object], *arguments: Any, **named: Any) -> OM
     raise AssertionError("no error")
 
 
-def eventually(condition: Callable[[], bool], seconds: float = 10) -> None:
-    """Wait for what another thread does at some time."""
-    end = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < end, "it did not happen"
-        time.sleep(0.002)
-
-
 def in_thread(call: Callable[[], object]) -> tuple[threading.Thread, list[BaseException]]:
     """Start a call; what it raises is in the list once the thread has ended."""
     failures: list[BaseException] = []
@@ -199,7 +191,7 @@ def in_thread(call: Callable[[], object]) -> tuple[threading.Thread, list[BaseEx
 
 def finish(*threads: threading.Thread) -> None:
     for thread in threads:
-        thread.join(20)
+        thread.join(PATIENCE)
         assert not thread.is_alive(), "a thread hangs"
 
 

@@ -11,7 +11,8 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.simulation.clock import SimulatedClock
 from openmessaging.storage.memory import MemoryLog
 from openmessaging.system import SystemClock
-from tests.broker.stores import eventually, finish, in_thread
+from tests.broker.stores import finish, in_thread
+from tests.waiting import PATIENCE, until
 
 
 class GatedLog(MemoryLog):
@@ -34,7 +35,7 @@ class GatedLog(MemoryLog):
             last = super().flush(sync=sync)
             self.flushes.append(sync)
             self.inside.set()
-            assert self.gate.wait(20)
+            assert self.gate.wait(PATIENCE)
             self.clock.advance(self.takes)
             if self.failure is not None:
                 failure = self.failure
@@ -70,7 +71,7 @@ class Owner:
         """A first sender that is held up in its sync."""
         self.log.gate.clear()
         held = in_thread(self.send)
-        assert self.log.inside.wait(10)
+        assert self.log.inside.wait(PATIENCE)
         return held
 
 
@@ -85,7 +86,7 @@ def test_all_that_arrive_during_a_sync_share_the_next():
     owner = Owner()
     first, _ = owner.hold()
     others = [in_thread(owner.send)[0] for _ in range(10)]
-    eventually(lambda: owner.log.max_index() == 10)
+    until(lambda: owner.log.max_index() == 10)
     owner.log.gate.set()
     finish(first, *others)
     assert owner.log.flushes == [True, True]
@@ -96,7 +97,7 @@ def test_a_failure_reaches_everybody_and_stays():
     owner = Owner()
     first, raised = owner.hold()
     others = [in_thread(owner.send) for _ in range(3)]
-    eventually(lambda: owner.log.max_index() == 3)
+    until(lambda: owner.log.max_index() == 3)
     owner.log.failure = OMSRuntimeException(1501, "broken")
     owner.log.gate.set()
     finish(first, *(thread for thread, _ in others))
@@ -110,13 +111,13 @@ def test_an_interrupted_sync_is_made_up_for():
     owner = Owner()
     first, raised = owner.hold()
     other, failures = in_thread(owner.send)
-    eventually(lambda: owner.log.max_index() == 1)
+    until(lambda: owner.log.max_index() == 1)
     owner.log.failure = KeyboardInterrupt()
     owner.log.gate.set()
     finish(first, other)
     assert [type(failure) for failure in raised] == [KeyboardInterrupt]
     assert failures == []
-    eventually(lambda: owner.durable == 1)
+    until(lambda: owner.durable == 1)
     owner.send()
     owner.committer.close()
 
@@ -152,7 +153,7 @@ def test_what_is_released_may_send_again():
     owner.log.gate.set()
     finish(first)
     waiter.wait()
-    eventually(lambda: done == [None])
+    until(lambda: done == [None])
     owner.committer.close()
     assert owner.durable == 3
 
@@ -168,7 +169,7 @@ def test_what_is_released_may_wait_for_another_leader():
         owner.log.gate.clear()
         owner.log.inside.clear()
         third.append(in_thread(owner.send)[0])  # nobody leads: it does, and is held up
-        assert owner.log.inside.wait(10)
+        assert owner.log.inside.wait(PATIENCE)
         threading.Timer(0.05, owner.log.gate.set).start()
         leading.set()
         owner.send()
@@ -177,8 +178,8 @@ def test_what_is_released_may_wait_for_another_leader():
     with owner.lock:
         owner.committer.wait_locked(owner.append(), send_again)
     owner.log.gate.set()
-    assert leading.wait(10)
-    assert done.wait(10)
+    assert leading.wait(PATIENCE)
+    assert done.wait(PATIENCE)
     finish(first, *third)
     owner.committer.close()
 

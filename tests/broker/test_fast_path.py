@@ -19,8 +19,9 @@ from openmessaging.model.message import Record
 from openmessaging.model.spi import Delivery, OutgoingBatch
 from openmessaging.simulation.clock import SimulatedClock
 from openmessaging.storage.log import JOIN_BYTES
-from tests.broker.stores import QUEUE, CountingDisk, eventually, finish, in_thread, open_client, simulated
+from tests.broker.stores import QUEUE, CountingDisk, finish, in_thread, open_client, simulated
 from tests.simulation.interrupts import Interrupter
+from tests.waiting import PATIENCE, until
 
 WIDE, MISSING = "default://wide", "default://missing"
 GROUPS = [(QUEUE, "plain", {}), (QUEUE, "keyed", {"order": "key"}), (WIDE, "plain", {})]
@@ -204,14 +205,14 @@ def test_others_stage_and_read_while_it_waits_for_the_disk(tmp_path) -> None:
     placements = []
     disk.gate.clear()
     first, failures = in_thread(lambda: placements.append(runner.send_fast(outgoing)))
-    assert disk.arrived.wait(20)
+    assert disk.arrived.wait(PATIENCE)
     index = runner.storage.max_index()
     assert b"first" in runner.storage.get(index).body
     assert client.fetch(group) == [], "not durable yet"
     assert runner.current_flush is not None, "so that a stalled disk is noticed"
     assert runner.send_fast(outgoing) is None
     second, more = in_thread(lambda: placements.append(client.send("second")))
-    eventually(lambda: runner.storage.max_index() > index)
+    until(lambda: runner.storage.max_index() > index)
     disk.gate.set()
     finish(first, second)
     assert (failures, more, sorted(each.base_offset for each in placements)) == ([], [], [0, 1])
@@ -260,7 +261,7 @@ def test_ctrl_c_at_each_instruction_stores_the_message_once_or_not_at_all(waitin
             pass
         finally:
             interrupter.end()
-        eventually(lambda runner=runner: runner.current_flush is None)
+        until(lambda runner=runner: runner.current_flush is None)
         twin.client.send("next")
         stored = twin.client.browse()
         assert stored in (["next"], ["interrupted", "next"]), point

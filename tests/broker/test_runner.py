@@ -16,12 +16,12 @@ from tests.broker.stores import (
     CountingDisk,
     bodies,
     code_of,
-    eventually,
     failure_of,
     finish,
     in_thread,
     open_client,
 )
+from tests.waiting import PATIENCE, until
 
 
 def gated(directory, **options):
@@ -39,7 +39,7 @@ def test_a_send_is_visible_once_it_is_durable_and_not_before(tmp_path, flush):
     if flush == "always":
         disk.gate.clear()
         sender, failures = in_thread(lambda: client.send("second"))
-        assert disk.arrived.wait(10)
+        assert disk.arrived.wait(PATIENCE)
         assert client.fetch(group) == []
         assert client.browse() == ["first"]
         assert client.admin.describe_queue(QUEUE).messages == 1
@@ -66,10 +66,10 @@ def test_many_senders_share_a_sync(tmp_path):
     client, disk = gated(tmp_path)
     disk.gate.clear()
     first, _ = in_thread(lambda: client.send("first"))
-    assert disk.arrived.wait(10)
+    assert disk.arrived.wait(PATIENCE)
     before = disk.syncs
     others = [in_thread(lambda: client.send("other"))[0] for _ in range(20)]
-    eventually(lambda: client.runner.storage.max_index() >= 21)
+    until(lambda: client.runner.storage.max_index() >= 21)
     disk.gate.set()
     finish(first, *others)
     assert disk.syncs - before == 1
@@ -162,13 +162,13 @@ def test_what_nobody_waits_for_gets_a_sync_even_while_one_runs(tmp_path):
     (held,) = client.fetch(group)
     disk.gate.clear()
     sender, _ = in_thread(lambda: client.send("second"))
-    assert disk.arrived.wait(10)
+    assert disk.arrived.wait(PATIENCE)
     client.ack(group, held, [0])
     client.runner.commit_dirty()
     staged = client.runner.storage.max_index()
     disk.gate.set()
     finish(sender)
-    eventually(lambda: client.runner.storage.durable_index() >= staged)
+    until(lambda: client.runner.storage.durable_index() >= staged)
     client.close()
 
 

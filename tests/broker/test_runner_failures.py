@@ -17,13 +17,13 @@ from tests.broker.stores import (
     CountingDisk,
     bodies,
     code_of,
-    eventually,
     failure_of,
     finish,
     in_thread,
     open_client,
     simulated,
 )
+from tests.waiting import PATIENCE, until
 
 # ---- a disk that fails -------------------------------------------------------------------------------------------
 
@@ -111,8 +111,8 @@ def test_every_waiter_learns_of_a_failed_sync(tmp_path):
     disk.gate.clear()
     disk.arrived.clear()
     senders = [in_thread(lambda: client.send("lost")) for _ in range(5)]
-    assert disk.arrived.wait(10)
-    eventually(lambda: client.runner.storage.max_index() >= 5)
+    assert disk.arrived.wait(PATIENCE)
+    until(lambda: client.runner.storage.max_index() >= 5)
     disk.broken = True
     disk.gate.set()
     finish(*(thread for thread, _ in senders))
@@ -265,14 +265,14 @@ def test_close_during_sends_loses_none_that_returned_and_hangs_none(tmp_path):
         started = threading.Barrier(9)
 
         def work(name, client=client, sent=sent, started=started):
-            started.wait(10)
+            started.wait(PATIENCE)
             for number in range(10_000):
                 client.send(f"{name}-{number}")
                 sent.append(f"{name}-{number}")
 
         senders = [in_thread(lambda name=name: work(name)) for name in range(8)]
-        started.wait(10)
-        eventually(lambda sent=sent, least=20 * round_number: len(sent) > least)
+        started.wait(PATIENCE)
+        until(lambda sent=sent, least=20 * round_number: len(sent) > least)
         client.close()
         finish(*(thread for thread, _ in senders))
         assert {failures[0].code for _, failures in senders} == {1503}

@@ -6,6 +6,7 @@ import threading
 
 from openmessaging.broker.runner import Runner
 from tests.broker.stores import CountingDisk, code_of, open_client
+from tests.waiting import PATIENCE
 
 
 def crashed_copy(client, tmp_path):
@@ -60,13 +61,13 @@ def test_while_somebody_syncs_it_waits_for_the_next(tmp_path):
     disk.gate.clear()
     sending = threading.Thread(target=client.send, args=("b",))
     sending.start()
-    assert disk.arrived.wait(10)
+    assert disk.arrived.wait(PATIENCE)
     client.runner.receive(group, 1, 1 << 20, None, True)
     released = threading.Event()
     assert not client.runner.write_through(lambda _: released.set())
     assert not released.is_set()
     disk.gate.set()
-    assert released.wait(10)
+    assert released.wait(PATIENCE)
     sending.join()
     client.close()
 

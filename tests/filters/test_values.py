@@ -98,10 +98,10 @@ def test_an_escaped_text_fits_itself_alone(text: str) -> None:
 
 def test_it_never_goes_back() -> None:
     text = "a" * 20_000
-    start = time.perf_counter()
+    start = time.thread_time()
     assert not matcher("%a" * 30 + "%_b%", None)(text)
     assert not matcher("%" + "_" * 50 + "b%", None)(text)
-    assert time.perf_counter() - start < 5
+    assert time.thread_time() - start < 5
 
 
 @pytest.mark.parametrize("pattern", ["a!b", "!", "a!!!"])

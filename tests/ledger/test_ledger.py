@@ -4,7 +4,6 @@ import json
 import socket
 import ssl
 import threading
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
@@ -22,6 +21,7 @@ from openmessaging.storage.interface import StoredEntry
 from openmessaging.system.disk import SystemDisk
 from openmessaging.testing.servers import free_port
 from tests.ledger.test_replica import refused
+from tests.waiting import until
 
 PATIENCE = 120
 
@@ -43,22 +43,16 @@ class Nodes:
         return ledger
 
     def on_leader(self, call: Callable[[Ledger], Any]) -> Any:
-        for _ in attempts():
+        def attempt() -> list[Any]:
             for ledger in self.running.values():
                 try:
-                    return call(ledger)
+                    return [call(ledger)]
                 except OMSRuntimeException as failure:
                     if not failure.retryable:
                         raise
-        return None
+            return []
 
-
-def attempts() -> Iterator[None]:
-    deadline = time.monotonic() + PATIENCE
-    while time.monotonic() < deadline:
-        yield
-        time.sleep(0.02)
-    pytest.fail("it did not happen in time")
+        return until(attempt, seconds=PATIENCE)[0]
 
 
 @pytest.fixture
@@ -161,7 +155,7 @@ def test_a_new_node_and_a_restarted_one_begin_from_a_snapshot(nodes: Nodes) -> N
     assert (old.sizes, old.restored) == (sizes, True)
     added = nodes.start("b", "ab", machine=new)
     nodes.on_leader(lambda ledger: ledger.add("b", nodes.addresses["b"]))
-    assert any(new.sizes == sizes for _ in attempts())
+    until(lambda: new.sizes == sizes)
     assert added.status().snapshots_installed
 
 
@@ -191,7 +185,7 @@ def test_a_node_says_why_it_has_no_peer(nodes: Nodes, mistake: str) -> None:
     theirs = {"s": {"secret": "two"}, "l": {"name": "other"}, "C": {"tls": contexts(trustme.CA())}}[mistake[0]]
     nodes.start("b", "ab", **ours | theirs)
     ledger = nodes.start("a", "ab", **ours)
-    assert any(mistake in ledger.status().problem for _ in attempts())
+    until(lambda: ledger.status().problem, lambda problem: mistake in problem)
     with refused("1410.*needs all of a, b"):
         ledger.wait_for_leader(0)
 
@@ -226,6 +220,8 @@ def test_mistakes_are_named(nodes: Nodes, tmp_path: Path) -> None:
         "not among the peers": lambda: nodes.start("b", "a"),
         "without a secret": lambda: nodes.start("b", listen="0.0.0.0:0"),
         "not positive": lambda: nodes.start("b", election_timeout=0),
+        "name: 17 .int. cannot be stored": lambda: nodes.start("b", name=17),
+        "details: .* cannot be stored": lambda: ledger._replica.add("b", nodes.addresses["b"], {"port": 80}),
         "not a node id": lambda: Ledger(tmp_path / "b", 1, {1: "127.0.0.1:0"}),
     }
     for message, mistake in mistakes.items():

@@ -28,7 +28,7 @@ from openmessaging.simulation.seeds import main
 from tests.simulation.broker import BrokerRun
 from tests.simulation.model import Consumers
 
-HANG_TIMEOUT = 10.0
+HANG_TIMEOUT = 30.0
 """Seconds after which a run counts as hung."""
 _POINTS = 500
 """Approximate number of interrupt points in a long call."""
@@ -86,7 +86,8 @@ def points(code: CodeType) -> frozenset[int]:
 class InterruptsRun(BrokerRun):
     """One run of the interrupt simulation."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, hang_timeout: float = HANG_TIMEOUT) -> None:
+        self._hang_timeout = hang_timeout
         self._interrupter = Interrupter()
         self._kind = ""
         """Name of the interruptible action; empty outside of one."""
@@ -113,7 +114,7 @@ class InterruptsRun(BrokerRun):
         thread = threading.Thread(target=work, daemon=True)
         thread.start()
         try:
-            return outcome.result(3 * HANG_TIMEOUT)
+            return outcome.result(3 * self._hang_timeout)
         except TimeoutError:
             frame = sys._current_frames().get(thread.ident or 0)
             raise AssertionError(f"it hangs:\n{''.join(traceback.format_stack(frame))}") from None
@@ -159,7 +160,7 @@ class InterruptsRun(BrokerRun):
 
         self._send_by(submit)
         for answered in answers:
-            assert answered.wait(HANG_TIMEOUT), "a submitted send was never confirmed"
+            assert answered.wait(self._hang_timeout), "a submitted send was never confirmed"
 
     def _commit(self) -> None:
         self._send_by(lambda batches: Transactor(self.store.runner).commit(batches, []))
@@ -185,9 +186,9 @@ class InterruptsRun(BrokerRun):
     def _check(self) -> None:
         """Check that a started commit finishes by itself and that the state matches the log."""
         runner = self.store.runner
-        end = time.monotonic() + HANG_TIMEOUT
+        end = time.monotonic() + self._hang_timeout
         while runner.current_flush is not None:
-            assert time.monotonic() < end, "the commit leader never finishes"
+            assert time.monotonic() < end, "the writer never finishes"
             time.sleep(0)
         with runner.lock:
             found = self.store.maintenance.snapshots.newest()

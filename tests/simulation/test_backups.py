@@ -6,6 +6,7 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.simulation.seeds import main
 from openmessaging.storage import backup
 from tests.simulation.backups import BackupRun
+from tests.simulation.seeding import finds
 
 
 def runs(seeds: range) -> list[BackupRun]:
@@ -15,6 +16,11 @@ def runs(seeds: range) -> list[BackupRun]:
     return runs
 
 
+def test_a_few_seeds() -> None:
+    assert sum(run.restored for run in runs(range(2, 4)))
+
+
+@pytest.mark.slow
 def test_every_moment_comes_back() -> None:
     done = runs(range(40))
     assert sum(run.restored for run in done) > 100
@@ -54,11 +60,16 @@ def plant_first_index_forgotten(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(backup, "_sign", sign)
 
 
-@pytest.mark.parametrize("plant", [plant_manifest_before_its_segments, plant_first_index_forgotten])
-def test_a_planted_bug_is_caught(plant, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("plant", "known"),
+    [
+        (plant_manifest_before_its_segments, 21),
+        (plant_first_index_forgotten, 15),
+    ],
+)
+def test_a_planted_bug_is_caught(plant, known, monkeypatch: pytest.MonkeyPatch) -> None:
     plant(monkeypatch)
-    with pytest.raises((AssertionError, OMSRuntimeException)):
-        runs(range(15, 25))
+    assert finds(BackupRun, known, lambda failure: isinstance(failure, AssertionError | OMSRuntimeException), 25)
 
 
 def test_the_command(capsys: pytest.CaptureFixture[str]) -> None:

@@ -3,11 +3,10 @@ import pytest
 from openmessaging.simulation.disk import SimulatedFile
 from openmessaging.simulation.seeds import run_seed
 from tests.simulation.broker import BrokerRun
+from tests.simulation.seeding import finds, seeds
 
-SEEDS = range(50)
 
-
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(50))
 def test_invariants_hold(seed):
     _, run, failure = run_seed(BrokerRun, seed)
     assert failure is None, f"seed {seed}: {failure!r}; faults: {run.faults if run else 'at the first opening'}"
@@ -20,7 +19,7 @@ def test_a_seed_replays_exactly():
 def test_a_disk_that_does_not_sync_is_detected(monkeypatch):
     monkeypatch.setattr(SimulatedFile, "write_durable", SimulatedFile.write_at)
     monkeypatch.setattr(SimulatedFile, "sync", lambda self: None)
-    assert any(run_seed(BrokerRun, seed)[2] is not None for seed in range(200))
+    assert finds(BrokerRun, counts=bool)
 
 
 def test_a_damaged_index_does_not_keep_a_store_closed_that_has_copies_to_replay() -> None:

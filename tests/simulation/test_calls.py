@@ -10,11 +10,10 @@ from openmessaging.runtime.threads.requesting.service import ServiceEndpoint
 from openmessaging.simulation.seeds import main, run_seed
 from tests.simulation import calls
 from tests.simulation.calls import CallsRun
+from tests.simulation.seeding import finds, seeds
 
-SEEDS = range(50)
 
-
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(50))
 def test_invariants_hold(seed):
     _, run, failure = run_seed(CallsRun, seed)
     assert failure is None, f"seed {seed}: {failure!r}; crashes: {run.crashes if run else 'at the first opening'}"
@@ -24,23 +23,19 @@ def test_a_seed_replays_exactly():
     assert run_seed(CallsRun, 7)[0] == run_seed(CallsRun, 7)[0] != run_seed(CallsRun, 8)[0]
 
 
-def detected():
-    return any(isinstance(run_seed(CallsRun, seed)[2], AssertionError) for seed in range(200))
-
-
 def test_a_settlement_that_is_not_on_the_disk_is_detected(monkeypatch):
     monkeypatch.setattr(BlockingSubscription, "flush", lambda self: None)
-    assert detected()
+    assert finds(CallsRun)
 
 
 def test_a_consumer_that_settles_afterwards_is_detected(monkeypatch):
     monkeypatch.setattr(calls, "settle_first", lambda messages: messages)
-    assert detected()
+    assert finds(CallsRun)
 
 
 def test_a_service_that_settles_plain_messages_afterwards_is_detected(monkeypatch):
     monkeypatch.setattr(ServiceEndpoint, "_settle_first", lambda self, request, running: None)
-    assert detected()
+    assert finds(CallsRun)
 
 
 def test_a_service_that_handles_what_another_had_is_detected(monkeypatch):
@@ -51,19 +46,19 @@ def test_a_service_that_handles_what_another_had_is_detected(monkeypatch):
         return None if refused and request.time_left else refused
 
     monkeypatch.setattr(ServiceEndpoint, "_refusal", careless)
-    assert detected()
+    assert finds(CallsRun, 13)
 
 
 def test_handling_abandoned_requests_is_detected(monkeypatch):
     monkeypatch.setattr(ServiceEndpoint, "_refusal", lambda self, request, arrived: None)
-    assert detected()
+    assert finds(CallsRun)
 
 
 def test_an_unsettled_direct_delivery_is_detected(monkeypatch):
     monkeypatch.setattr(
         direct_requests, "DeliverDirect", lambda group_id, partition_id, start, end: Expiring(partition_id, 0)
     )
-    assert detected()
+    assert finds(CallsRun)
 
 
 def test_a_requester_that_takes_any_answer_is_detected(monkeypatch):
@@ -73,7 +68,7 @@ def test_a_requester_that_takes_any_answer_is_detected(monkeypatch):
                 break
 
     monkeypatch.setattr(Calls, "land", anybody)
-    assert detected()
+    assert finds(CallsRun)
 
 
 def test_the_command_says_how_many_crashes_there_were(capsys):

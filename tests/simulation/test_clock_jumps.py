@@ -3,12 +3,13 @@ import pytest
 from openmessaging.broker.alarm import Alarm
 from openmessaging.simulation.seeds import run_seed
 from tests.simulation.clock_jumps import ClockJumpsRun
+from tests.simulation.seeding import finds, seeds
 
 
-def test_a_clock_that_is_set_holds_up_nothing() -> None:
-    for seed in range(60):
-        _, _, failure = run_seed(ClockJumpsRun, seed)
-        assert failure is None, f"seed {seed}: {failure!r}"
+@pytest.mark.parametrize("seed", seeds(60))
+def test_a_clock_that_is_set_holds_up_nothing(seed: int) -> None:
+    _, _, failure = run_seed(ClockJumpsRun, seed)
+    assert failure is None, f"seed {seed}: {failure!r}"
 
 
 def test_a_seed_replays_exactly() -> None:
@@ -17,4 +18,4 @@ def test_a_seed_replays_exactly() -> None:
 
 def test_a_clock_that_is_not_looked_at_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Alarm, "set_back", lambda *_: None)
-    assert any(isinstance(run_seed(ClockJumpsRun, seed)[2], AssertionError) for seed in range(60))
+    assert finds(ClockJumpsRun, within=60)

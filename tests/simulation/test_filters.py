@@ -4,11 +4,10 @@ from openmessaging.broker.group import Cursor
 from openmessaging.filters import Condition
 from openmessaging.simulation.seeds import run_seed
 from tests.simulation.filters import FilterRun
+from tests.simulation.seeding import finds, seeds
 
-SEEDS = range(40)
 
-
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(40))
 def test_invariants_hold(seed):
     _, run, failure = run_seed(FilterRun, seed)
     assert failure is None, f"seed {seed}: {failure!r}; faults: {run.faults if run else 'at the first opening'}"
@@ -18,13 +17,9 @@ def test_a_seed_replays_exactly():
     assert run_seed(FilterRun, 7)[0] == run_seed(FilterRun, 7)[0] != run_seed(FilterRun, 8)[0]
 
 
-def detected():
-    return any(isinstance(run_seed(FilterRun, seed)[2], AssertionError) for seed in range(200))
-
-
 def test_a_miss_that_waits_for_ever_is_detected(monkeypatch):
     monkeypatch.setattr(Cursor, "skip", lambda self, start, end: None)
-    assert any(run_seed(FilterRun, seed)[2] is not None for seed in range(200))
+    assert finds(FilterRun, counts=bool)
 
 
 def test_a_match_that_is_passed_over_is_detected(monkeypatch):
@@ -40,6 +35,6 @@ def test_a_match_that_is_passed_over_is_detected(monkeypatch):
 
     compile_condition.cache_clear()
     try:
-        assert detected()
+        assert finds(FilterRun)
     finally:
         compile_condition.cache_clear()

@@ -8,9 +8,10 @@ from openmessaging.broker.runner import Runner
 from openmessaging.simulation.seeds import run_seed
 from openmessaging.storage.log import Log
 from tests.simulation.interrupts import InterruptsRun
+from tests.simulation.seeding import seeds
 
 
-@pytest.mark.parametrize("seed", range(15))
+@pytest.mark.parametrize("seed", seeds(15))
 def test_the_store_survives_interrupts(seed):
     _, run, failure = run_seed(InterruptsRun, seed)
     assert failure is None, f"seed {seed}: {failure!r}; broken off: {run.faults if run else 'at the first opening'}"
@@ -22,11 +23,12 @@ from openmessaging.simulation import seeds
 from tests.simulation import interrupts
 assert owner.{method}
 owner.{method} = lambda *_: None
-interrupts.HANG_TIMEOUT = 0.2
-print(any(seeds.run_seed(interrupts.InterruptsRun, seed)[2] is not None for seed in range(60)), flush=True)
+def make(seed): return interrupts.InterruptsRun(seed, hang_timeout=0.2)
+print(any(seeds.run_seed(make, seed)[2] is not None for seed in range(60)), flush=True)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("owner", "method"), [(Runner, "_recover"), (Log, "_unstage"), (Committer, "_leave")])
 def test_removing_a_fix_is_detected(owner, method):
     """In another process, because a run that hangs leaves a busy thread behind."""

@@ -11,9 +11,10 @@ from openmessaging.runtime.aio.consuming import dispatcher
 from openmessaging.runtime.lease import Lease
 from openmessaging.simulation.seeds import main, run_seed
 from tests.simulation.listeners import ListenersRun
+from tests.simulation.seeding import finds, seeds
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", seeds(20))
 def test_invariants_hold(seed: int) -> None:
     _, run, failure = run_seed(ListenersRun, seed)
     assert failure is None, f"seed {seed}: {failure!r}; crashes: {run.crashes if run else 'at the first opening'}"
@@ -21,10 +22,6 @@ def test_invariants_hold(seed: int) -> None:
 
 def test_a_seed_replays_exactly() -> None:
     assert run_seed(ListenersRun, 7)[0] == run_seed(ListenersRun, 7)[0] != run_seed(ListenersRun, 8)[0]
-
-
-def detected() -> bool:
-    return any(isinstance(run_seed(ListenersRun, seed)[2], AssertionError) for seed in range(50))
 
 
 def only_exceptions(raised: BaseException, *, ending: bool) -> bool:
@@ -44,7 +41,7 @@ def test_planted_faults_are_detected(
     monkeypatch: pytest.MonkeyPatch, where: Any, name: str, planted: Callable[..., Any]
 ) -> None:
     monkeypatch.setattr(where, name, planted)
-    assert detected()
+    assert finds(ListenersRun, within=50)
 
 
 def test_the_command_says_how_many_crashes_there_were(capsys: pytest.CaptureFixture[str]) -> None:

@@ -3,11 +3,10 @@ import pytest
 from openmessaging.broker.receiving.key_order import InFlight, KeyOrder
 from openmessaging.simulation.seeds import run_seed
 from tests.simulation.order import OrderRun
+from tests.simulation.seeding import finds, seeds
 
-SEEDS = range(50)
 
-
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(50))
 def test_invariants_hold(seed):
     _, run, failure = run_seed(OrderRun, seed)
     assert failure is None, f"seed {seed}: {failure!r}; faults: {run.faults if run else 'at the first opening'}"
@@ -17,13 +16,9 @@ def test_a_seed_replays_exactly():
     assert run_seed(OrderRun, 7)[0] == run_seed(OrderRun, 7)[0] != run_seed(OrderRun, 8)[0]
 
 
-def detected():
-    return any(isinstance(run_seed(OrderRun, seed)[2], AssertionError) for seed in range(200))
-
-
 def test_uncoordinated_priority_partitions_are_detected(monkeypatch):
     monkeypatch.setattr(InFlight, "claim", lambda *_: True)
-    assert detected()
+    assert finds(OrderRun)
 
 
 def test_a_failed_message_that_lets_the_next_go_first_is_detected(monkeypatch):
@@ -38,4 +33,4 @@ def test_a_failed_message_that_lets_the_next_go_first_is_detected(monkeypatch):
         return returned(self, start, end, visible_ms)
 
     monkeypatch.setattr(KeyOrder, "returned", step_aside)
-    assert detected()
+    assert finds(OrderRun)

@@ -7,6 +7,7 @@ from openmessaging.simulation.seeds import run_seed
 from openmessaging.storage import index, recovery, snapshot
 from tests.simulation import rot
 from tests.simulation.broker import BrokerRun
+from tests.simulation.seeding import finds
 
 
 def plant_index_believed(patch: pytest.MonkeyPatch) -> None:
@@ -34,18 +35,18 @@ def plant_damage_not_told(patch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
-    "plant",
+    ("plant", "known"),
     [
-        plant_index_believed,
-        plant_snapshot_believed,
-        plant_batch_believed,
-        plant_damage_cut,
-        plant_damage_not_told,
+        (plant_index_believed, 2),
+        (plant_snapshot_believed, 3),
+        (plant_batch_believed, 5),
+        (plant_damage_cut, 5),
+        (plant_damage_not_told, 5),
     ],
 )
-def test_a_planted_bug_is_caught(plant, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_planted_bug_is_caught(plant, known, monkeypatch: pytest.MonkeyPatch) -> None:
     plant(monkeypatch)
-    assert any(run_seed(BrokerRun, seed)[2] is not None for seed in range(100))
+    assert finds(BrokerRun, known, counts=bool, within=100)
 
 
 def test_damage_is_met_and_survived(monkeypatch: pytest.MonkeyPatch) -> None:

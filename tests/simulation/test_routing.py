@@ -12,11 +12,10 @@ from openmessaging.routing import steps
 from openmessaging.runtime.route_functions import Memory
 from openmessaging.simulation.seeds import main, run_seed
 from tests.simulation.routing import RoutingRun
+from tests.simulation.seeding import finds, seeds
 
-SEEDS = range(30)
 
-
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(30))
 def test_invariants_hold(seed):
     _, run, failure = run_seed(RoutingRun, seed)
     assert failure is None, f"seed {seed}: {failure!r}; crashes: {run.crashes if run else 'at the first opening'}"
@@ -24,11 +23,6 @@ def test_invariants_hold(seed):
 
 def test_a_seed_replays_exactly():
     assert run_seed(RoutingRun, 7)[0] == run_seed(RoutingRun, 7)[0] != run_seed(RoutingRun, 8)[0]
-
-
-def detected():
-    """Whether a seed finds what was planted; of the rarest, one in twenty does."""
-    return any(isinstance(run_seed(RoutingRun, seed)[2], AssertionError) for seed in range(200))
 
 
 def in_two_steps(first, second):
@@ -54,11 +48,11 @@ def only_sends(entry):
     return Entry(entry.now_ms, (), entry.placed, entry.batches)
 
 
-@pytest.mark.parametrize("parts", [(only_sends, without_sends), (without_sends, only_sends)])
-def test_a_step_in_two_entries_is_detected(monkeypatch, parts):
+@pytest.mark.parametrize(("parts", "known"), [((only_sends, without_sends), 32), ((without_sends, only_sends), 0)])
+def test_a_step_in_two_entries_is_detected(monkeypatch, parts, known):
     """Sending before the cursor moves duplicates messages after a crash; the reverse order loses them."""
     monkeypatch.setattr(router.Router, "_step_locked", in_two_steps(*parts))
-    assert detected()
+    assert finds(RoutingRun, known)
 
 
 def test_a_target_that_is_left_out_is_detected(monkeypatch):
@@ -71,23 +65,23 @@ def test_a_target_that_is_left_out_is_detected(monkeypatch):
         return whole(self, piece)
 
     monkeypatch.setattr(Forwarding, "forward_whole", first_target_only)
-    assert detected()
+    assert finds(RoutingRun)
 
 
 def test_a_deduplicator_that_forgets_is_detected(monkeypatch):
     monkeypatch.setattr(StoredRoute, "remember", lambda self, seen: None)
-    assert detected()
+    assert finds(RoutingRun)
 
 
 def test_a_router_that_does_not_tell_what_it_saw_is_detected(monkeypatch):
     monkeypatch.setattr(Memory, "added", lambda self: [])
-    assert detected()
+    assert finds(RoutingRun)
 
 
 def test_a_snapshot_without_what_was_seen_is_detected(monkeypatch):
     whole = state.dump
     monkeypatch.setattr(state, "dump", lambda routes: [replace(each, seen=[]) for each in whole(routes)])
-    assert detected()
+    assert finds(RoutingRun)
 
 
 def test_a_commit_of_a_function_in_two_steps_is_detected(monkeypatch):
@@ -98,13 +92,13 @@ def test_a_commit_of_a_function_in_two_steps_is_detected(monkeypatch):
         return whole(self, (), settlements)
 
     monkeypatch.setattr(BlockingEmbeddedDriver, "commit", one_after_the_other)
-    assert detected()
+    assert finds(RoutingRun)
 
 
 def test_a_sample_that_is_drawn_is_detected(monkeypatch):
     drawn = iter(range(1 << 30))
     monkeypatch.setattr(steps, "hashed", lambda _: next(drawn) % 10 / 10)
-    assert detected()
+    assert finds(RoutingRun)
 
 
 def test_the_command_says_how_many_crashes_there_were(capsys):

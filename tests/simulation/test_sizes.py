@@ -6,8 +6,9 @@ import pytest
 
 from openmessaging.broker import draft, engine
 from openmessaging.drivers.embedded import threads
-from openmessaging.simulation.seeds import main, run_seed
+from openmessaging.simulation.seeds import main
 from tests.simulation import sizes
+from tests.simulation.seeding import finds
 from tests.simulation.sizes import SizesRun
 
 
@@ -28,17 +29,17 @@ def plant_the_rest_forgotten(patch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
-    "plant",
+    ("plant", "known"),
     [
-        plant_entries_without_a_bound,
-        plant_lists_in_one_batch,
-        plant_answers_of_any_size,
-        plant_the_rest_forgotten,
+        (plant_entries_without_a_bound, 5),
+        (plant_lists_in_one_batch, 0),
+        (plant_answers_of_any_size, 22),
+        (plant_the_rest_forgotten, 0),
     ],
 )
-def test_a_planted_bug_is_caught(plant, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_planted_bug_is_caught(plant, known, monkeypatch: pytest.MonkeyPatch) -> None:
     plant(monkeypatch)
-    assert any(run_seed(SizesRun, seed)[2] is not None for seed in range(60))
+    assert finds(SizesRun, known, counts=bool, within=60)
 
 
 def test_the_command(capsys: pytest.CaptureFixture[str]) -> None:

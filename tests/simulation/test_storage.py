@@ -1,4 +1,4 @@
-"""The production storage under a simulated disk: 50 seeds here, as many as wanted by `python -m`."""
+"""The production storage under a simulated disk."""
 
 import pytest
 
@@ -7,14 +7,14 @@ from openmessaging.simulation.seeds import main, run_seed
 from openmessaging.storage import recovery
 from openmessaging.storage.log import Log
 from tests.simulation import storage
+from tests.simulation.seeding import finds, seeds
 from tests.simulation.storage import StorageRun
 
 
-@pytest.mark.parametrize("first", range(0, 50, 10))
-def test_nothing_acknowledged_is_lost(first: int) -> None:
-    for seed in range(first, first + 10):
-        _, run, failure = run_seed(StorageRun, seed)
-        assert failure is None, f"seed {seed}: {failure}; faults: {run and run.faults}"
+@pytest.mark.parametrize("seed", seeds(50))
+def test_nothing_acknowledged_is_lost(seed: int) -> None:
+    _, run, failure = run_seed(StorageRun, seed)
+    assert failure is None, f"seed {seed}: {failure}; faults: {run and run.faults}"
 
 
 @pytest.mark.parametrize("seed", [3, 7])
@@ -67,18 +67,18 @@ def plant_forgotten_poison(patch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
-    "plant",
+    ("plant", "known"),
     [
-        plant_unsynced_flush,
-        plant_names_not_synced,
-        plant_tail_not_written_again,
-        plant_tail_always_cut,
-        plant_forgotten_poison,
+        (plant_unsynced_flush, 0),
+        (plant_names_not_synced, 0),
+        (plant_tail_not_written_again, 46),
+        (plant_tail_always_cut, 0),
+        (plant_forgotten_poison, 0),
     ],
 )
-def test_a_planted_bug_is_caught(plant, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_planted_bug_is_caught(plant, known, monkeypatch: pytest.MonkeyPatch) -> None:
     plant(monkeypatch)
-    assert any(run_seed(StorageRun, seed)[2] is not None for seed in range(200))
+    assert finds(StorageRun, known, counts=bool)
 
 
 def test_the_runner_reports_seed_faults_and_calls(

@@ -2,10 +2,11 @@ import pytest
 
 from openmessaging.broker.maintenance.compaction import Pass
 from openmessaging.simulation.seeds import main, run_seed
+from tests.simulation.seeding import seeds
 from tests.simulation.tables import TableRun
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", seeds(40))
 def test_invariants_hold(seed):
     _, run, failure = run_seed(TableRun, seed)
     assert failure is None, f"seed {seed}: {failure!r}; faults: {run.faults if run else 'at the first opening'}"

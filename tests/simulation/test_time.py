@@ -10,6 +10,7 @@ from openmessaging.simulation.clock import SimulatedClock
 from openmessaging.simulation.seeds import main, run_seed
 from openmessaging.storage import timer_index
 from openmessaging.storage.timer_index import TimerIndex
+from tests.simulation.seeding import finds, is_violation, seeds
 from tests.simulation.time import (
     DelayedMessage,
     DelayModel,
@@ -21,10 +22,8 @@ from tests.simulation.time import (
     TimeRun,
 )
 
-SEEDS = range(60)
 
-
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(60))
 def test_invariants_hold(seed):
     _, run, failure = run_seed(TimeRun, seed)
     assert failure is None, f"seed {seed}: {failure!r}; crashes: {run.crashes if run else 'at the first opening'}"
@@ -35,13 +34,8 @@ def test_a_seed_replays_exactly():
     assert timer_index.LIMIT > 1_000
 
 
-def complaints(seeds=30):
-    failures = [run_seed(TimeRun, seed)[2] for seed in range(seeds)]
-    return [str(failure) for failure in failures if isinstance(failure, AssertionError)]
-
-
-def detected(*words):
-    return any(word in text for text in complaints() for word in words)
+def detected(*words, known=0):
+    return finds(TimeRun, known, lambda failure: is_violation(failure) and any(x in str(failure) for x in words), 30)
 
 
 def test_firing_in_two_steps_is_detected(monkeypatch):

@@ -5,12 +5,11 @@ import pytest
 from openmessaging.broker.atomic.idempotent import Deduplication
 from openmessaging.broker.atomic.transactor import Transactor
 from openmessaging.simulation.seeds import main, run_seed
+from tests.simulation.seeding import finds, seeds
 from tests.simulation.transactions import Effects, TransactionRun
 
-SEEDS = range(50)
 
-
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(50))
 def test_invariants_hold(seed):
     _, run, failure = run_seed(TransactionRun, seed)
     assert failure is None, f"seed {seed}: {failure!r}; crashes: {run.crashes if run else 'at the first opening'}"
@@ -18,10 +17,6 @@ def test_invariants_hold(seed):
 
 def test_a_seed_replays_exactly():
     assert run_seed(TransactionRun, 7)[0] == run_seed(TransactionRun, 7)[0] != run_seed(TransactionRun, 8)[0]
-
-
-def detected():
-    return any(isinstance(run_seed(TransactionRun, seed)[2], AssertionError) for seed in range(200))
 
 
 def test_a_commit_in_two_steps_is_detected(monkeypatch):
@@ -37,7 +32,7 @@ def test_a_commit_in_two_steps_is_detected(monkeypatch):
         return placements
 
     monkeypatch.setattr(Transactor, "commit", in_two_steps)
-    assert detected()
+    assert finds(TransactionRun)
 
 
 def test_a_commit_queue_by_queue_is_detected(monkeypatch):
@@ -48,12 +43,12 @@ def test_a_commit_queue_by_queue_is_detected(monkeypatch):
         return placements + whole(self, batches[-1:], settled)
 
     monkeypatch.setattr(Transactor, "commit", one_by_one)
-    assert detected()
+    assert finds(TransactionRun)
 
 
 def test_a_store_that_forgets_what_it_stored_once_is_detected(monkeypatch):
     monkeypatch.setattr(Deduplication, "find", lambda self, queue, unique, count, oldest_ms: None)
-    assert detected()
+    assert finds(TransactionRun)
 
 
 def test_the_command_says_how_many_crashes_there_were(capsys):

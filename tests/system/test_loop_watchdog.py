@@ -9,6 +9,7 @@ import pytest
 
 from openmessaging.system import loop_watchdog
 from openmessaging.system.loop_watchdog import Beat, place_of
+from tests.waiting import PATIENCE
 
 
 def test_a_thread_stands_in_and_tells_once(caplog: pytest.LogCaptureFixture) -> None:
@@ -21,8 +22,7 @@ def test_a_thread_stands_in_and_tells_once(caplog: pytest.LogCaptureFixture) -> 
 
         beat = Beat(0.02, meanwhile)
         for _ in range(3):
-            assert called.acquire(timeout=10)
-        beat.beat()
+            assert called.acquire(timeout=PATIENCE)
         beat.stop()
 
     asyncio.run(main())
@@ -40,12 +40,13 @@ def test_a_loop_that_is_not_run_does_not_stand_still(caplog: pytest.LogCaptureFi
         return Beat(interval, lambda: called.append(None))
 
     stopped = asyncio.new_event_loop()
-    beat = stopped.run_until_complete(begin(0.01))
+    beat = stopped.run_until_complete(begin(PATIENCE))
+    beat.done -= 100 * PATIENCE  # long overdue
     loop_watchdog._watch._check(beat)
 
     async def another() -> None:
         other = Beat(0.02, looked.set)
-        assert looked.wait(10)
+        assert looked.wait(PATIENCE)
         other.stop()
 
     asyncio.run(another())

@@ -6,11 +6,12 @@ import pytest
 
 from openmessaging.system import threads
 from openmessaging.system.threads import in_thread
+from tests.waiting import PATIENCE, until
 
 
 async def test_as_many_run_at_once_as_are_called() -> None:
     together = threading.Barrier(60)
-    assert len(set(await asyncio.gather(*(in_thread(together.wait, 10) for _ in range(60))))) == 60
+    assert len(set(await asyncio.gather(*(in_thread(together.wait, PATIENCE) for _ in range(60))))) == 60
 
 
 async def test_what_comes_back() -> None:
@@ -29,20 +30,20 @@ async def test_a_cancelled_caller_goes_on() -> None:
 
     def work() -> None:
         begun.set()
-        end.wait(10)
+        end.wait(PATIENCE)
 
     task = asyncio.create_task(in_thread(work))
-    await in_thread(begun.wait, 10)
+    await in_thread(begun.wait, PATIENCE)
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
     end.set()
 
 
-async def test_threads_end_when_there_is_nothing_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
-    threads._idle.clear()  # those of other tests rest longer
-    monkeypatch.setattr(threads, "IDLE_TIMEOUT", 0.05)
-    thread = await in_thread(threading.current_thread)
-    await asyncio.to_thread(thread.join, 10)
-    assert not thread.is_alive()
-    assert await in_thread(threading.current_thread) is not thread
+async def test_threads_end_when_there_is_nothing_to_do() -> None:
+    ran: list[threading.Thread] = []
+    worker = threads._Worker(idle_timeout=0.05)
+    worker.jobs.put(lambda: ran.append(threading.current_thread()))
+    until(lambda: ran and not ran[0].is_alive())
+    assert worker not in threads._idle
+    assert await in_thread(threading.current_thread) is not ran[0]

@@ -82,6 +82,8 @@ class Maintenance:
         self._snapshot_index = snapshot_index
         first = next(runner.storage.entries(snapshot_index + 1), None)
         self._snapshot_position = runner.storage.max_position() if first is None else first.position
+        self.round_interval = ROUND
+        self.retry_pause = PAUSE
         self.snapshot_entries: int | None = None
         """Entries between snapshots, for stores that must open quickly; None: `SNAPSHOT_ENTRIES`."""
         self.signer: Signer | None = None
@@ -142,7 +144,7 @@ class Maintenance:
             self.disk_log.start()
         clock = self._runner.clock
         now = not_before = clock.monotonic()
-        next_round = now + ROUND
+        next_round = now + self.round_interval
         next_sync = now + (self._flush_interval or 0)
         while True:
             self._wake.clear()  # first, so that no later wake-up is lost
@@ -165,11 +167,11 @@ class Maintenance:
             self._runner.polled = self._runner.commit_at != _NEVER  # before the check above, or one is missed
             sync = self._flush_interval is not None and now >= next_sync
             if not self._try(full_round=now >= next_round, sync=sync):
-                not_before = now + PAUSE
+                not_before = now + self.retry_pause
             if self._flush_interval is not None and sync:
                 next_sync = now + self._flush_interval
             if now >= next_round:
-                next_round = now + ROUND
+                next_round = now + self.round_interval
 
     def _try(self, *, full_round: bool, sync: bool) -> bool:
         """Run one iteration, catching errors to keep the thread alive; return whether it succeeded."""
@@ -194,7 +196,7 @@ class Maintenance:
         runner = self._runner
         with runner.lock:
             times = [time for time in (runner.engine.next_deadline(), runner.alarm.next_ms()) if time is not None]
-        return (min(times) - runner.clock.now_ms()) / 1000 if times else ROUND
+        return (min(times) - runner.clock.now_ms()) / 1000 if times else self.round_interval
 
     def work(self, *, full_round: bool) -> None:
         """Run due work; a full round includes snapshots and reclaiming. Raises OMSRuntimeException 1501."""
@@ -237,7 +239,7 @@ class Maintenance:
         try:
             self._runner.commit_dirty()
         except OMSRuntimeException:  # no space for acknowledgements, for example: they are tried again
-            self._runner.commit_at = self._runner.clock.monotonic() + PAUSE
+            self._runner.commit_at = self._runner.clock.monotonic() + self.retry_pause
             raise
 
 

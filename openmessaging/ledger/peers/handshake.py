@@ -14,8 +14,6 @@ import msgspec
 from openmessaging.ledger.peers.frames import FrameReader, PeerError, encode_frame
 
 VERSIONS = (1,)
-TIMEOUT = 3.0
-"""Seconds for each step."""
 _MAX_FRAME_BYTES = 4096
 _OTHER_SECRET = "the secrets differ; give all nodes the same one"  # noqa: S105 - a message
 
@@ -29,6 +27,8 @@ class Identity(msgspec.Struct, frozen=True):
     secret: bytes = b""
     tls: tuple[SSLContext, SSLContext] | None = None
     """The contexts for accepting and for dialling."""
+    timeout: float = 3.0
+    """Seconds for each step of a handshake."""
 
     def __repr__(self) -> str:
         return f"<node {self.node} of {self.cluster}>"  # without the secret
@@ -73,24 +73,24 @@ def introduce(connection: socket.socket, own: Identity, receiver: str, channel: 
     """The dialling side. Raises OSError."""
     nonce = secrets.token_bytes(16)
     sent = _write(connection, Hello(VERSIONS, own.cluster, own.node, receiver, own.address, channel, nonce))
-    challenge, received = _read(connection, Challenge)
+    challenge, received = _read(connection, Challenge, own.timeout)
     if challenge.version not in VERSIONS:
         raise PeerError(f"it chose version {challenge.version}, which was not offered")
     _write(connection, Proof(_mac(own, b"dial", sent + received)))
-    proof, _ = _read(connection, Proof)
+    proof, _ = _read(connection, Proof, own.timeout)
     if not hmac.compare_digest(proof.mac, _mac(own, b"accept", sent + received)):
         raise PeerError(_OTHER_SECRET)
 
 
 def admit(connection: socket.socket, own: Identity) -> Hello:
     """The accepting side; returns who has dialled. Raises OSError."""
-    hello, received = _read(connection, Hello)
+    hello, received = _read(connection, Hello, own.timeout)
     common = set(hello.versions) & set(VERSIONS)
     if not common:
         versions = f"{list(hello.versions)} and {list(VERSIONS)}"
         _refuse(connection, f"the protocol versions {versions} have none in common; upgrade one release at a time")
     sent = _write(connection, Challenge(max(common), secrets.token_bytes(16)))
-    proof, _ = _read(connection, Proof)
+    proof, _ = _read(connection, Proof, own.timeout)
     if not hmac.compare_digest(proof.mac, _mac(own, b"dial", received + sent)):
         _refuse(connection, _OTHER_SECRET)
     if (hello.cluster, hello.receiver) != (own.cluster, own.node):
@@ -115,9 +115,9 @@ def _write(connection: socket.socket, step: msgspec.Struct) -> bytes:
     return payload
 
 
-def _read(connection: socket.socket, expected: type[Step]) -> tuple[Step, bytes]:
+def _read(connection: socket.socket, expected: type[Step], timeout: float) -> tuple[Step, bytes]:
     reader = FrameReader(_MAX_FRAME_BYTES)
-    deadline = time.monotonic() + TIMEOUT
+    deadline = time.monotonic() + timeout
     while not (payloads := reader.feed(connection.recv(reader.missing))):
         if time.monotonic() > deadline:
             raise TimeoutError("timed out")

@@ -81,7 +81,7 @@ class Listener:
         while not self._closed.is_set():
             try:
                 connection, _ = self._socket.accept()
-                connection.settimeout(handshake.TIMEOUT)
+                connection.settimeout(self._own.timeout)
                 if self._own.tls is not None:
                     connection = self._own.tls[0].wrap_socket(
                         connection, server_side=True, do_handshake_on_connect=False

@@ -115,7 +115,7 @@ class Outgoing:
     def _dial(self, own: handshake.Identity, peer: str, channel: int) -> socket.socket:
         host, port = split_address(self.address)
         connection = self._socket = socket.create_connection((host, port), _CONNECT_TIMEOUT)
-        connection.settimeout(handshake.TIMEOUT)
+        connection.settimeout(own.timeout)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if hasattr(socket, "TCP_USER_TIMEOUT"):
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(_STALL_TIMEOUT * 1000))

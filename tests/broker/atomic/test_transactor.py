@@ -10,7 +10,8 @@ from openmessaging.model.message import Record
 from openmessaging.model.spi import Durability, OutgoingBatch, Timing
 from openmessaging.model.timing import pack_times
 from openmessaging.simulation.clock import SimulatedClock
-from tests.broker.stores import QUEUE, CountingDisk, code_of, eventually, finish, in_thread, open_client, simulated
+from tests.broker.stores import QUEUE, CountingDisk, code_of, finish, in_thread, open_client, simulated
+from tests.waiting import PATIENCE, until
 
 OTHER = "default://invoices"
 
@@ -45,9 +46,9 @@ def test_commits_of_many_threads_share_syncs(tmp_path):
     threads = [
         in_thread(lambda: transactor.commit([OutgoingBatch(QUEUE, None, client.batch("x"))], ()))[0] for _ in range(5)
     ]
-    assert disk.arrived.wait(10)
+    assert disk.arrived.wait(PATIENCE)
     before = disk.syncs
-    eventually(lambda: client.runner.storage.max_index() >= 5)
+    until(lambda: client.runner.storage.max_index() >= 5)
     disk.gate.set()
     finish(*threads)
     assert disk.syncs <= before + 1

@@ -19,6 +19,7 @@ from openmessaging.model.message import Record
 from openmessaging.model.spi import OutgoingBatch
 from openmessaging.simulation.clock import SimulatedClock
 from openmessaging.system import SystemDisk
+from tests.waiting import PATIENCE
 
 QUEUE = "default://orders"
 
@@ -85,7 +86,7 @@ class SlowToRemove(SystemDisk):
     def remove(self, path: str) -> None:
         if path.endswith(".seg"):
             self.removing.set()
-            assert self.may.wait(20)
+            assert self.may.wait(PATIENCE)
         super().remove(path)
 
 
@@ -97,7 +98,7 @@ def test_others_send_while_segments_go_and_a_backup_begins_after(tmp_path: Path)
     driver.purge_queue(QUEUE)
     with ThreadPoolExecutor(2) as threads:
         maintenance = threads.submit(update_lease, store)
-        assert disk.removing.wait(20)
+        assert disk.removing.wait(PATIENCE)
         fill(store, 1)
         beginning = threads.submit(driver.begin_backup)
         disk.may.set()

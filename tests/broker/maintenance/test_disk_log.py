@@ -9,6 +9,7 @@ import pytest
 from openmessaging.broker.maintenance.disk_log import RECOVERED_AFTER, STALLED_AFTER, DiskLog
 from openmessaging.simulation.clock import SimulatedClock
 from tests.broker.stores import Client, CountingDisk, failure_of, open_client, simulated
+from tests.waiting import PATIENCE
 
 
 @pytest.fixture
@@ -40,7 +41,7 @@ def test_a_disk_that_stands_still(tmp_path, clock, caplog):
     disk.gate.clear()
     sender = threading.Thread(target=client.send, args=("b",))
     sender.start()
-    assert disk.arrived.wait(20)
+    assert disk.arrived.wait(PATIENCE)
     (line,) = looks(client, clock, caplog, 5 * STALLED_AFTER)
     assert line.startswith(f"WARNING the disk of {tmp_path} has not answered for 1 s")
     disk.gate.set()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
+import time
 
 import pytest
 
@@ -12,7 +13,8 @@ from openmessaging.broker.maintenance import maintenance
 from openmessaging.broker.store import StoreOptions, open_memory
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.simulation.clock import SimulatedClock
-from tests.broker.stores import QUEUE, Client, code_of, eventually, killed, open_client, simulated
+from tests.broker.stores import QUEUE, Client, code_of, killed, open_client, simulated
+from tests.waiting import PATIENCE, until
 
 
 @pytest.fixture
@@ -31,9 +33,9 @@ def test_acks_reach_the_log_soon_without_anybody_waiting(tmp_path, flush):
     client.ack(group, held)
     storage = client.runner.storage
     if flush == "never":
-        eventually(lambda: storage._written == storage.max_position() and not client.runner._acks)
+        until(lambda: storage._written == storage.max_position() and not client.runner._acks)
     else:
-        eventually(lambda: storage.durable_index() == storage.max_index() and not client.runner._acks)
+        until(lambda: storage.durable_index() == storage.max_index() and not client.runner._acks)
     client.close()
 
 
@@ -47,7 +49,7 @@ def test_acks_reach_the_disk_soon_also_after_the_death_of_a_worker(tmp_path):
     (held,) = client.fetch(group, 1)
     client.ack(group, held)
     storage = client.runner.storage
-    eventually(lambda: storage.durable_index() == storage.max_index() and not client.runner._acks)
+    until(lambda: storage.durable_index() == storage.max_index() and not client.runner._acks)
     client.close()
 
 
@@ -76,7 +78,7 @@ def test_interval_syncs_what_was_sent(tmp_path):
     for _ in range(3):
         client.send("a")
         index = client.runner.storage.max_index()
-        eventually(lambda index=index: client.runner.storage.durable_index() >= index)
+        until(lambda index=index: client.runner.storage.durable_index() >= index)
     client.close()
 
 
@@ -117,9 +119,10 @@ def test_syncs_of_the_interval_and_of_senders_never_overlap(tmp_path):
     client.close()
 
 
-def test_whoever_wakes_maintenance_all_the_time_holds_nothing_up(tmp_path, monkeypatch):
-    monkeypatch.setattr(maintenance, "ROUND", 60.0)
-    client = open_client(tmp_path, background=True)
+def test_whoever_wakes_maintenance_all_the_time_holds_nothing_up(tmp_path):
+    client = open_client(tmp_path)
+    client.store.maintenance.round_interval = 10 * PATIENCE
+    client.store.maintenance.start()
     over = threading.Event()
 
     def wake():
@@ -133,21 +136,24 @@ def test_whoever_wakes_maintenance_all_the_time_holds_nothing_up(tmp_path, monke
     client.ack(group, client.fetch(group)[0])
     storage = client.runner.storage
     try:
-        eventually(lambda: storage.durable_index() == storage.max_index() and not client.runner._acks)
+        until(lambda: storage.durable_index() == storage.max_index() and not client.runner._acks)
     finally:
         over.set()
         waking.join()
         client.close()
 
 
-def test_a_lease_expires_without_anybody_asking(client):
+def test_a_lease_expires_without_anybody_asking(tmp_path, clock):
+    client = open_client(tmp_path, clock=clock, background=True)
     client.send("a")
     group = client.join(invisible_time=0.02, initial=0)
     client.fetch(group)
     woken = threading.Event()
-    client.runner.receive(group, 1, 1 << 20, woken.set)
-    assert woken.wait(10)
+    assert client.runner.receive(group, 1, 1 << 20, woken.set) == []
+    clock.advance(0.03)
+    assert woken.wait(PATIENCE)
     assert client.fetch(group)[0].attempt == 2
+    client.close()
 
 
 def test_a_dead_letter_of_an_expired_lease_becomes_visible(client):
@@ -155,7 +161,7 @@ def test_a_dead_letter_of_an_expired_lease_becomes_visible(client):
     group = client.join(invisible_time=0.02, max_delivery=1)
     client.fetch(group)
     queue = f"{QUEUE}.g.dead-letter"
-    eventually(lambda: queue in client.runner.engine.queues and client.browse(queue) == ["a"])
+    until(lambda: queue in client.runner.engine.queues and client.browse(queue) == ["a"])
 
 
 def test_memory_shows_dead_letters_too():
@@ -164,7 +170,7 @@ def test_memory_shows_dead_letters_too():
     group = client.join(max_delivery=1)
     client.nack(group, client.fetch(group)[0])
     queue = f"{QUEUE}.g.dead-letter"
-    eventually(lambda: client.browse(queue) == ["a"])
+    until(lambda: client.browse(queue) == ["a"])
     client.close()
 
 
@@ -187,20 +193,22 @@ def test_a_snapshot_is_due_after_bytes_or_entries(tmp_path, monkeypatch, name, v
 
 
 def test_rounds_come_by_themselves(tmp_path, monkeypatch):
-    monkeypatch.setattr(maintenance, "ROUND", 0.01)
     monkeypatch.setattr(maintenance, "SNAPSHOT_ENTRIES", 3)
-    client = open_client(tmp_path, background=True)
+    client = open_client(tmp_path)
+    client.store.maintenance.round_interval = 0.01
+    client.store.maintenance.start()
     group = client.join()
     for _ in range(200):
         client.send(bytes(900))
     client.receive(group, 1000)
-    eventually(lambda: client.runner.storage.min_index() > 0)
+    until(lambda: client.runner.storage.min_index() > 0)
     client.close()
 
 
-def test_maintenance_lives_on_after_whatever_fails(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(maintenance, "PAUSE", 0.01)
-    client = open_client(tmp_path, background=True)
+def test_maintenance_lives_on_after_whatever_fails(tmp_path, clock, monkeypatch, caplog):
+    client = open_client(tmp_path, clock=clock)
+    client.store.maintenance.retry_pause = 0.01
+    client.store.maintenance.start()
     failed = threading.Event()
     prepare = client.runner.storage.prepare
 
@@ -212,19 +220,19 @@ def test_maintenance_lives_on_after_whatever_fails(tmp_path, monkeypatch, caplog
     client.send("a")
     group = client.join(invisible_time=0.02, initial=0)
     client.fetch(group)
-    assert failed.wait(10)
-    eventually(lambda: "nobody thought of" in caplog.text)
+    assert failed.wait(PATIENCE)
+    until(lambda: "nobody thought of" in caplog.text)
     monkeypatch.setattr(client.runner.storage, "prepare", prepare)
-    client.fetch(group)
     woken = threading.Event()
-    client.runner.receive(group, 1, 1 << 20, woken.set)
-    assert woken.wait(10)
+    assert client.runner.receive(group, 1, 1 << 20, woken.set) == []
+    clock.advance(0.03)
+    assert woken.wait(PATIENCE)
     client.close()
 
 
 def test_a_failing_maintenance_does_not_spin(tmp_path, monkeypatch):
     disk = simulated()
-    client = open_client("/store", disk=disk, background=True)
+    client = open_client("/store", disk=disk)
     tries = []
     client.send("a")
     group = client.join(invisible_time=0.01, max_delivery=1)
@@ -240,9 +248,10 @@ def test_a_failing_maintenance_does_not_spin(tmp_path, monkeypatch):
     client.fetch(group)
     disk.fail_sync_in = 1
     assert code_of(client.send, "b") == 1501
-    before = len(tries)
-    threading.Event().wait(0.3)  # how often it tries in this time is what is tested
-    assert len(tries) - before <= 8
+    began = time.monotonic()
+    client.store.maintenance.start()
+    until(lambda: len(tries) >= 4)
+    assert time.monotonic() - began >= 2.9 * maintenance.PAUSE
     assert code_of(client.close) == 1501
 
 

@@ -8,6 +8,7 @@ from openmessaging.broker.maintenance.statistics import QueueTotals, StoredBytes
 from openmessaging.drivers.embedded import driver as embedded
 from openmessaging.model.access_point import parse
 from tests.broker.harness import QUEUE, Broker
+from tests.waiting import PATIENCE
 
 ORDERS = "default://orders"
 
@@ -30,7 +31,7 @@ def test_it_counts_what_is_needed_and_goes_on_from_there() -> None:
         assert counted.of(lambda _: True) == of(ORDERS) + of("default://other")
         with access_point.create_pull_consumer("orders", group="kitchen") as consumer:
             for _ in range(4):
-                message = consumer.receive(timeout=5)
+                message = consumer.receive(timeout=PATIENCE)
                 assert message is not None
                 message.ack()
             consumer.flush()

@@ -1,15 +1,21 @@
 import threading
 
+import pytest
+
 from tests.broker.stores import open_client
+from tests.waiting import PATIENCE
 
 THREAD = "openmessaging-writeback"
 
 
-def threads() -> list[threading.Thread]:
-    return [thread for thread in threading.enumerate() if thread.name == THREAD]
+@pytest.fixture
+def threads():
+    """Lists the threads of that name which this test has started."""
+    others = set(threading.enumerate())
+    return lambda: [thread for thread in set(threading.enumerate()) - others if thread.name == THREAD]
 
 
-def test_what_was_written_goes_to_the_disk_beside_the_senders(tmp_path, monkeypatch):
+def test_what_was_written_goes_to_the_disk_beside_the_senders(tmp_path, monkeypatch, threads):
     monkeypatch.setattr("openmessaging.storage.log.WRITE_BACK_BYTES", 1000)
     client = open_client(tmp_path, background=True, flush="never")
     storage = client.runner.storage
@@ -25,13 +31,13 @@ def test_what_was_written_goes_to_the_disk_beside_the_senders(tmp_path, monkeypa
     before = threads()
     for _ in range(2):
         client.send(bytes(1000))
-        assert written.acquire(timeout=10)
+        assert written.acquire(timeout=PATIENCE)
     assert (before, len(threads())) == ([], 1), "there is a thread once there is something to do"
     client.close()
     assert threads() == []
 
 
-def test_a_store_that_syncs_by_itself_has_no_such_thread(tmp_path, monkeypatch):
+def test_a_store_that_syncs_by_itself_has_no_such_thread(tmp_path, monkeypatch, threads):
     monkeypatch.setattr("openmessaging.storage.log.WRITE_BACK_BYTES", 1000)
     client = open_client(tmp_path, background=True)
     for _ in range(3):
@@ -54,5 +60,5 @@ def test_the_next_segment_is_made_ready_as_soon_as_one_was_taken(tmp_path, monke
     monkeypatch.setattr(storage, "prepare", counted)
     while len(storage.segments()) == 1:
         client.send(bytes(1 << 20))
-    assert prepared.acquire(timeout=10)
+    assert prepared.acquire(timeout=PATIENCE)
     client.close()

@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from openmessaging.broker import committer
 from openmessaging.broker.receiving import direct
 from openmessaging.broker.receiving.direct import WaitingFetch
 from openmessaging.model.errors import OMSRuntimeException
@@ -32,11 +31,6 @@ class Waiter:
 
     def _wake(self):
         self.woken += 1
-
-
-@pytest.fixture(autouse=True)
-def any_disk_is_fast(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(committer, "SLOW_SYNC", float("inf"))
 
 
 @pytest.fixture
@@ -158,7 +152,7 @@ def test_who_waits_elsewhere_or_no_more_is_given_nothing(tmp_path, loop):
 
 def test_a_log_that_fails_gives_nothing_away(loop):
     disk = simulated()
-    client = open_client("/store", disk=disk)
+    client = open_client("/store", disk=disk, clock=SimulatedClock())
     group = client.join()
     client.send("before")
     assert client.receive(group) == ["before"]

@@ -19,6 +19,7 @@ from openmessaging.model.spi import Backoff, Delivery, GroupConfig, OutgoingBatc
 from openmessaging.runtime.lease import ALL
 from openmessaging.simulation.clock import SimulatedClock
 from openmessaging.simulation.disk import SimulatedDisk
+from tests.waiting import PATIENCE
 
 QUEUE = "default://q"
 SPEC = SubscriptionSpec(QUEUE, "g", GroupConfig(backoff=Backoff(max_delivery=3)))
@@ -209,8 +210,8 @@ def test_a_message_that_kills_its_process_takes_no_other_with_it(tmp_path) -> No
     assert worker.stdout.split() == ["good", "poison"]
     with blocking.connect(url) as access_point:
         with access_point.create_pull_consumer("q.g.dead-letter", group="look") as consumer:
-            assert [message.data for message in consumer.batch_receive(timeout=10)] == [b"poison"]
+            assert [message.data for message in consumer.batch_receive(timeout=PATIENCE)] == [b"poison"]
         with access_point.create_pull_consumer("q", group="g") as consumer:
-            counts = {message.data: message.delivery_count for message in consumer.batch_receive(timeout=10)}
+            counts = {message.data: message.delivery_count for message in consumer.batch_receive(timeout=PATIENCE)}
     counts.pop(b"good", None)  # its acknowledgement may not have been written
     assert counts == {b"behind": 1}

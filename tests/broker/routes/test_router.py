@@ -12,7 +12,8 @@ from openmessaging.model.errors import error
 from openmessaging.model.routing import Deduplicate
 from openmessaging.simulation.clock import SimulatedClock
 from tests.broker.routes.harness import ORDERS, add, full, info, route, texts, work
-from tests.broker.stores import Client, eventually, open_client
+from tests.broker.stores import Client, open_client
+from tests.waiting import PATIENCE, until
 
 
 @pytest.mark.parametrize("flush", ["always", "interval", "never"])
@@ -37,7 +38,7 @@ def test_messages_run_through_a_chain_by_themselves(tmp_path, flush) -> None:
     receiver.start()
     for number in range(20):
         client.send(str(number))
-    receiver.join(10)
+    receiver.join(PATIENCE)
     assert len(got) == 20
     assert texts(client, "end") == [str(number) for number in range(20)]
     client.close()
@@ -49,7 +50,7 @@ def test_routes_go_on_after_a_restart_without_anybody_sending(tmp_path) -> None:
     client.send("a")
     client.close()
     client = open_client(tmp_path, background=True)
-    eventually(lambda: texts(client, "out") == ["a"])
+    until(lambda: texts(client, "out") == ["a"])
     client.close()
 
 
@@ -57,11 +58,11 @@ def test_a_route_is_added_and_removed_while_the_store_runs(tmp_path) -> None:
     client = open_client(tmp_path, background=True)
     client.send("a")
     add(client, route("r", "orders", "out"))
-    eventually(lambda: texts(client, "out") == ["a"])
+    until(lambda: texts(client, "out") == ["a"])
     client.admin.delete_route(full("r"))
     client.send("b")
     add(client, route("s", "orders", "other"))
-    eventually(lambda: texts(client, "other") == ["a", "b"])
+    until(lambda: texts(client, "other") == ["a", "b"])
     assert texts(client, "out") == ["a"]
     client.close()
 

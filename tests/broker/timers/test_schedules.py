@@ -18,6 +18,7 @@ from openmessaging.model.message import Record
 from openmessaging.model.schedule import ScheduleInfo, ScheduleSpec
 from openmessaging.simulation.clock import SimulatedClock
 from tests.broker.stores import QUEUE, Client, code_of, failure_of, open_client, records
+from tests.waiting import PATIENCE
 
 HOUR = 3_600
 
@@ -293,7 +294,7 @@ def test_maintenance_fires_by_itself(tmp_path: Path) -> None:
     while len(found) < 3:
         arrived = threading.Event()
         if not client.runner.receive(group, 1, 1 << 20, arrived.set):
-            assert arrived.wait(10), "maintenance does not wake for a schedule"
+            assert arrived.wait(PATIENCE), "maintenance does not wake for a schedule"
             continue
         found.append("x")
     client.close()

@@ -11,6 +11,7 @@ from openmessaging.ledger.dledger.format import HEADER, MAX_ENTRY_BYTES, Layout
 from openmessaging.storage.interface import EntryKind
 from openmessaging.storage.log import Log
 from openmessaging.system import SystemDisk
+from openmessaging.testing.servers import Missing
 from openmessaging.testing.servers.java import QUICK_START, JavaServer
 from tests.ledger.dledger import samples
 from tests.ledger.dledger.samples import converted, digest, files, findings
@@ -18,7 +19,7 @@ from tests.ledger.dledger.samples import converted, digest, files, findings
 pytestmark = [
     pytest.mark.soak,
     pytest.mark.timeout(1800),
-    pytest.mark.skipif(not (shutil.which("javac") and shutil.which("mvn")), reason="needs a JDK and Maven"),
+    pytest.mark.system("dledger"),
 ]
 LARGEST = MAX_ENTRY_BYTES - HEADER.size
 OPENS = [f"--add-opens=java.base/{name}=ALL-UNNAMED" for name in ("java.nio", "sun.nio.ch", "jdk.internal.ref")]
@@ -32,6 +33,8 @@ def upstream(version: str, directory: Path, sizes: tuple[int, int], commands: st
         name = "dledger"
         artifacts = (f"io.openmessaging.storage:dledger:{version}",)
 
+    if not (shutil.which("javac") and shutil.which("mvn")):
+        raise Missing("needs a JDK and Maven")
     program = Path(__file__).with_name("Upstream.java")
     command = ["java", *QUICK_START, *OPENS, "-cp", *Jars.class_path(), *map(str, (program, directory.parent, *sizes))]
     done = subprocess.run(command, input=commands, capture_output=True, text=True, check=False)

@@ -10,7 +10,7 @@ import pytest
 from openmessaging.ledger.peers import handshake
 from openmessaging.ledger.peers.frames import PeerError, encode_frame
 
-OWN = handshake.Identity("orders", "a", "a:1", b"secret")
+OWN = handshake.Identity("orders", "a", "a:1", b"secret", timeout=300)
 HELLO = {"type": "hello", "cluster": "orders", "sender": "b", "receiver": "a", "address": "b:1", "channel": 0}
 
 
@@ -35,8 +35,7 @@ class Peer:
 
 
 @pytest.fixture
-def peer(monkeypatch: pytest.MonkeyPatch) -> Iterator[Peer]:
-    monkeypatch.setattr(handshake, "TIMEOUT", 300)
+def peer() -> Iterator[Peer]:
     ours, theirs = socket.socketpair()
     with theirs, ThreadPoolExecutor(1) as pool, ours:
         yield Peer(ours, theirs, pool)

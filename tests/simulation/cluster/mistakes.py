@@ -48,9 +48,9 @@ class Mistake(NamedTuple):
         right = getattr(self.owner, self.function)
         return patch.object(self.owner, self.function, lambda *given, **named: self.wrong(right, *given, **named))
 
-    def find(self, seeds: int = MAX_SEEDS) -> tuple[int, BaseException] | None:
-        """The first seed that finds it, and the failure."""
-        for seed in range(seeds):
+    def find(self, seeds: int = MAX_SEEDS, known: int = 0) -> tuple[int, BaseException] | None:
+        """The first seed that finds it, and the failure. A `known` one is tried before the others."""
+        for seed in sorted(range(seeds), key=known.__ne__):
             with self.planted():
                 failure = run_seed(LEVELS[self.level], seed)[2]
             if failure is not None and run_seed(LEVELS[self.level], seed)[2] is None:

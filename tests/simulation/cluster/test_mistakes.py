@@ -1,33 +1,39 @@
-"""Planted mistakes are found, and a failing seed is explained. Seeds are searched for, since any change shifts them."""
+"""Planted mistakes are found, and a failing seed is explained."""
 
 import re
 
 import pytest
 
+from openmessaging.simulation.seeds import quiet
 from tests.simulation.cluster import mistakes
 from tests.simulation.cluster.__main__ import main
 from tests.simulation.cluster.mistakes import MISTAKES
 from tests.simulation.cluster.shrink import shrink
 
-SAMPLE = [
-    "follower acknowledges before its sync",
-    "stale read: leadership not confirmed",
-    "DLedger issue 52",
-    "DLedger issue 85",
-    "DLedger issue 316",
-    "DLedger issue 331",
-    "no pre-vote",
-    "vote not synced",
-    "append confirmed by a deposed leader",
-    "deposed leader keeps its state",
-    "timers lost at a fail-over",
-]
-"""Mistakes that many seeds find."""
+SAMPLE = {
+    "follower acknowledges before its sync": 1,
+    "stale read: leadership not confirmed": 9,
+    "node's term taken for its log's (DLedger issue 52)": 58,
+    "preferred candidate never follows (DLedger issue 85)": 36,
+    "commit beyond the log's end (DLedger issue 316)": 0,
+    "repeated entries refused (DLedger issue 331)": 0,
+    "no pre-vote": 0,
+    "vote not synced": 1,
+    "append confirmed by a deposed leader": 3,
+    "deposed leader keeps its state": 6,
+    "timers lost at a fail-over": 4,
+}
+"""Mistakes that many seeds find, each with one of those. Others are searched if a change has shifted it."""
 
 
 @pytest.mark.parametrize("name", SAMPLE)
-def test_a_sample_is_found(name, capsys):
-    assert mistakes.main([name]) == 0
+def test_a_sample_is_found(name):
+    with quiet():
+        assert MISTAKES[name].find(known=SAMPLE[name])
+
+
+def test_the_command_counts_what_was_found(capsys):
+    assert mistakes.main(["no pre-vote"]) == 0
     assert "1 of 1 found" in capsys.readouterr().out
 
 

@@ -15,6 +15,7 @@ from tests.simulation.cluster.availability import SCENARIOS, AvailabilityRun
 from tests.simulation.cluster.faults import KINDS, Fault
 from tests.simulation.cluster.levels import LEVELS
 from tests.simulation.cluster.log import LogRun
+from tests.simulation.seeding import QUICK_SEEDS
 
 EVERY_LEVEL = ["a node truncates its log", "a node installs a snapshot", "a node changes the members"]
 REGISTER = ["calls answered: cas", "calls with an unknown outcome", "calls while two nodes lead"]
@@ -24,6 +25,15 @@ BROKER = [
 ]  # fmt: skip
 
 
+@pytest.mark.parametrize("seed", range(QUICK_SEEDS))
+@pytest.mark.parametrize("level", LEVELS)
+def test_invariants_hold(level, seed):
+    with quiet():
+        failure = run_seed(LEVELS[level], seed)[2]
+    assert failure is None, f"python -m tests.simulation.cluster --level {level} --seed {seed}"
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("level", "seeds", "wanted"), [("core", 80, REGISTER), ("log", 30, REGISTER), ("broker", 24, BROKER)]
 )
