@@ -9,6 +9,8 @@ from openmessaging.model.batch import OWN_IDS, encode, encode_shared
 from openmessaging.model.message import Record
 from openmessaging.storage.inspect import DumpEntry
 from openmessaging.storage.segment.format import ENTRY_HEADER_BYTES, REPLICATED_FORMAT
+from openmessaging.storage.log import Log
+from openmessaging.system import SystemDisk
 from tests.cli.conftest import Oms
 
 
@@ -221,3 +223,17 @@ def test_what_cannot_be_read_says_why() -> None:
     shown = describe(DumpEntry("log/0.seg", 64, 3, 40, 0, b"nonsense"), {})
     assert shown.problem is not None
     assert shown.operations == shown.messages == []
+
+
+def test_repair_still_answers_to_its_first_name(whole: Oms) -> None:
+    assert whole.json("store", "mend", str(whole.directory)) == {"left_out": [], "damaged": []}
+    assert "mend" not in whole("store", "--help").stdout
+
+
+def test_verify_and_repair_report_an_entry_that_cannot_be_replayed(whole: Oms) -> None:
+    log = Log.open(SystemDisk(), str(whole.directory), zero_fill=False)
+    log.append(log_entry.encode(log_entry.Entry(0, [log_entry.Lease(1, 404, 1, 0, 1, 1, 0)]))[0])
+    log.flush()
+    log.close()
+    for command in ("verify", "repair"):
+        assert "cannot be applied" in whole("store", command, str(whole.directory), code=1).stdout

@@ -11,7 +11,7 @@ import hashlib
 from openmessaging.broker import snapshot
 from openmessaging.broker.runner import Runner
 from openmessaging.model.backup import STATE, BackupPlan, BackupSegment
-from openmessaging.model.errors import OMSUnsupportException, error
+from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, error
 from openmessaging.storage.backup import users_in
 from openmessaging.storage.log import Log
 from openmessaging.storage.segment.format import SEGMENT_HEADER_BYTES
@@ -37,7 +37,11 @@ class BackupAdmin:
             state = runner.engine.snapshot()
             segments = storage.segments()
             number = runner.backup_pins.begin(state, runner.clock.monotonic())
-        snapshot.check(state)
+        try:
+            snapshot.check(state)
+        except OMSRuntimeException:
+            self.end_backup(number)
+            raise
         runner.flush()
         runner.confirm()
         return BackupPlan(
