@@ -1,6 +1,8 @@
 """The proxy passes, cuts, holds back, refuses."""
 
 import asyncio
+import socket
+from contextlib import asynccontextmanager, closing
 
 import pytest
 
@@ -24,8 +26,8 @@ async def _work() -> None:
     writer.write(b"held")
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(reader.readexactly(4), 0.2)
-    proxy.flow()
     assert proxy.cut() == 1
+    proxy.flow()
     with pytest.raises((ConnectionResetError, asyncio.IncompleteReadError)):
         await asyncio.wait_for(reader.readexactly(4), 30)
 
@@ -74,3 +76,52 @@ async def test_delayed_blocks_keep_their_order_and_a_lost_one_breaks_the_connect
     writer.close()
     await proxy.close()
     server.close()
+
+
+@asynccontextmanager
+async def echoing(**options):
+    with closing(await asyncio.start_server(_echo, "127.0.0.1", 0)) as server:
+        async with Proxy(*server.sockets[0].getsockname()[:2], **options) as proxy:
+            yield proxy
+
+
+async def answer_to(proxy: Proxy, request: bytes) -> bytes:
+    """What comes back until the connection ends."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", proxy.port)
+    with closing(writer):
+        writer.write(request)
+        return await reader.read()
+
+
+async def test_a_connection_is_cut_after_its_bytes() -> None:
+    async with echoing() as proxy:
+        proxy.byte_limit = lambda: 13
+        assert await answer_to(proxy, b"0123456789") == b"012"
+        assert proxy.cut_at_limit == 1
+
+
+@pytest.mark.parametrize("direction", ["drops_requests", "drops_responses"])
+async def test_one_direction_is_dropped(direction: str) -> None:
+    async with echoing() as proxy:
+        setattr(proxy, direction, True)
+        proxy.byte_limit = lambda: 4 if direction == "drops_requests" else 8
+        assert await answer_to(proxy, b"lost") == b""
+
+
+async def test_websockets_are_refused() -> None:
+    async with echoing(websockets=False) as proxy:
+        assert (await answer_to(proxy, b"GET / HTTP/1.1\r\nUpgrade: websocket\r\n\r\n")).startswith(b"HTTP/1.1 403")
+        assert proxy.websockets_refused == 1
+
+
+def test_in_a_thread_of_its_own_it_passes_all_that_a_server_sent_before_it_closed() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server, Proxy(*server.getsockname()) as proxy:
+        with socket.create_connection(("127.0.0.1", proxy.port)) as client, client.makefile("rb") as received:
+            with server.accept()[0] as connection:
+                connection.sendall(bytes(50_000))
+            assert len(received.read()) == 50_000
+        with socket.create_connection(("127.0.0.1", proxy.port)) as client, server.accept()[0] as connection:
+            client.sendall(b"x")
+            assert connection.recv(1) == b"x"
+            assert proxy.cut() == 1
+            assert client.recv(1) == b""

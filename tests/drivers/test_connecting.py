@@ -8,7 +8,7 @@ import socket
 import pytest
 
 import openmessaging as oms
-from openmessaging.drivers.connecting import reconnect
+from openmessaging.drivers.connecting import default_partitions, reconnect
 from openmessaging.model.errors import OMSTimeOutException, error
 from tests.drivers.clock import hurried
 
@@ -48,3 +48,20 @@ def test_no_submodule_replaces_the_entry_point(system: str) -> None:
     for module in pkgutil.iter_modules(package.__path__):
         pytest.importorskip(f"{package.__name__}.{module.name}")
     assert callable(package.driver.open)
+
+
+@pytest.mark.parametrize(
+    ("attributes", "partitions"),
+    [({}, 1), ({"partitions": 3}, 3), ({"partitions": "3"}, 3), ({"partitions": 3, "auto_create": False}, None)],
+)
+def test_partitions_of_queues_that_are_created_on_first_use(attributes: dict, partitions: int | None) -> None:
+    assert default_partitions(attributes) == partitions
+
+
+@pytest.mark.parametrize("wrong", [-1, "many"])
+@pytest.mark.parametrize("system", ["kafka", "pulsar", "redis"])
+async def test_a_wrong_number_of_partitions_is_refused(system: str, wrong: object, unused_port: int) -> None:
+    pytest.importorskip("confluent_kafka" if system == "kafka" else system)
+    with pytest.raises(oms.OMSRuntimeException) as caught:
+        await oms.connect(f"oms:{system}://127.0.0.1:{unused_port}/r", {"partitions": wrong}).startup()
+    assert (caught.value.code, caught.value.field) == (1418, "partitions")

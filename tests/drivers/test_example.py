@@ -9,6 +9,7 @@ import pytest
 import openmessaging as oms
 import openmessaging.blocking as blocking
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
+from tests.released import RELEASES, ROOT, released, run
 
 URL = "oms:sqlite://localhost/shop"
 ATTRIBUTES = {"DRIVER_IMPL": "examples.sqlite_driver:driver"}
@@ -102,3 +103,14 @@ def test_what_it_cannot_do_is_refused(shop: blocking.AccessPoint) -> None:
         shop.create_pull_consumer("q", group="g", order="key").startup()
     with pytest.raises(OMSUnsupportException, match="peek"):
         shop.resource_manager().peek("q", "g")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_driver_of_a_release_still_works(release: str, tmp_path: Path) -> None:
+    example = released(release) / "examples" / "sqlite_driver.py"
+    patient = example.read_text().replace("timeout=0.5", "timeout=3").replace("timeout=1)", "timeout=30)")
+    (tmp_path / example.name).write_text(patient)
+    program = "import sys; sys.path.append('.'); import sqlite_driver; sqlite_driver.main()"
+    printed = run(ROOT, "-c", program, directory=tmp_path)
+    assert printed.splitlines()[-2:] == ["job 1, offset 1, delivery 2", "job 1 failed: no paper"]

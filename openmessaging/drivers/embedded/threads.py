@@ -45,7 +45,7 @@ class _Send(TimedCall):
 
     def __init__(self, runner: Runner) -> None:
         self._send = runner.send
-        self.now = runner.send_fast
+        self.now = runner.send_fast  # type: ignore[method-assign, assignment] # no call in between: it is the hot path
 
     def __call__(self, batches: Sequence[OutgoingBatch]) -> list[Placement]:
         return self._send(batches)
