@@ -285,8 +285,8 @@ def _never(*_: object) -> None:
 
 
 def compact(path: str) -> None:
-    """Maintenance as it comes by itself in time, for a table this small: older messages of a key go."""
-    store = open_store(path, StoreOptions(**OPTIONS), background=False)
+    """Upkeep as it comes by itself in time, for a table this small: older messages of a key go."""
+    store = open_store(path, StoreOptions(**OPTIONS), upkeep=False)
     store.maintenance.compactor.min_dirty = 1
     for _ in range(8):
         store.maintenance.work(full_round=True)

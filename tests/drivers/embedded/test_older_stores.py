@@ -1,6 +1,6 @@
 """Stores that older versions wrote are opened as they are: all is read, handed out, acknowledged, and stays so.
 
-`tests/data/stores/README.md` says how each was made; `expected.json` in it, what it holds. The first release writes its
+`tests/data/stores/README.md` says how each was made; `expected.json` in it, what it holds. The releases write their
 own, here and now.
 """
 
@@ -28,11 +28,11 @@ from openmessaging.storage.inspect import verify
 from openmessaging.storage.restore import restore_backup
 from openmessaging.system import SystemDisk
 from openmessaging.system.clock import SystemClock
-from tests.released import released, run
+from tests.released import RELEASES, released, run
+from tests.waiting import PATIENCE
 
 FOLDER = Path(__file__).parents[2] / "data" / "stores"
-STORES = [*sorted(FOLDER.glob("*.tar.xz")), None]
-"""Archives; None for what the first release writes."""
+ARCHIVES = sorted(FOLDER.glob("*.tar.xz"))
 CLOSED = Backoff(initial=0.0, maximum=0.0, max_delivery=100)
 
 
@@ -80,29 +80,37 @@ class Old:
             lent.close()
 
 
-@pytest.fixture(scope="module")
-def written_by_the_release(tmp_path_factory: pytest.TempPathFactory) -> Path:
+@pytest.fixture(
+    scope="module",
+    params=[
+        *(pytest.param(path, id=path.name.removesuffix(".tar.xz")) for path in ARCHIVES),
+        *(pytest.param(commit, marks=pytest.mark.slow) for commit in RELEASES),
+    ],
+)
+def archive(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    if request.param in ARCHIVES:
+        return request.param
     directory = tmp_path_factory.mktemp("released")
-    run(released(), str(FOLDER / "write.py"), str(directory / "made"))
+    run(released(request.param), str(FOLDER / "write.py"), str(directory / "made"))
     with tarfile.open(directory / "released.tar", "w") as tar:
         tar.add(directory / "made", ".")
     return directory / "released.tar"
 
 
-@pytest.fixture(params=STORES, ids=lambda path: path.name.removesuffix(".tar.xz") if path else "released")
-def old(request: pytest.FixtureRequest, tmp_path: Path) -> Old:
-    return Old(request.param or request.getfixturevalue("written_by_the_release"), tmp_path)
+@pytest.fixture
+def old(archive: Path, tmp_path: Path) -> Old:
+    return Old(archive, tmp_path)
 
 
 def bodies(messages: Any) -> list[str]:
     return [message.data.decode() for message in messages]
 
 
-def drained(access_point: Any, queue: str, group: str, ack: bool = True, **settings: Any) -> list[Any]:
-    """All that a group is handed out, acknowledged."""
+def drained(access_point: Any, queue: str, group: str, count: int, **settings: Any) -> list[Any]:
+    """All that a group is handed out, acknowledged. It waits long for the first `count`, and briefly for more."""
     found = []
     with access_point.create_pull_consumer(queue, group=group, **settings) as consumer:
-        while messages := consumer.batch_receive(timeout=0.1):
+        while messages := consumer.batch_receive(timeout=PATIENCE if len(found) < count else 0.1):
             found += messages
             for message in messages:
                 message.ack()
@@ -111,7 +119,7 @@ def drained(access_point: Any, queue: str, group: str, ack: bool = True, **setti
 
 
 def test_there_are_stores_of_every_age() -> None:
-    assert len(STORES) >= 6
+    assert len(ARCHIVES) >= 6
 
 
 def test_nothing_in_it_is_damaged(old: Old) -> None:
@@ -143,7 +151,7 @@ def test_every_group_gets_what_it_has_not_settled_and_that_stays_so(old: Old) ->
         for name, wanted in old.expected.groups.items():
             queue, group = name.split(" ")
             order = "key" if group == "ordered" else "none"
-            found = drained(access_point, queue, group, order=order, backoff=CLOSED)
+            found = drained(access_point, queue, group, len(wanted), order=order, backoff=CLOSED)
             assert Counter(bodies(found)) == Counter(wanted), name
             again = [message.data.decode() for message in found if message.extension_header.delivery_count > 1]
             assert sorted(again) == old.expected.redelivered.get(name, []), name
@@ -153,7 +161,7 @@ def test_every_group_gets_what_it_has_not_settled_and_that_stays_so(old: Old) ->
     with old.open() as access_point:
         for name in old.expected.groups:
             queue, group = name.split(" ")
-            assert drained(access_point, queue, group, order="key" if group == "ordered" else "none") == [], name
+            assert drained(access_point, queue, group, 0, order="key" if group == "ordered" else "none") == [], name
         info = access_point.resource_manager().describe_group("work", "crew")
         assert (info.lag, info.retrying, info.config.backoff.max_delivery) == (1, 1, 2)  # due in half a year
 
@@ -164,10 +172,10 @@ def test_it_takes_new_messages_and_dead_letters_go_back(old: Old) -> None:
         results = [producer.send(producer.create_message("work", b"new %d" % number)) for number in range(2)]
         assert [result.offset for result in results] == [20, 21]
         assert manager.redrive("work", "crew", where="\"dead-letter.reason\" = 'second'").redriven == 2
-        found = bodies(drained(access_point, "work", "crew"))
+        found = bodies(drained(access_point, "work", "crew", len(old.expected.groups["work crew"]) + 4))
         assert {"new 0", "new 1", "job 8", "job 9"} <= set(found)
         manager.seek_group("moved", "seeker", "earliest")
-        assert bodies(drained(access_point, "moved", "seeker")) == ["0", "1", "2", "3", "4"]
+        assert bodies(drained(access_point, "moved", "seeker", 5)) == ["0", "1", "2", "3", "4"]
     assert verify(str(old.path)).whole
 
 
@@ -189,7 +197,7 @@ def test_prepared_messages_are_decided(old: Old) -> None:
             transaction_check=TransactionCheck(first=0.0, interval=0.01),
         ) as producer:
             producer.prepare(producer.create_message("prepared", b"new"))
-            assert sorted(bodies(drained(access_point, "prepared", "reader"))) == ["committed", "new", "open"]
+            assert sorted(bodies(drained(access_point, "prepared", "reader", 3))) == ["committed", "new", "open"]
         assert asked == [b"new"]
 
 
@@ -211,7 +219,7 @@ def test_delays_go_on(old: Old) -> None:
         (far,) = manager.list_delayed("later")
         assert manager.describe_queue("later").delayed == 1
         assert producer.reschedule("later", far.message_id, deliver_at=old.expected.written_ms / 1000)
-        assert sorted(bodies(drained(access_point, "later", "reader"))) == ["far", "now", "soon"]
+        assert sorted(bodies(drained(access_point, "later", "reader", 3))) == ["far", "now", "soon"]
 
 
 def test_a_table_is_read(old: Old) -> None:
@@ -244,10 +252,7 @@ def test_routes_go_on_and_remember_what_they_saw(old: Old) -> None:
     with old.open() as access_point, access_point.create_producer() as producer:
         for key, body in (("b", b"again"), ("c", b"third")):
             producer.send(producer.create_message("mirrored", body, message_key=key))
-        found = bodies(drained(access_point, "mirror", "reader"))
-        while len(found) < 3:
-            found += bodies(drained(access_point, "mirror", "reader"))
-        assert found == ["first", "second", "third"]
+        assert bodies(drained(access_point, "mirror", "reader", 3)) == ["first", "second", "third"]
         info = access_point.resource_manager().describe_routing("looking-glass")
         assert (info.routed, info.dropped) == (3, 2)
 
