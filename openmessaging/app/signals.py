@@ -36,7 +36,13 @@ class Signals:
     Does nothing outside the main thread.
     """
 
-    def __init__(self, first: Callable[[int], object], last: Callable[[], object] = lambda: None) -> None:
+    def __init__(
+        self,
+        first: Callable[[int], object],
+        last: Callable[[], object] = lambda: None,
+        clock: Callable[[], float] = monotonic,
+    ) -> None:
+        self._clock = clock
         self._first = first
         self._last = last
         self._since: float | None = None
@@ -63,9 +69,9 @@ class Signals:
 
     def _on_signal(self, number: int, _: FrameType | None) -> None:
         if self._since is None:
-            self._since = monotonic()
+            self._since = self._clock()
             self._first(number)
-        elif monotonic() - self._since > SAME:
+        elif self._clock() - self._since > SAME:
             self._last()
             end_by(number)
 

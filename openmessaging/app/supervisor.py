@@ -14,6 +14,7 @@ import threading
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from pathlib import Path
+from queue import Empty, SimpleQueue
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
@@ -47,24 +48,33 @@ class Supervisor:
         workers: the number of processes.
         folder: restart all workers when a Python file in it changes; None: do not watch.
         say: prints status messages.
+        pause: seconds before a crashed worker is restarted for the first time.
     """
 
-    def __init__(self, command: Sequence[str], workers: int, folder: Path | None, say: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        command: Sequence[str],
+        workers: int,
+        folder: Path | None,
+        say: Callable[[str], None],
+        pause: float = PAUSE,
+    ) -> None:
         self._folder = folder
         self._say = say
-        self._asked = threading.Event()
-        self._children = [_Child(command) for _ in range(workers)]
+        self._signals: SimpleQueue[int] = SimpleQueue()
+        """Not an `Event`: a signal handler that sets one can wait for ever for the lock that its own thread holds."""
+        self._children = [_Child(command, pause) for _ in range(workers)]
 
     def run(self) -> int:
         """Run until SIGTERM or SIGINT; a second signal kills the workers.
 
         Returns 0, or the exit code of a worker that cannot start, or of a sole worker when no folder is watched.
         """
-        with Signals(lambda _: self._asked.set(), self._kill):
+        with Signals(self._signals.put, self._kill):
             files = self._files()
             self._start()
             try:
-                while not self._asked.wait(POLL):
+                while not self._wait_for_signal():
                     found = self._files()
                     if found != files:
                         files = found
@@ -78,6 +88,13 @@ class Supervisor:
             finally:
                 self._stop()
         return 0
+
+    def _wait_for_signal(self) -> bool:
+        try:
+            self._signals.get(timeout=POLL)
+        except Empty:
+            return False
+        return True
 
     def _start(self) -> None:
         for child in self._children:
@@ -137,7 +154,7 @@ class Supervisor:
 class _Child:
     """One worker process and its restart history."""
 
-    def __init__(self, command: Sequence[str]) -> None:
+    def __init__(self, command: Sequence[str], first_pause: float) -> None:
         self.due: float | None = None
         """When to restart it; None if no restart is pending."""
         self.failures = 0
@@ -145,6 +162,7 @@ class _Child:
         self.pause = 0.0
         """The current restart delay in seconds."""
         self._command = command
+        self._first_pause = first_pause
         self._process: subprocess.Popen[bytes] | None = None
         self._line: socket.socket | None = None
         self._since = 0.0
@@ -189,7 +207,7 @@ class _Child:
             self._line = None
         self.failures = 0 if STARTED in reported and FAILED not in reported else self.failures + 1
         stable = monotonic() - self._since > STABLE_AFTER
-        self.pause = PAUSE if stable or not self.pause else min(2 * self.pause, MAX_PAUSE)
+        self.pause = self._first_pause if stable or not self.pause else min(2 * self.pause, MAX_PAUSE)
 
 
 class Line:

@@ -1,8 +1,6 @@
 """The AsyncAPI document."""
 
 import json
-import os
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -13,17 +11,15 @@ import pytest
 import openmessaging as oms
 from openmessaging.app.asyncapi import document
 from openmessaging.app.page import page
+from tests import node
 from tests.app.program import app
 
 PARSER = Path(__file__).parent / "asyncapi"
 
 
+@pytest.mark.system("node")
 def test_the_official_parser_accepts_it() -> None:
-    """Needs Node.js with npm, which fetches the parser at the first time."""
-    if shutil.which("npm") is None:
-        (pytest.fail if os.environ.get("CI") else pytest.skip)("there is no Node.js with npm: apt-get install npm")
-    if not (PARSER / "node_modules").exists():
-        subprocess.run(["npm", "ci", "--ignore-scripts", "--loglevel=error"], cwd=PARSER, check=True)
+    node.install(PARSER)
     documents = document(app), document(oms.App("oms:memory:empty")), {"asyncapi": "3.0.0"}
     lines = "".join(json.dumps(each) + "\n" for each in documents)
     ran = subprocess.run(["node", "check.mjs"], cwd=PARSER, input=lines, capture_output=True, text=True, check=True)

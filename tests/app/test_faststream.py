@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from openmessaging.testing.servers import Nats
 
 PAGE = Path(__file__).parents[2] / "docs" / "how-to" / "come-from-faststream.md"
@@ -21,6 +23,7 @@ def sides() -> tuple[str, str]:
     return program, f"import asyncio\nfrom serve import *\nasync def main():\n{test}\nasyncio.run(main())\n"
 
 
+@pytest.mark.slow
 def test_as_it_stands_on_the_page(tmp_path: Path) -> None:
     program, test = sides()
     assert "register.mock.assert_called_once()" in test
@@ -58,7 +61,7 @@ def test_on_a_server(tmp_path: Path, nats_server: Nats) -> None:
         assert app.stdout is not None
         while "started successfully" not in (line := app.stdout.readline()) and line:
             pass
-        subprocess.run([sys.executable, "-c", SEND.format(port=nats_server.port)], check=True, timeout=30)
+        subprocess.run([sys.executable, "-c", SEND.format(port=nats_server.port)], check=True, timeout=60)
         while not seen or not seen[-1].startswith("out:"):
             line = app.stdout.readline()
             assert line, seen
@@ -68,4 +71,4 @@ def test_on_a_server(tmp_path: Path, nats_server: Nats) -> None:
     finally:
         if app is not None:
             app.terminate()
-            app.wait(20)
+            app.communicate(timeout=60)

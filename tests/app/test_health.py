@@ -11,6 +11,7 @@ import openmessaging as oms
 from openmessaging.app.runner import check
 from openmessaging.model.errors import error
 from openmessaging.testing import TestApp
+from tests.waiting import PATIENCE, until_async
 
 
 def test_an_app_that_does_not_run_is_not_ready() -> None:
@@ -57,16 +58,16 @@ async def test_a_listener_that_cannot_receive_is_told() -> None:
         dispatcher._subscription.fetch = failing  # the fetch that waits ends with the next message
         await app.send("jobs", "x")
         await tried.wait()
-        await asyncio.sleep(0.01)
-        assert "the disk is gone" in app.health().reasons[0]
+        assert "the disk is gone" in (await until_async(lambda: app.health().reasons))[0]
 
 
 async def test_a_service_that_cannot_receive_and_one_whose_handlers_hang_are_told() -> None:
     app = oms.App(f"oms:memory:{uuid.uuid4().hex}", grace=0.01)
-    stop = asyncio.Event()
+    began, stop = asyncio.Event(), asyncio.Event()
 
     @app.service("prices", concurrency=1)
     async def price(request: oms.Request) -> bytes:
+        began.set()
         while not stop.is_set():
             with suppress(asyncio.CancelledError):
                 await stop.wait()
@@ -74,10 +75,13 @@ async def test_a_service_that_cannot_receive_and_one_whose_handlers_hang_are_tol
 
     async with app:
         assert app.health().reasons == []
-        with pytest.raises(oms.OMSTimeOutException):
-            await app.producer.request(app.producer.create_message("prices", b""), 0.05)
-        health = app.health()
-        stop.set()
+        try:
+            while not began.is_set():  # on a busy machine, a request may expire before it gets there
+                with pytest.raises(oms.OMSTimeOutException):
+                    await app.producer.request(app.producer.create_message("prices", b""), 0.05)
+            health = await until_async(app.health, lambda health: health.reasons)
+        finally:
+            stop.set()
         assert "price, default://prices: 1 handler(s) are busy with expired requests" in health.reasons[0]
         assert (health.live, health.ready) == (False, False)
         [endpoint] = app.running.endpoints.values()
@@ -85,5 +89,5 @@ async def test_a_service_that_cannot_receive_and_one_whose_handlers_hang_are_tol
         assert "the disk is gone" in app.health().reasons[0]
         endpoint._workers._last_failure = None
         endpoint._workers._fetcher.cancel()
-        await endpoint._workers._fetcher.join(5)
+        await endpoint._workers._fetcher.join(PATIENCE)
         assert "price, default://prices: it has stopped receiving" in app.health().reasons

@@ -1,6 +1,5 @@
 """Routes declared by decorator."""
 
-import asyncio
 import uuid
 from typing import Annotated
 
@@ -9,6 +8,7 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
+from tests.waiting import until_async
 
 
 class Order(msgspec.Struct):
@@ -25,19 +25,14 @@ class Seen:
 
     def __init__(self, app: oms.App, queue: str) -> None:
         self.messages: list[oms.Message] = []
-        self._more = asyncio.Event()
 
         @app.listener(queue, group=f"seen-{queue}")
         async def see(message: oms.Message) -> None:
             self.messages.append(message)
-            self._more.set()
 
     async def bodies(self, count: int) -> list[bytes]:
         """The first `count`."""
-        async with asyncio.timeout(10):
-            while len(self.messages) < count:
-                self._more.clear()
-                await self._more.wait()
+        await until_async(lambda: len(self.messages) >= count)
         return [message.data for message in self.messages]
 
 

@@ -6,12 +6,16 @@ import os
 import signal
 import subprocess
 import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 import openmessaging as oms
-from openmessaging.app.signals import StopSignals
+from openmessaging.app.signals import SAME, Signals, StopSignals
+from tests.waiting import PATIENCE
 
 PROGRAM = """
 import asyncio, contextlib, os, sys
@@ -21,7 +25,7 @@ app = oms.App(f"oms:embedded://{sys.argv[1]}", grace=20.0)
 
 @app.listener("jobs", concurrency=4)
 async def work(job: int) -> None:
-    print("begun", job, flush=True)
+    print(job, flush=True)
     await asyncio.sleep(0.2)
     with open(sys.argv[2], "a") as file:
         file.write(f"{job}\\n")
@@ -30,6 +34,7 @@ async def work(job: int) -> None:
 async def lifespan(app):
     for number in range(int(sys.argv[3])):
         await app.send("jobs", number)
+    print("started", flush=True)
     yield
 
 app.lifespan = lifespan
@@ -37,21 +42,30 @@ asyncio.run(app.run())
 """
 
 
+@contextmanager
+def running(command: list[str], folder: Path) -> Iterator[subprocess.Popen[str]]:
+    with subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
 @pytest.mark.skipif(sys.platform == "win32", reason="signals of Windows are others")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_drains(tmp_path: Path, number: int) -> None:
     done = tmp_path / "done"
     command = [sys.executable, "-c", PROGRAM, str(tmp_path / "store"), str(done)]
-    for jobs in ("12", "0"):
-        process = subprocess.Popen([*command, jobs], stdout=subprocess.PIPE, text=True)
-        assert process.stdout is not None
-        seen = 0
-        while seen < (1 if jobs == "12" else 8):
-            assert process.stdout.readline().startswith("begun")
-            seen += 1
-        os.kill(process.pid, number)
-        process.stdout.read()
-        assert process.wait(30) == 0
+    begun = []
+    for jobs, signal_after in (("12", 1), ("0", 12)):
+        with running([*command, jobs], tmp_path) as process:
+            assert process.stdout.readline() == "started\n"
+            while len(begun) < signal_after:
+                begun.append(int(process.stdout.readline()))
+            process.send_signal(number)
+            begun += map(int, process.stdout)
+            assert process.wait() == 0
+        assert sorted(map(int, done.read_text().split())) == sorted(begun)
     assert sorted(map(int, done.read_text().split())) == list(range(12))
 
 
@@ -72,7 +86,7 @@ async def test_run_ends_with_what_is_at_work(number: int, tmp_path: Path, caplog
         await producer.send(producer.create_message("jobs", b"1"))
     before = signal.getsignal(number)
     with caplog.at_level(logging.INFO, "openmessaging.app"):
-        await asyncio.wait_for(app.run(), 30)
+        await asyncio.wait_for(app.run(), PATIENCE)
     assert done == [1]
     assert signal.getsignal(number) is before
     assert [record.getMessage().partition(" on ")[0] for record in caplog.records] == [
@@ -83,12 +97,15 @@ async def test_run_ends_with_what_is_at_work(number: int, tmp_path: Path, caplog
 
 
 HANGING = """
-import asyncio, contextlib, time
+import asyncio, contextlib, os, signal, time
 import openmessaging as oms
 
 @contextlib.asynccontextmanager
 async def lifespan(app):
     await app.producer.send([app.producer.create_message("jobs", b"1") for _ in range(20)])
+    for number in (signal.SIGTERM, signal.SIGINT):
+        handle = signal.getsignal(number)
+        signal.signal(number, lambda *came, handle=handle: (handle(*came), os.write(1, b"handled\\n")))
     yield
 
 app = oms.App("oms:memory:hanging", grace={grace}, lifespan=lifespan)
@@ -97,28 +114,32 @@ app = oms.App("oms:memory:hanging", grace={grace}, lifespan=lifespan)
 {function}
 
 def begin():
-    print("begun\\n", end="", flush=True)
+    os.write(1, b"begun\\n")
+
+def hang_on():
+    # Not one long sleep: for a signal that comes just before a sleep begins, Python calls the handler after it.
+    while True:
+        time.sleep(0.05)
 """
 FUNCTIONS = {
-    "in threads": "def hang(job: int):\n    begin()\n    time.sleep(60)",
-    "in the loop's pool": "async def hang(job: int):\n    begin()\n    await asyncio.to_thread(time.sleep, 60)",
+    "in threads": "def hang(job: int):\n    begin()\n    time.sleep(3600)",
+    "in the loop's pool": "async def hang(job: int):\n    begin()\n    await asyncio.to_thread(time.sleep, 3600)",
     "and is not cancelled": """async def hang(job: int):
     begin()
     while True:
         with contextlib.suppress(asyncio.CancelledError):
             await asyncio.sleep(60)""",
-    "and blocks the loop": "async def hang(job: int):\n    begin()\n    time.sleep(60)",
+    "and blocks the loop": "async def hang(job: int):\n    begin()\n    hang_on()",
 }
 
 
-def hanging(folder: Path, grace: float, how: str) -> subprocess.Popen[str]:
+@contextmanager
+def hanging(folder: Path, grace: float, how: str) -> Iterator[subprocess.Popen[str]]:
     """`oms run` with a listener at work that does not return."""
     (folder / "hanging.py").write_text(HANGING.format(grace=grace, function=FUNCTIONS[how]))
-    command = [sys.executable, "-m", "openmessaging.cli", "run", "hanging:app"]
-    process = subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE, text=True)
-    assert process.stdout is not None
-    assert process.stdout.readline() == "begun\n"
-    return process
+    with running([sys.executable, "-m", "openmessaging.cli", "run", "hanging:app"], folder) as process:
+        assert process.stdout.readline() == "begun\n"
+        yield process
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="signals of Windows are others")
@@ -132,22 +153,39 @@ def hanging(folder: Path, grace: float, how: str) -> subprocess.Popen[str]:
     ],
 )
 def test_nothing_that_hangs_outlives_its_grace(tmp_path: Path, hangs: str, code: int) -> None:
-    process = hanging(tmp_path, 0.5, hangs)
-    process.send_signal(signal.SIGTERM)
-    assert process.wait(10) == code
+    with hanging(tmp_path, 0.5, hangs) as process:
+        process.send_signal(signal.SIGTERM)
+        assert process.wait(PATIENCE) == code
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="signals of Windows are others")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 @pytest.mark.parametrize("hangs", ["in threads", "and blocks the loop"])
 def test_a_second_signal_ends_at_once(tmp_path: Path, number: int, hangs: str) -> None:
-    process = hanging(tmp_path, 60, hangs)
-    process.send_signal(number)
-    process.send_signal(number)  # a wrapper that passes on what it got: the same one
-    with pytest.raises(subprocess.TimeoutExpired):
-        process.wait(1)
-    process.send_signal(number)
-    assert process.wait(5) == -number
+    with hanging(tmp_path, 3600, hangs) as process:
+        process.send_signal(number)
+        assert "handled\n" in process.stdout
+        time.sleep(2 * SAME)  # sooner, it would count as the same signal
+        assert process.poll() is None
+        process.send_signal(number)
+        assert process.wait(PATIENCE) == -number
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_a_signal_that_a_wrapper_passes_on_is_not_the_second(number: int) -> None:
+    now, firsts = 0.0, []
+
+    def last() -> None:
+        raise InterruptedError  # instead of the end of this process
+
+    with Signals(firsts.append, last, lambda: now):
+        signal.raise_signal(number)
+        now = SAME
+        signal.raise_signal(number)
+        assert firsts == [number]
+        now = 2 * SAME
+        with pytest.raises(InterruptedError):
+            signal.raise_signal(number)
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="signals of Windows are others")
@@ -163,5 +201,5 @@ async def test_a_loop_that_knows_no_signals(monkeypatch: pytest.MonkeyPatch) -> 
     before = signal.getsignal(signal.SIGTERM)
     with StopSignals() as signals:
         os.kill(os.getpid(), signal.SIGTERM)
-        await asyncio.wait_for(signals.came.wait(), 5)
+        await asyncio.wait_for(signals.came.wait(), PATIENCE)
     assert signal.getsignal(signal.SIGTERM) is before

@@ -8,13 +8,17 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from itertools import islice
 from pathlib import Path
 
 import pytest
 
 import openmessaging as oms
+from openmessaging import blocking
 from openmessaging.app.signals import SAME, Signals
 from openmessaging.app.supervisor import FAILED, STARTED, Line, Supervisor
+from tests.waiting import PATIENCE, until
 
 PROGRAM = """
 import asyncio, os
@@ -36,13 +40,6 @@ async def send():
 """
 
 
-def until(true: Callable[[], object], seconds: float = 30.0) -> None:
-    end = time.monotonic() + seconds
-    while not true():
-        assert time.monotonic() < end, "it never came to be"
-        time.sleep(0.02)
-
-
 @pytest.mark.skipif(sys.platform == "win32", reason="signals of Windows are others")
 def test_reloading_loses_and_repeats_nothing(tmp_path: Path) -> None:
     program, done = tmp_path / "program.py", tmp_path / "done"
@@ -57,11 +54,12 @@ def test_reloading_loses_and_repeats_nothing(tmp_path: Path) -> None:
         for version in (2, 3):
             before = len(done.read_text())
             until(lambda before=before: len(done.read_text()) > before)
-            program.write_text(PROGRAM.replace("VERSION = 1", f"VERSION = {version}"))
+            # In a size of its own: Python takes a file of the same size and second for the one it has compiled.
+            program.write_text(PROGRAM.replace("VERSION = 1", f"VERSION = {version}{' ' * version}"))
         until(lambda: len(done.read_text().splitlines()) >= 60)
     finally:
         process.send_signal(signal.SIGTERM)
-    assert process.wait(30) == 0
+    assert process.wait(PATIENCE) == 0
     lines = [line.split() for line in done.read_text().splitlines()]
     assert sorted(int(number) for number, _ in lines) == list(range(60))
     assert {version for _, version in lines} >= {"1", "3"}
@@ -84,7 +82,7 @@ def handlers() -> Iterator[None]:
         signal.signal(number, handler)
 
 
-SLEEPER = "import os, time; open('pids', 'a').write(f'{os.getpid()}\\n'); time.sleep(60)"
+SLEEPER = "import os, time; open('pids', 'a').write(f'{os.getpid()}\\n'); time.sleep(600)"
 
 
 def supervised(
@@ -149,10 +147,9 @@ def test_the_code_of_a_process_that_ended(handlers: None) -> None:
 
 @pytest.mark.skipif(sys.platform == "win32", reason="signals of Windows are others")
 def test_workers_that_cannot_start_end_the_whole_with_the_reason(
-    handlers: None, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    handlers: None, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr("openmessaging.app.supervisor.PAUSE", 0.01)
-    assert Supervisor([sys.executable, "-c", "raise SystemExit(7)"], 2, None, print).run() == 7
+    assert Supervisor([sys.executable, "-c", "raise SystemExit(7)"], 2, None, print, pause=0.01).run() == 7
     said = capsys.readouterr().out.splitlines()
     assert "a worker ended with exit code 7, starting another in 0.01 s" in said
     assert "starting another in 0.02 s" in "".join(said)
@@ -169,11 +166,11 @@ HANGING = """
 import os, time
 import openmessaging as oms
 
-app = oms.App("oms:embedded://./store", grace=30)
+app = oms.App("oms:embedded://./store", grace=300)
 
 @app.listener("jobs")
 def hang(job: int) -> None:
-    time.sleep(60)
+    time.sleep(600)
 
 @app.middleware
 def tell(handler):
@@ -186,50 +183,39 @@ open("pids", "a").write(f"{os.getpid()}\\n")
 """
 
 
-def start_workers(folder: Path) -> tuple[subprocess.Popen[bytes], list[int]]:
+@contextmanager
+def two_workers(folder: Path) -> Iterator[tuple[subprocess.Popen[bytes], list[int]]]:
     """`oms run --workers 2`, and the processes of its workers."""
     (folder / "hanging.py").write_text(HANGING)
     command = [sys.executable, "-m", "openmessaging.cli", "run", "hanging:app", "--workers", "2"]
-    parent = subprocess.Popen(command, cwd=folder, start_new_session=True, stderr=subprocess.PIPE)
-    assert parent.stderr is not None
-    at_work = 0
-    while at_work < 2:
-        at_work += b" runs on " in parent.stderr.readline()
-    return parent, [int(line) for line in (folder / "pids").read_text().split() if int(line) != parent.pid]
+    with subprocess.Popen(command, cwd=folder, start_new_session=True, stderr=subprocess.PIPE) as parent:
+        try:
+            at_work = (line for line in parent.stderr if b" runs on " in line)
+            assert len(list(islice(at_work, 2))) == 2
+            yield parent, [int(line) for line in (folder / "pids").read_text().split() if int(line) != parent.pid]
+        finally:
+            parent.kill()
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="signals of Windows are others")
 def test_workers_end_with_their_supervisor_when_that_is_killed(tmp_path: Path) -> None:
-    parent, workers = start_workers(tmp_path)
-    with parent:
+    with two_workers(tmp_path) as (parent, workers):
         parent.kill()
         until(lambda: not any(map(alive, workers)))
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="signals of Windows are others")
 def test_a_second_ctrl_c_in_a_terminal_ends_all_at_once(tmp_path: Path) -> None:
-    parent, workers = start_workers(tmp_path)
-    with parent:
-        subprocess.run(
-            [
-                sys.executable,
-                "-m",
-                "openmessaging.cli",
-                "send",
-                "jobs",
-                "1",
-                "--url",
-                f"oms:embedded://{tmp_path}/store",
-            ],
-            check=True,
-        )
+    with two_workers(tmp_path) as (parent, workers):
+        with blocking.connect(tmp_path / "store") as mq:
+            mq.send("jobs", b"1")
         until((tmp_path / "begun").exists)
         os.killpg(parent.pid, signal.SIGINT)  # as a terminal does
         until(lambda: sum(map(alive, workers)) == 1)  # the other one has its grace
         time.sleep(2 * SAME)  # sooner, it would count as the same signal
         os.killpg(parent.pid, signal.SIGINT)
-        assert parent.wait(10) == -signal.SIGINT
-        until(lambda: not any(map(alive, workers)), 5)
+        assert parent.wait(PATIENCE) == -signal.SIGINT
+        until(lambda: not any(map(alive, workers)))
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="no descriptors are passed on there")
@@ -245,4 +231,4 @@ async def test_it_tells_how_far_it_came_and_ends_with_its_supervisor() -> None:
         assert supervisor.recv(1) == FAILED
         assert not came.is_set()
         supervisor.close()
-        assert came.wait(5)
+        assert came.wait(PATIENCE)

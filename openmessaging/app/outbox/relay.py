@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("openmessaging.app")
 PATIENCE = 5.0
+"""Seconds that a relay on standby leaves a row to the active one before it takes over."""
 CHECKPOINT_BYTES = 1 << 20
 """Retention of the checkpoint queue; only the last checkpoint matters."""
 
@@ -69,6 +70,7 @@ class Relay:
         self._outbox = outbox
         self._interval = interval
         self._batch = batch
+        self._patience = PATIENCE
         self._awake = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._task: asyncio.Task[None] | None = None
@@ -150,7 +152,7 @@ class Relay:
         now = asyncio.get_running_loop().time()
         if self._waits is None or self._waits[0] != first:
             self._waits = first, now
-        return now - self._waits[1] >= PATIENCE
+        return now - self._waits[1] >= self._patience
 
     async def _take_over(self) -> None:
         """Become the active relay, fencing the others."""

@@ -1,6 +1,5 @@
 """The relay: killed after commits, it loses nothing and sends nothing twice."""
 
-import asyncio
 import subprocess
 import sys
 from collections import Counter
@@ -14,6 +13,7 @@ import openmessaging as oms
 from openmessaging import blocking
 from openmessaging.app.outbox import OutboxRow
 from openmessaging.testing import TestApp
+from tests.waiting import until_async
 
 COUNT = 60
 
@@ -49,36 +49,34 @@ async def test_each_row_becomes_one_message_however_often_the_database_fails(fai
         assert test.messages("orders")[0].properties["a"] == 1
 
 
-async def test_of_two_relays_one_works_and_the_other_takes_over(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_of_two_relays_one_works_and_the_other_takes_over() -> None:
     rows = Rows(0)
     first, second = (oms.App("oms:memory:two-relays") for _ in range(2))
     relays = [app.relay(rows, interval=0.01) for app in (first, second)]
     sent = 0
 
+    def left() -> int:
+        for relay in relays:
+            relay.wake()
+        return len(rows.rows)
+
     async def add(count: int) -> None:
         nonlocal sent
         rows.rows += Rows(sent + count).rows[sent:]
         sent += count
-        async with asyncio.timeout(20):
-            while rows.rows:
-                for relay in relays:
-                    relay.wake()
-                await asyncio.sleep(0)
+        await until_async(left, lambda count: count == 0)
 
     async with first:
         async with second:
             for _ in range(20):
                 await add(5)
-        monkeypatch.setattr("openmessaging.app.outbox.relay.PATIENCE", 0.05)
+        relays[0]._patience = 0.05
         await add(5)
-        async with first.access_point.create_pull_consumer("orders", group="g") as consumer:
-            found = [message.data for message in await consumer.batch_receive(2 * sent, timeout=10)]
-            while more := await consumer.batch_receive(sent, timeout=0.1):
-                found += [message.data for message in more]
+        found = [message.data async for message in first.access_point.resource_manager().browse("orders")]
     assert found == [b"%d" % number for number in range(sent)]
 
 
-@pytest.mark.parametrize("kind", ["sql", "django"])
+@pytest.mark.parametrize("kind", ["sql", pytest.param("django", marks=pytest.mark.slow)])
 def test_killed_after_commits_it_loses_nothing_and_sends_once(kind: str, tmp_path: Path) -> None:
     command = [sys.executable, "-m", "tests.app.outbox.programs", kind, str(tmp_path)]
     root = Path(__file__).parents[3]
@@ -89,15 +87,10 @@ def test_killed_after_commits_it_loses_nothing_and_sends_once(kind: str, tmp_pat
         for _ in range(lines):
             process.stdout.readline()
         process.kill()
-        process.wait()
+        process.communicate()
     subprocess.run([*command, "relay", str(COUNT)], cwd=root, check=True, timeout=60, stdout=subprocess.DEVNULL)
-    with (
-        blocking.connect(f"oms:embedded://{tmp_path}/store") as access_point,
-        access_point.create_pull_consumer("orders", group="count") as consumer,
-    ):
-        found = list(consumer.batch_receive(1000, timeout=5))
-        while more := consumer.batch_receive(1000, timeout=0.1):
-            found += more
+    with blocking.connect(f"oms:embedded://{tmp_path}/store") as access_point:
+        found = list(access_point.resource_manager().browse("orders"))
     numbers = Counter(msgspec.json.decode(message.data)["number"] for message in found)
     assert numbers == Counter(range(COUNT))
     assert {message.message_key for message in found} == {f"key {number}" for number in range(COUNT)}
