@@ -9,7 +9,6 @@ people install from: a wheel, an sdist, a checkout and a git URL. Needs `build` 
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import shutil
@@ -18,24 +17,16 @@ import sys
 import tempfile
 import time
 import urllib.request
+import zipfile
 from itertools import cycle
 from pathlib import Path
 
+from openmessaging.testing.servers import OmsServer
+from tests.test_docs import Printed, assert_output, blocks
+
 ROOT = Path(__file__).parent.parent
 GIT = ("git", "-c", "user.name=alice", "-c", "user.email=alice@example.org", "-c", "commit.gpgsign=false")
-PROGRAM = """
-import asyncio
-import openmessaging as oms
-
-async def main():
-    async with oms.connect("./orders") as mq:
-        await mq.send("orders", b"two pizzas", key="alice")
-        async for message in mq.receive("orders", group="kitchen", timeout=0):
-            await message.ack()
-            print(message.text, "by", oms.__file__)
-
-asyncio.run(main())
-"""
+SIMULATION_TOOLS = {"__init__.py", "clock.py", "disk.py", "seeds.py"}
 
 
 def run(*command: str | Path, cwd: Path) -> str:
@@ -58,12 +49,25 @@ def built(directory: Path) -> dict[str, str]:
         run(*GIT, *step, cwd=sources)
     run(sys.executable, "-m", "build", "--no-isolation", "--outdir", directory / "dist", cwd=sources)
     wheel, sdist = (next((directory / "dist").glob(pattern)) for pattern in ("*.whl", "*.tar.gz"))
+    check_contents(wheel)
     return {
         "a wheel": f"{wheel}[server]",
         "an sdist": f"{sdist}[server]",
         "a checkout": f"{sources}[server]",
         "a git URL": f"openmessaging[server] @ git+file://localhost{sources}",
     }
+
+
+def check_contents(wheel: Path) -> None:
+    """The wheel has the simulator's tools but none of its scenarios, and a package page whose links work."""
+    with zipfile.ZipFile(wheel) as archive:
+        names = archive.namelist()
+        page = archive.read(next(name for name in names if name.endswith("/METADATA"))).decode()
+    assert [name for name in names if not name.startswith(("openmessaging/", "openmessaging-"))] == []
+    simulation = {name.split("/", 2)[2] for name in names if name.startswith("openmessaging/simulation/")}
+    assert simulation == SIMULATION_TOOLS, f"scenarios belong into tests/simulation: {simulation ^ SIMULATION_TOOLS}"
+    assert "# OpenMessaging for Python" in page
+    assert re.findall(r"\]\((?!https?:|#)[^)]*\)", page) == [], "relative links lead nowhere on the package page"
 
 
 def interpreter(wanted: str) -> str:
@@ -83,30 +87,47 @@ def interpreter(wanted: str) -> str:
 
 
 def try_out(python: str, package: str, directory: Path) -> None:
-    """Install the package into an environment of its own, send and receive, serve, and look at the dashboard."""
+    """Install the package into an environment of its own, and run the README's programs, the demo and a server."""
     run(python, "-m", "venv", directory / "venv", cwd=directory)
     programs = directory / "venv" / "bin"
     constraints = ("--constraint", ROOT / "requirements" / "dev.lock")
     run(programs / "pip", "install", "--quiet", *constraints, package, cwd=directory)
-    printed = run(programs / "python", "-c", PROGRAM, cwd=directory)
-    assert printed.startswith(f"two pizzas by {directory}"), printed
-    command = [programs / "oms", "serve", "--store", "orders", "--listen", "0", "--http", "0", "--json"]
-    with subprocess.Popen(command, cwd=directory, stdout=subprocess.PIPE) as server:
-        try:
-            assert server.stdout is not None
-            served = json.loads(server.stdout.readline())
-            run(programs / "oms", "send", "orders", "one salad", "--url", served["url"], cwd=directory)
-            wanted = urllib.request.Request(served["http"], headers={"accept": "text/html"})
-            with urllib.request.urlopen(wanted) as page:
-                text = page.read().decode()
-                assert page.url == f"{served['http']}/ui/", page.url
-            script = re.search(r'src="\./(assets/[^"]+\.js)"', text)
-            assert script is not None, text
-            with urllib.request.urlopen(f"{served['http']}/ui/{script[1]}") as answer:
-                assert answer.status == 200
-        finally:
-            server.terminate()
-    assert server.returncode == 0
+    where = run(programs / "python", "-c", "import openmessaging; print(openmessaging.__file__)", cwd=directory)
+    assert where.startswith(str(directory)), where
+    run_readme(programs, directory)
+    run(programs / "oms", "demo", cwd=directory)
+    serve(programs, directory)
+
+
+def run_readme(programs: Path, directory: Path) -> None:
+    """Run the README's programs in their order. A `text` block right after one is its output."""
+    printed, before = [], ""
+    for line, language, text in blocks(ROOT / "README.md"):
+        if language == "python":
+            printed.append(run(programs / "python", "-c", text, cwd=directory))
+        elif language == "text" and before == "python":
+            assert_output(text, Printed(printed[-1], ""), f"README.md:{line}")
+        before = language
+    assert "alice two pizzas\n" in printed, printed
+
+
+def serve(programs: Path, directory: Path) -> None:
+    """Serve the README's store, send to it, and look at the dashboard."""
+    arguments = "--store", str(directory / "orders")
+    server = OmsServer(directory / "server", http=True, arguments=arguments, environment={"PYTHONPATH": ""})
+    server.command = [str(programs / "oms")]
+    with server:
+        process = server.process
+        run(programs / "oms", "send", "orders", "one salad", "--url", server.url, cwd=directory)
+        wanted = urllib.request.Request(server.http_url, headers={"accept": "text/html"})
+        with urllib.request.urlopen(wanted) as page:
+            text = page.read().decode()
+            assert page.url == f"{server.http_url}/ui/", page.url
+        script = re.search(r'src="\./(assets/[^"]+\.js)"', text)
+        assert script is not None, text
+        with urllib.request.urlopen(f"{server.http_url}/ui/{script[1]}") as answer:
+            assert answer.status == 200
+    assert process.returncode == 0
 
 
 def main() -> None:

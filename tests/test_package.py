@@ -1,4 +1,4 @@
-"""The package as people install it: its version, its extras, and that it works where there is nothing else."""
+"""The package as people install it: its version and its extras. `installed.py` installs it."""
 
 from __future__ import annotations
 
@@ -10,21 +10,12 @@ import tarfile
 import tomllib
 from pathlib import Path
 
-import pytest
 from packaging.version import Version
 
-from tests.installed import GIT, built, try_out
+from tests.installed import GIT
 
 ROOT = Path(__file__).parent.parent
 EXTRAS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-
-
-@pytest.mark.timeout(300)  # pip may have to fetch the dependencies
-def test_it_works_in_a_fresh_environment(tmp_path: Path) -> None:
-    try_out(sys.executable, built(tmp_path)["a wheel"], tmp_path)
-    page = next(tmp_path.glob("venv/lib/*/site-packages/openmessaging-*/METADATA")).read_text()
-    assert "# OpenMessaging for Python" in page
-    assert re.findall(r"\]\((?!https?:|#)[^)]*\)", page) == [], "relative links lead nowhere on the package page"
 
 
 def test_each_commit_has_a_version_of_its_own(tmp_path: Path) -> None:
