@@ -212,17 +212,18 @@ __all__ = [
     "verify_callback",
 ]
 
+if not TYPE_CHECKING:  # or type checkers would accept any name
 
-def __getattr__(name: str) -> Any:
-    """Load a public name on first use (PEP 562)."""
-    if name in _WHERE:
-        value = getattr(importlib.import_module(f"openmessaging.{_WHERE[name]}"), name)
-    elif name in _PARTS:
-        value = importlib.import_module(f"openmessaging.{name}")
-    else:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    globals()[name] = value
-    return value
+    def __getattr__(name: str) -> Any:
+        """Load a public name on first use (PEP 562)."""
+        if name in _WHERE:
+            value = getattr(importlib.import_module(f"openmessaging.{_WHERE[name]}"), name)
+        elif name in _PARTS:
+            value = importlib.import_module(f"openmessaging.{name}")
+        else:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        globals()[name] = value
+        return value
 
 
 def __dir__() -> list[str]:

@@ -104,17 +104,18 @@ __all__ = [
     "connect",
 ]
 
+if not TYPE_CHECKING:  # or type checkers would accept any name
 
-def __getattr__(name: str) -> Any:
-    """Names of this API are loaded on first use; all others are those of `openmessaging`."""
-    package = importlib.import_module("openmessaging")
-    if name in __all__:
-        module = package._WHERE[name].replace(".aio.", ".threads.")
-        value = globals()[name] = getattr(importlib.import_module(f"openmessaging.{module}"), name)
-        return value
-    if not name.startswith("_") and name in {*package.__all__, *dir(package)}:
-        return getattr(package, name)
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    def __getattr__(name: str) -> Any:
+        """Names of this API are loaded on first use; all others are those of `openmessaging`."""
+        package = importlib.import_module("openmessaging")
+        if name in __all__:
+            module = package._WHERE[name].replace(".aio.", ".threads.")
+            value = globals()[name] = getattr(importlib.import_module(f"openmessaging.{module}"), name)
+            return value
+        if not name.startswith("_") and name in {*package.__all__, *dir(package)}:
+            return getattr(package, name)
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 
 def __dir__() -> list[str]:

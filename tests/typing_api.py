@@ -1,6 +1,10 @@
-"""The typed surface as a user sees it: checked by mypy, never run."""
+"""The typed surface as a user sees it: checked by mypy and pyright, never run.
+
+Both report an `ignore` that is not needed, so each one here is a mistake that they must find.
+"""
 
 from collections.abc import Sequence
+from datetime import timedelta
 from typing import assert_type
 
 import openmessaging as oms
@@ -76,3 +80,43 @@ def synchronous() -> None:
             for received in consumer:
                 assert_type(received, blocking.ReceivedMessage)
                 received.ack()
+
+
+async def application(app: oms.App) -> None:
+    app.queue("orders", 4, retention="keep")
+    app.schedule("tick", "ticks", 1, every=timedelta(minutes=1))
+    assert_type(await app.send("orders", 1, key="k", delay=timedelta(minutes=5)), oms.SendResult)
+    assert_type(await app.request("prices", 1, float, key="k"), float)
+    assert_type(await app.publisher("orders", int).send(1, priority=7), oms.SendResult)
+    async with oms.testing.TestApp(app) as test:
+        assert_type(await test.send("orders", 1, delay=1.5), oms.SendResult)
+
+
+def view(app: oms.App) -> None:
+    app.send_sync("orders", 1)
+    assert_type(app.send_sync("orders", 1, delay=3).message_id, str)
+    assert_type(app.request_sync("prices", 1, float, timeout=1.0), float)
+    assert_type(app.publisher("orders", int).send_sync(1), oms.SendResult)
+    app.resume_sync("prices", "call")
+
+
+async def mistakes(app: oms.App, test: oms.testing.TestApp, mq: oms.AccessPoint, sync: blocking.AccessPoint) -> None:
+    oms.conect("./q")  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
+    blocking.conect("./q")  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
+    await mq.send("q", b"", dealy=3)  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
+    await mq.send("q", b"", delay="5m")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+    sync.send("q", b"", dealy=3)  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
+    sync.send("q", b"", delay="5m")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+    await app.send("q", 1, dealy=3)  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
+    await app.send("q", 1, delay="5m")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+    await test.send("q", 1, dealy=3)  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
+    app.send_sync("q", 1, dealy=3)  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
+    app.send_sync("q", 1, delay="5m")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+    app.request_sync("q", 1, dealy=3)  # type: ignore[call-overload]  # pyright: ignore[reportCallIssue]
+    app.message("q", 1, dealy=3)  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
+    app.publisher("q", int).send_sync("1")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+    app.queue("q", retension="keep")  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
+    app.schedule("s", "q", 1, evry=1)  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
+    app.send("q", 1)  # type: ignore[unused-coroutine]  # pyright: ignore[reportUnusedCoroutine]
+    manager = mq.resource_manager()
+    await manager.create_queue("q", retension="keep")  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]

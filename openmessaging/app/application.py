@@ -6,10 +6,10 @@ import asyncio
 import logging
 import os
 import sys
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
 from openmessaging.app.injection import Call
 from openmessaging.app.listener import Callee, Listener, Middleware, Rule, Rules, Watch, queues_of
@@ -25,6 +25,7 @@ from openmessaging.model.access_point import PathLike, resolve
 from openmessaging.model.codec import Codec, JsonCodec, encode
 from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.errors import Code, OMSDestinationException, error
+from openmessaging.model.keywords import QueueSettings, ScheduleSettings
 from openmessaging.model.routing import Operator
 from openmessaging.model.spi import Backoff
 from openmessaging.model.timing import Seconds, seconds
@@ -125,12 +126,13 @@ class App(Sender):
         self.state: dict[str, Any] = {}
         """A dict for your own values, such as resources that the lifespan opens."""
         self._started_in: int | None = None
+        self._borrowed = False
         self._standalone: dict[int, StandaloneSender] = {}
         self._running: AppResources | None = None
 
     def listener(
         self,
-        queue: str | Sequence[str],
+        queue: str | Iterable[str],
         group: str | None = None,
         *,
         sends_to: str | None = None,
@@ -268,15 +270,17 @@ class App(Sender):
         self.publishers.append(made)
         return made
 
-    def queue(self, queue: str, partitions: int = 1, **settings: Any) -> None:
+    def queue(self, queue: str, partitions: int = 1, **settings: Unpack[QueueSettings]) -> None:
         """Declare a queue to create at startup, as with `ResourceManager.create_queue`.
 
         An existing queue gets the settings and keeps its partitions. Starting raises OMSRuntimeException 1418 naming an
         invalid setting.
         """
-        self.queues[queue] = (partitions, settings)
+        self.queues[queue] = (partitions, dict(settings))
 
-    def schedule(self, name: str, queue: str, value: Any, *, codec: Codec | None = None, **settings: Any) -> None:
+    def schedule(
+        self, name: str, queue: str, value: Any, *, codec: Codec | None = None, **settings: Unpack[ScheduleSettings]
+    ) -> None:
         """Declare a schedule, created or updated at each start. It keeps sending while the app is not running.
 
         Args:
@@ -288,7 +292,7 @@ class App(Sender):
 
         Starting raises the errors of `create_schedule`.
         """
-        self.schedules[name] = (queue, encode(codec or self.codec, value), settings)
+        self.schedules[name] = (queue, encode(codec or self.codec, value), dict(settings))
 
     def route(
         self,
@@ -365,18 +369,19 @@ class App(Sender):
         self.middlewares.append(function)
         return function
 
-    def exception_handler(self, kind: type[Exception]) -> Callable[[F], F]:
-        """Decorate a function to be called with `(exception, message)` when a listener raises this exception type.
+    def exception_handler(self, kind: type[Exception] | tuple[type[Exception], ...]) -> Callable[[F], F]:
+        """Decorate a function to be called with `(exception, message)` when a listener raises such an exception.
 
         Its return value replaces the listener's. It may raise `oms.Reject` or `oms.Retry`.
         """
-        if not isinstance(kind, type):
+        kinds = kind if isinstance(kind, tuple) else (kind,)
+        if not all(isinstance(each, type) for each in kinds):
             step = "Write @app.exception_handler(ValueError)"
             raise error(1418, f"{kind!r} is not an exception class", next_step=step, field="kind")
 
         def add(function: F) -> F:
             rule: Rule = function
-            self.rules[kind] = rule
+            self.rules.update(dict.fromkeys(kinds, rule))
             return function
 
         return add
@@ -387,6 +392,7 @@ class App(Sender):
 
     async def launch(self, access_point: AccessPoint, watch: Watch) -> None:
         """Like `start`, but with the given access point and a wrapper around each call; for test kits."""
+        self._borrowed |= self._running is None
         await self._launch(access_point, watch, bool(self.schemas))  # a test must not write to the real registry
 
     async def _launch(self, access_point: AccessPoint, watch: Watch, schemas: bool | str | Registry) -> None:
@@ -396,7 +402,7 @@ class App(Sender):
             try:
                 await self._running.open(schemas)
             except BaseException:
-                self._running = None
+                self._end()
                 raise
 
     async def stop(self) -> None:
@@ -407,7 +413,12 @@ class App(Sender):
             try:
                 await running.close()
             finally:
-                self._running = None
+                self._end()
+
+    def _end(self) -> None:
+        self._running = None
+        if self._borrowed:  # a test kit's run does not count as a start, after which sending would fail
+            self._started_in, self._borrowed = None, False
 
     async def run(self, *, once: bool = False) -> None:
         """Start, run until SIGTERM or SIGINT, then stop.
@@ -503,15 +514,17 @@ class App(Sender):
             self.url, self.attributes, namespace=self.namespace, requires=self.requires, emulate=self.emulate
         )
 
-    def _call_from_thread(self, call: Callable[[Sender], Coroutine[Any, Any, Any]]) -> Any:
-        """Run a sending method for sync code: in the app's event loop, or standalone if it was never started here."""
-        pid = os.getpid()  # a forked child inherits neither event loop
-        if self._started_in != pid:
-            if pid not in self._standalone:
-                self._standalone.setdefault(pid, StandaloneSender(self._connect(), self.codec, self._create_queues))
-            return self._standalone[pid].run(call)
-        loop = self.running.loop
-        return asyncio.run_coroutine_threadsafe(call(self), loop).result() if loop.is_running() else call(self)
+    def _with_connection(self, call: Callable[[Sender], Awaitable[T]]) -> Awaitable[T]:
+        pid = os.getpid()  # a forked child inherits neither connection
+        if self._started_in == pid:
+            return call(self)
+        if pid not in self._standalone:
+            self._standalone.setdefault(pid, StandaloneSender(self._connect(), self.codec, self._create_queues))
+        return self._standalone[pid]._with_connection(call)
+
+    def _own_loop(self) -> asyncio.AbstractEventLoop | None:
+        running = self._running
+        return running.loop if running is not None and self._started_in == os.getpid() else None
 
     def _check_alone(self, made: Listener | Service) -> None:
         for other in (*self.listeners, *self.services):

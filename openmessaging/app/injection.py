@@ -22,6 +22,10 @@ Call = Callable[[Any, Any, Any], Awaitable[Any]]
 """A planned call: body, message (or messages), context."""
 Given = Callable[[Parameter], int | None]
 """The slot of a parameter that is given its value by its type; None for any other."""
+Arguments = tuple[tuple[str, int], ...]
+"""Names of parameters, and the slots where their values are."""
+_NO_LOOP = ("no running event loop", "There is no current event loop")
+"""How asyncio's errors begin in a thread without a loop."""
 
 
 class _Step(NamedTuple):
@@ -83,37 +87,58 @@ class Planner:
 
     def call(self, function: Callable[..., Any], arguments: tuple[tuple[str, int], ...], app: object) -> Call:
         """The planned call of a listener. A plain function runs in a thread, so that it may block; and so do its plain
-        dependencies, unless a coroutine needs them."""
+        dependencies, unless a coroutine needs them or one of them asks for the event loop."""
         steps = tuple(self._steps)
         if inspect.isasyncgenfunction(function) or inspect.isgeneratorfunction(function):
             return _streaming(function, steps, arguments, app)
-        if not waits(function):
-            steps, function, arguments = _threaded(steps, function, arguments)
-        if not steps and len(arguments) == 1 and arguments[0][1] == BODY:
-            name = arguments[0][0]
-            return lambda body, _message, _context: function(**{name: body})
-        if not any(step.cleans for step in steps):
+        if waits(function):
+            return _planned(steps, function, arguments, app)
+        in_loop = _planned(steps, partial(_call_in_thread, function), arguments, app)
+        if all(step.waits for step in steps):
+            return in_loop
+        planned = _planned(*_threaded(steps, function, arguments), app)
 
-            async def call(body: Any, message: Any, context: Any) -> Any:
-                values = [body, message, context, app]
-                for step in steps:
-                    value = step.function(**{name: values[slot] for name, slot in step.arguments})
-                    values.append(await value if step.waits else value)
-                return await function(**{name: values[slot] for name, slot in arguments})
+        async def call(body: Any, message: Any, context: Any) -> Any:
+            nonlocal planned
+            try:
+                return await planned(body, message, context)
+            except _NeedsLoop:  # written for 0.1.0, which ran all dependencies there
+                planned = in_loop
+            return await in_loop(body, message, context)
 
-            return call
+        return call
 
-        async def call_and_clean(body: Any, message: Any, context: Any) -> Any:
+
+class _NeedsLoop(BaseException):
+    """A dependency asked for the event loop in the listener's thread. The listener has not been called.
+
+    It is no `Exception`, so that dependencies that are open do not report or swallow it.
+    """
+
+
+def _planned(steps: Sequence[_Step], function: Callable[..., Any], arguments: Arguments, app: object) -> Call:
+    """Plan the call of a coroutine function after its steps."""
+    if not steps and len(arguments) == 1 and arguments[0][1] == BODY:
+        name = arguments[0][0]
+        return lambda body, _message, _context: function(**{name: body})
+    if not any(step.cleans for step in steps):
+
+        async def call(body: Any, message: Any, context: Any) -> Any:
             values = [body, message, context, app]
-            async with AsyncExitStack() as stack:
-                await _fill(values, steps, stack)
-                return await function(**{name: values[slot] for name, slot in arguments})
+            for step in steps:
+                value = step.function(**{name: values[slot] for name, slot in step.arguments})
+                values.append(await value if step.waits else value)
+            return await function(**{name: values[slot] for name, slot in arguments})
 
-        return call_and_clean
+        return call
 
+    async def call_and_clean(body: Any, message: Any, context: Any) -> Any:
+        values = [body, message, context, app]
+        async with AsyncExitStack() as stack:
+            await _fill(values, steps, stack)
+            return await function(**{name: values[slot] for name, slot in arguments})
 
-Arguments = tuple[tuple[str, int], ...]
-"""Names of parameters, and the slots where their values are."""
+    return call_and_clean
 
 
 def _threaded(
@@ -128,16 +153,19 @@ def _threaded(
             needed.update(at for _, at in step.arguments)
         else:
             beside[slot] = step
-    if not beside:
-        return tuple(steps), partial(_call_in_thread, function), arguments
     ordered = sorted(beside.items())
 
     def work(**given: Any) -> Any:
         values = {int(slot): value for slot, value in given.items()}
         with ExitStack() as stack:
             for slot, step in ordered:
-                value = step.function(**{name: values[at] for name, at in step.arguments})
-                values[slot] = stack.enter_context(value) if step.cleans else value
+                try:
+                    value = step.function(**{name: values[at] for name, at in step.arguments})
+                    values[slot] = stack.enter_context(value) if step.cleans else value
+                except RuntimeError as failure:
+                    if str(failure).startswith(_NO_LOOP):
+                        raise _NeedsLoop from failure
+                    raise
             return function(**{name: values[at] for name, at in arguments})
 
     left = tuple(_LEFT_OUT if slot in beside else step for slot, step in enumerate(steps, APP + 1))

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, get_args, get_origin
 
 import msgspec
 
-from openmessaging.app.injection import APP, BODY, CONTEXT, MESSAGE, Call, Overrides, Planner
+from openmessaging.app.injection import APP, BODY, CONTEXT, MESSAGE, Call, Overrides, Planner, waits
 from openmessaging.app.signature import Parameter, Signature, bad, name_of, signature, without_none
 from openmessaging.filters import compile_condition
 from openmessaging.model.codec import Codec, Decode, decoder
@@ -31,6 +32,8 @@ Rule = type[Reject] | type[Retry] | Reject | Retry | Callable[[Any, Any], Any] |
 """`Reject` or `Retry`, as a class or an instance; a function of (exception, message) whose return value replaces the
 listener's; or None to treat the message as handled."""
 Rules = Mapping[type[Exception], Rule]
+_NO_COROUTINE = "coroutine (object is|was|or an awaitable is) (required|expected)|be used in 'await'|can't be awaited"
+"""What Python says when it is given a value to run or to await."""
 
 
 class Callee(msgspec.Struct, frozen=True, eq=False):
@@ -98,12 +101,11 @@ class Listener(Callee, frozen=True, eq=False):
         return Reject(why)
 
 
-def queues_of(given: str | Sequence[str], what: str) -> tuple[str, ...]:
+def queues_of(given: str | Iterable[str], what: str) -> tuple[str, ...]:
     """Validate a decorator's queues. Raises OMSRuntimeException 1418 for none, as when the parentheses are missing."""
-    if isinstance(given, str):
-        return (given,)
-    if isinstance(given, Sequence) and given and all(isinstance(name, str) for name in given):
-        return tuple(given)
+    names = tuple(given) if isinstance(given, Iterable) and not isinstance(given, str) else (given,)
+    if names and all(isinstance(name, str) for name in names):
+        return names
     raise error(1418, f"a {what} needs the name of its queue", next_step=f"Write @app.{what}('orders')", field="queue")
 
 
@@ -136,13 +138,31 @@ def handler(of: Callee, app: App, overrides: Overrides, watch: Watch) -> Handler
                 continue
             at = found
         arguments.append((parameter.name, at))
-    call = watch(of, planner.call(of.function, tuple(arguments), app))
+    call = planner.call(of.function, tuple(arguments), app)
+    call = watch(of, call if waits(of.function) else _without_repeated_requests(call, of))
     decode = decoder_of(of)
     batch = isinstance(of, Listener) and of.batch is not None
     made = _batch(call, decode, of) if batch else _single(call, decode, of)
     for middleware in reversed((*app.middlewares, *of.middleware)):
         made = middleware(made)
     return made
+
+
+def _without_repeated_requests(call: Call, of: Callee) -> Call:
+    """Refuse the message if a plain function hands a reply to asyncio in a way that `wants_coroutine` cannot follow.
+
+    The request was made by then, and every redelivery would make it again and fail again.
+    """
+
+    async def guarded(body: Any, message: Any, context: Any) -> Any:
+        try:
+            return await call(body, message, context)
+        except (TypeError, ValueError) as failure:
+            if not re.search(_NO_COROUTINE, str(failure)):
+                raise
+            raise of.refusal(f"{of.name}: {failure}. In a plain function, write app.request_sync(…)") from failure
+
+    return guarded
 
 
 def _single(call: Call, decode: Decode, of: Callee) -> Handler:

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+import inspect
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
 from contextlib import asynccontextmanager
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack, cast, overload
 
+from openmessaging.app.call_site import wants_coroutine
 from openmessaging.model.codec import Codec, decoder, encode
-from openmessaging.model.key_value import PropertyValue
+from openmessaging.model.errors import error
+from openmessaging.model.keywords import MessageFields, Properties, SendHeaders
 from openmessaging.model.message import Message
 from openmessaging.runtime.result import SendResult
-from openmessaging.runtime.state import ServiceState
+from openmessaging.runtime.state import ServiceState, not_started
+from openmessaging.system.loops import runs_here
 
 if TYPE_CHECKING:
     from openmessaging.app.application import App
@@ -20,25 +25,51 @@ if TYPE_CHECKING:
     from openmessaging.runtime.aio.producing.producer import Producer
 
 T = TypeVar("T")
-P = ParamSpec("P")
+F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 
-def from_threads_too(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
-    """Make a coroutine method of an app callable from sync code, where it blocks and returns the result."""
+def await_optional(method: F) -> F:
+    """Let a coroutine method of an app or a publisher act at once and return its result where no event loop runs.
 
-    @wraps(method)
-    def call(*arguments: P.args, **named: P.kwargs) -> Any:
+    Released programs call it so. Others, of 0.1.0, hand the call to asyncio from a thread, and get a coroutine.
+    """
+
+    def call(self: Sender | Publisher[Any], *arguments: Any, **named: Any) -> Any:
         if asyncio._get_running_loop() is not None:
-            return method(*arguments, **named)
-        app: Any = arguments[0]
-        unbound: Any = method
-        return app._call_from_thread(lambda sender: unbound(sender, *arguments[1:], **named))
+            return method(self, *arguments, **named)
+        sender = self._app if isinstance(self, Publisher) else self
+        if sender._is_paused() or wants_coroutine(sys._getframe(1)):
+            return sender._in_own_loop(lambda: method(self, *arguments, **named))
+        result = sender._block(lambda: method(self, *arguments, **named))
+        return _AwaitableResult(result.origin, result.position) if type(result) is SendResult else result
 
-    return call
+    # Mocks and frameworks ask whether a function is to be awaited.
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(call)
+    else:  # the flag is all that `inspect` reads, and does not change how the code runs
+        call.__code__ = call.__code__.replace(co_flags=call.__code__.co_flags | inspect.CO_COROUTINE)
+    return cast(F, wraps(method)(call))
+
+
+class _AwaitableResult(SendResult, frozen=True, gc=False, eq=False):
+    """The result of a send that is done, which asyncio takes for a coroutine that returns it."""
+
+    def __await__(self) -> Generator[Any, None, SendResult]:
+        yield from ()
+        return SendResult(self.origin, self.position)
+
+    def send(self, _: None) -> NoReturn:
+        raise StopIteration(SendResult(self.origin, self.position))
+
+    def throw(self, failure: BaseException, *_: object) -> NoReturn:
+        raise failure
+
+    def close(self) -> None:
+        pass
 
 
 class Sender:
-    """The sending methods of `App`. Sync code, such as a plain listener, calls them without `await`."""
+    """The sending methods of `App`. Each coroutine has a twin for sync code, whose name ends with `_sync`."""
 
     codec: Codec
 
@@ -47,21 +78,21 @@ class Sender:
         """The producer to send with."""
         raise NotImplementedError
 
-    @from_threads_too
+    @await_optional
     async def send(
         self,
         queue: str,
         value: Any,
         *,
         key: str | None = None,
-        properties: dict[str, PropertyValue] | None = None,
+        properties: Properties | None = None,
         codec: Codec | None = None,
-        **headers: Any,
+        **headers: Unpack[SendHeaders],
     ) -> SendResult:
         """Send a value and return when it is stored.
 
-        Sync code calls this without `await`. In a process that has never started the app, such as a script or a Django
-        view, a sync call opens a connection of its own and keeps it. No listeners run there.
+        In a process that has never started the app, such as a script or a web server, the first call opens a
+        connection of its own and keeps it. No listeners run there.
 
         Args:
             queue: the queue's name.
@@ -73,8 +104,27 @@ class Sender:
 
         Raises as `Producer.send`, and TypeError for a value that the codec cannot encode.
         """
-        message = self.message(queue, value, key=key, properties=properties, codec=codec, **headers)
-        return await self.producer.send(message)
+        return await self._with_connection(
+            lambda sender: sender.producer.send(
+                sender.message(queue, value, key=key, properties=properties, codec=codec, **headers)
+            )
+        )
+
+    def send_sync(
+        self,
+        queue: str,
+        value: Any,
+        *,
+        key: str | None = None,
+        properties: Properties | None = None,
+        codec: Codec | None = None,
+        **headers: Unpack[SendHeaders],
+    ) -> SendResult:
+        """`send` for sync code, such as a plain listener, a script or a Django view. It blocks.
+
+        Raises as `send`, and OMSRuntimeException 1418 in the thread of the app's event loop, which it would block.
+        """
+        return self._block(lambda: self.send(queue, value, key=key, properties=properties, codec=codec, **headers))
 
     @overload
     async def request(
@@ -87,7 +137,7 @@ class Sender:
         idempotent: bool = False,
         call_id: str | None = None,
         codec: Codec | None = None,
-        **fields: Any,
+        **fields: Unpack[MessageFields],
     ) -> T: ...
     @overload
     async def request(
@@ -100,9 +150,9 @@ class Sender:
         idempotent: bool = False,
         call_id: str | None = None,
         codec: Codec | None = None,
-        **fields: Any,
+        **fields: Unpack[MessageFields],
     ) -> Any: ...
-    @from_threads_too
+    @await_optional
     async def request(
         self,
         queue: str,
@@ -113,7 +163,7 @@ class Sender:
         idempotent: bool = False,
         call_id: str | None = None,
         codec: Codec | None = None,
-        **fields: Any,
+        **fields: Unpack[MessageFields],
     ) -> Any:
         """Send a request to a service and return the decoded reply.
 
@@ -131,11 +181,59 @@ class Sender:
         codec's error.
         """
         codec = codec or self.codec
-        message = self.message(queue, value, codec=codec, **fields)
-        answer = await self.producer.request(message, timeout, idempotent=idempotent, call_id=call_id)
+        answer = await self._with_connection(
+            lambda sender: sender.producer.request(
+                sender.message(queue, value, codec=codec, **fields), timeout, idempotent=idempotent, call_id=call_id
+            )
+        )
         return decoder(codec, kind)(answer.data)
 
-    @from_threads_too
+    @overload
+    def request_sync(
+        self,
+        queue: str,
+        value: Any,
+        kind: type[T],
+        *,
+        timeout: float | None = None,
+        idempotent: bool = False,
+        call_id: str | None = None,
+        codec: Codec | None = None,
+        **fields: Unpack[MessageFields],
+    ) -> T: ...
+    @overload
+    def request_sync(
+        self,
+        queue: str,
+        value: Any,
+        kind: Any = Any,
+        *,
+        timeout: float | None = None,
+        idempotent: bool = False,
+        call_id: str | None = None,
+        codec: Codec | None = None,
+        **fields: Unpack[MessageFields],
+    ) -> Any: ...
+    def request_sync(
+        self,
+        queue: str,
+        value: Any,
+        kind: Any = Any,
+        *,
+        timeout: float | None = None,
+        idempotent: bool = False,
+        call_id: str | None = None,
+        codec: Codec | None = None,
+        **fields: Unpack[MessageFields],
+    ) -> Any:
+        """`request` for sync code. It blocks, and raises as `request` and `send_sync`."""
+        return self._block(
+            lambda: self.request(
+                queue, value, kind, timeout=timeout, idempotent=idempotent, call_id=call_id, codec=codec, **fields
+            )
+        )
+
+    @await_optional
     async def resume(
         self, queue: str, call_id: str, kind: Any = Any, *, timeout: float | None = None, codec: Codec | None = None
     ) -> Any:
@@ -143,8 +241,14 @@ class Sender:
 
         Arguments as `request`. Raises what `Producer.resume` raises.
         """
-        answer = await self.producer.resume(queue, call_id, timeout)
+        answer = await self._with_connection(lambda sender: sender.producer.resume(queue, call_id, timeout))
         return decoder(codec or self.codec, kind)(answer.data)
+
+    def resume_sync(
+        self, queue: str, call_id: str, kind: Any = Any, *, timeout: float | None = None, codec: Codec | None = None
+    ) -> Any:
+        """`resume` for sync code. It blocks, and raises as `resume` and `send_sync`."""
+        return self._block(lambda: self.resume(queue, call_id, kind, timeout=timeout, codec=codec))
 
     @asynccontextmanager
     async def request_stream(
@@ -156,7 +260,7 @@ class Sender:
         timeout: float | None = None,
         window: int = 64,
         codec: Codec | None = None,
-        **fields: Any,
+        **fields: Unpack[MessageFields],
     ) -> AsyncIterator[AsyncIterator[Any]]:
         """Request a stream of replies. Enter the result with `async with` and iterate over the values.
 
@@ -175,9 +279,9 @@ class Sender:
         value: Any,
         *,
         key: str | None = None,
-        properties: dict[str, PropertyValue] | None = None,
+        properties: Properties | None = None,
         codec: Codec | None = None,
-        **headers: Any,
+        **headers: Unpack[SendHeaders],
     ) -> Message:
         """Create a message without sending it, for a listener's return value, a transaction or a batch.
 
@@ -185,13 +289,43 @@ class Sender:
         TypeError for a value that the codec cannot write.
         """
         body = encode(codec or self.codec, value)
-        if key is not None:
-            headers["key"] = key
-        return self.producer.create_message(queue, body, properties=properties, **headers)
+        return self.producer.create_message(queue, body, key=key, properties=properties, **headers)
+
+    def _with_connection(self, call: Callable[[Sender], Awaitable[T]]) -> Awaitable[T]:
+        """Make a call with the sender that has the connection."""
+        return call(self)
+
+    def _own_loop(self) -> asyncio.AbstractEventLoop | None:
+        """The event loop that started the app; None if it was never started in this process."""
+        return None
+
+    def _is_paused(self) -> bool:
+        """Whether the app's loop stands still, as between two calls of `run_until_complete`."""
+        loop = self._own_loop()
+        return loop is not None and not loop.is_running()
+
+    async def _in_own_loop(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Await a call from any event loop. The app's connection may be used only in the app's."""
+        loop = self._own_loop()
+        if loop is None or runs_here(loop) or not loop.is_running():
+            return await call()
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._in_own_loop(call), loop))
+
+    def _block(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Await a call in the app's event loop, or in the background if it has none, and block until it returns."""
+        loop = self._own_loop() or _background_loop()
+        if runs_here(loop):
+            step = "Await the method without `_sync`, or call this code with `await asyncio.to_thread(…)`"
+            raise error(1418, "a sync call in the app's event loop would wait for itself", next_step=step)
+        if loop.is_closed():
+            raise not_started("app", ServiceState.STOPPED)
+        if self._is_paused():
+            return loop.run_until_complete(self._in_own_loop(call))
+        return asyncio.run_coroutine_threadsafe(self._in_own_loop(call), loop).result()
 
 
 class StandaloneSender(Sender):
-    """Sends for sync code in a process that does not run the app, using the bridge's background event loop."""
+    """Sends in a process that does not run the app, using the bridge's background event loop."""
 
     def __init__(
         self, access_point: AccessPoint, codec: Codec, prepare: Callable[[AccessPoint], Awaitable[None]]
@@ -206,17 +340,23 @@ class StandaloneSender(Sender):
         """The producer, started by the first call."""
         return self._producer
 
-    def run(self, call: Callable[[Sender], Awaitable[T]]) -> T:
-        """Run a sending method and block until it returns."""
-        from openmessaging.runtime.bridge import bridge_loop
-
-        return asyncio.run_coroutine_threadsafe(self._run(call), bridge_loop()).result()
+    def _with_connection(self, call: Callable[[Sender], Awaitable[T]]) -> Awaitable[T]:
+        loop = _background_loop()
+        if runs_here(loop):
+            return self._run(call)
+        return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._run(call), loop))
 
     async def _run(self, call: Callable[[Sender], Awaitable[T]]) -> T:
         if self._producer.current_state is not ServiceState.STARTED:
             await self._prepare(self._access_point)  # or the send would create a declared queue with default settings
             await self._producer.start()
         return await call(self)
+
+
+def _background_loop() -> asyncio.AbstractEventLoop:
+    from openmessaging.runtime.bridge import bridge_loop  # an app that runs does not need it
+
+    return bridge_loop()
 
 
 class Publisher(Generic[T]):
@@ -230,14 +370,21 @@ class Publisher(Generic[T]):
         self.description = description
         self._app = app
 
-    def send(
-        self, value: T, *, key: str | None = None, properties: dict[str, PropertyValue] | None = None, **headers: Any
-    ) -> Coroutine[Any, Any, SendResult]:
+    @await_optional
+    async def send(
+        self, value: T, *, key: str | None = None, properties: Properties | None = None, **headers: Unpack[SendHeaders]
+    ) -> SendResult:
         """As `App.send`, to this queue."""
-        return self._app.send(self.queue, value, key=key, properties=properties, codec=self.codec, **headers)
+        return await self._app.send(self.queue, value, key=key, properties=properties, codec=self.codec, **headers)
+
+    def send_sync(
+        self, value: T, *, key: str | None = None, properties: Properties | None = None, **headers: Unpack[SendHeaders]
+    ) -> SendResult:
+        """As `App.send_sync`, to this queue."""
+        return self._app.send_sync(self.queue, value, key=key, properties=properties, codec=self.codec, **headers)
 
     def message(
-        self, value: T, *, key: str | None = None, properties: dict[str, PropertyValue] | None = None, **headers: Any
+        self, value: T, *, key: str | None = None, properties: Properties | None = None, **headers: Unpack[SendHeaders]
     ) -> Message:
         """As `App.message`, for this queue."""
         return self._app.message(self.queue, value, key=key, properties=properties, codec=self.codec, **headers)

@@ -15,10 +15,12 @@ from openmessaging.model.errors import OMSRuntimeException, error
 class Depends(msgspec.Struct, frozen=True):
     """Marks a parameter whose value a function provides: `session: Annotated[Session, Depends(open_session)]`.
 
-    The function may be a plain one (it runs in the event loop and must not block), a coroutine function, or a generator
-    of either kind, whose code after `yield` runs when the listener has ended, before the message is acknowledged. Its
-    own parameters are filled in as a listener's are: the message, its context, the app, other dependencies. The marker
-    of FastAPI means the same here.
+    The function may be a plain one, a coroutine function, or a generator of either kind, whose code after `yield` runs
+    when the listener has ended, before the message is acknowledged. Its own parameters are filled in as a listener's
+    are: the message, its context, the app, other dependencies. The marker of FastAPI means the same here.
+
+    The plain dependencies of a plain listener run in its thread and may block. All others run in the event loop. If one
+    asks for the event loop in the thread, that listener's dependencies begin again in the loop, and stay there.
     """
 
     dependency: Callable[..., Any]

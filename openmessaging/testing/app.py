@@ -7,7 +7,7 @@ import time
 import uuid
 from collections.abc import Callable, Mapping
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Self, Unpack
 
 import msgspec
 
@@ -19,10 +19,10 @@ from openmessaging.broker.store import Store, StoreOptions, open_memory
 from openmessaging.drivers.embedded import driver
 from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.model.access_point import resolve
-from openmessaging.model.codec import decoder
+from openmessaging.model.codec import Codec, decoder
 from openmessaging.model.destination import full_name
 from openmessaging.model.errors import OMSDestinationException
-from openmessaging.model.key_value import PropertyValue
+from openmessaging.model.keywords import Properties, SendHeaders
 from openmessaging.model.message import Message
 from openmessaging.runtime.aio.access_point import connect
 from openmessaging.runtime.lease import DeliveryOrigin
@@ -108,11 +108,12 @@ class TestApp:
         value: Any,
         *,
         key: str | None = None,
-        properties: dict[str, PropertyValue] | None = None,
-        **headers: Any,
+        properties: Properties | None = None,
+        codec: Codec | None = None,
+        **headers: Unpack[SendHeaders],
     ) -> SendResult:
         """Like `App.send`, but returns once the listeners have handled all due messages."""
-        result = await self.app.send(queue, value, key=key, properties=properties, **headers)
+        result = await self.app.send(queue, value, key=key, properties=properties, codec=codec, **headers)
         await self.settle()
         return result
 

@@ -13,6 +13,7 @@ import openmessaging as oms
 from openmessaging.model.spi import Capability
 from openmessaging.testing import TestApp
 from tests.runtime.limited_driver import hide
+from tests.waiting import PATIENCE
 
 
 class Order(msgspec.Struct):
@@ -100,7 +101,7 @@ async def test_the_condition_of_a_group_follows_the_program(
         async with app:
             for n in (1, 2):
                 await app.send("orders", n, properties={"n": n})
-            await asyncio.wait_for(last.wait(), 5)
+            await asyncio.wait_for(last.wait(), PATIENCE)
         return came
 
     for condition in (before, after):
@@ -280,9 +281,9 @@ def test_decorators_that_are_written_otherwise_say_how() -> None:
             call()
 
 
-async def test_without_running_there_is_nothing_to_send_with() -> None:
+def test_without_running_there_is_no_producer() -> None:
     with pytest.raises(oms.OMSRuntimeException) as caught:
-        await application().send("orders", b"x")
+        application().message("orders", b"x")
     assert caught.value.code == 1503
 
 
@@ -348,9 +349,9 @@ async def test_a_run_that_ends_when_nothing_is_due(tmp_path: Path) -> None:
         for text in ("now", "later", "soon"):
             await producer.send(producer.create_message("a", text.encode()))
         for _ in range(2):
-            await asyncio.wait_for(app.run(once=True), 30)
+            await asyncio.wait_for(app.run(once=True), PATIENCE)
         async with access_point.create_pull_consumer("c") as consumer:
-            found = await consumer.batch_receive(timeout=5)
+            found = await consumer.batch_receive(timeout=PATIENCE)
     assert sorted(message.data for message in found) == [b"now!?", b"soon!?"]
     assert sorted(tried) == ["later", "now", "soon"]
 

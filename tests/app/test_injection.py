@@ -201,3 +201,35 @@ def test_a_coroutine_under_a_plain_decorator_is_awaited() -> None:
         return body * 2
 
     assert run(lambda body: listener(body)) == "bodybody"
+
+
+@pytest.mark.parametrize("get_loop", [asyncio.get_running_loop, asyncio.get_event_loop])
+async def test_dependencies_that_ask_for_the_loop_run_there_from_then_on(get_loop: Callable[[], Any]) -> None:
+    here, ran = threading.current_thread(), []
+
+    def loop() -> Iterator[Any]:
+        ran.append(threading.current_thread() is here)
+        yield get_loop()
+
+    def listener(loop: Any) -> Any:
+        assert threading.current_thread() is not here
+        ran.append("listener")
+        return loop
+
+    planner = Planner(given, {})
+    call = planner.call(listener, (("loop", planner.slot(listener, Parameter("loop", Any, None, Depends(loop)))),), "")
+    for _ in range(2):
+        assert await call(None, None, None) is asyncio.get_running_loop()
+    assert ran == [False, True, "listener", True, "listener"]
+
+
+def test_a_listener_that_asks_for_the_loop_itself_is_not_called_again() -> None:
+    ran = []
+
+    def listener(_: Annotated[int, Depends(lambda: 1)]) -> None:
+        ran.append(1)
+        asyncio.get_running_loop()
+
+    with pytest.raises(RuntimeError, match="no running event loop"):
+        run(listener)
+    assert ran == [1]

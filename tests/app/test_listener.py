@@ -1,10 +1,10 @@
-"""Rules for exceptions."""
+"""What a listener is declared with: its queues, and rules for exceptions."""
 
 from typing import Any
 
 import pytest
 
-from openmessaging import Reject, Retry
+from openmessaging import App, OMSRuntimeException, Reject, Retry
 from openmessaging.app.listener import apply_rules
 
 
@@ -35,3 +35,22 @@ async def test_functions_of_both_kinds_see_exception_and_message() -> None:
 
     failure = ValueError()
     assert await apply_rules(({ValueError: rule},), failure, "message") == (failure, "message")
+
+
+@pytest.mark.parametrize("kind", [list, tuple, set, frozenset, iter, dict.fromkeys])
+def test_queues_in_any_collection(kind: Any) -> None:
+    app = App("oms:memory:never-opened")
+    app.listener(kind(["north", "south"]))(lambda body: None)
+    assert sorted(app.listeners[0].queues) == ["north", "south"]
+
+
+@pytest.mark.parametrize("queue", [print, None, [], [1]])
+def test_what_is_no_queue_is_refused(queue: Any) -> None:
+    with pytest.raises(OMSRuntimeException, match="needs the name of its queue"):
+        App("oms:memory:never-opened").listener(queue)
+
+
+def test_one_handler_for_several_exceptions() -> None:
+    app = App("oms:memory:never-opened")
+    app.exception_handler((KeyError, OSError))(print)
+    assert app.rules == {KeyError: print, OSError: print}

@@ -1,12 +1,17 @@
 """What an app sends: values as bodies, and answers as values."""
 
 import asyncio
+import inspect
+from pathlib import Path
+from unittest import mock
 
 import msgspec
 import pytest
 
 import openmessaging as oms
+from openmessaging import blocking
 from openmessaging.testing import TestApp
+from tests.released import ROOT, run
 
 
 class Order(msgspec.Struct):
@@ -28,14 +33,56 @@ async def test_values_are_written_by_the_codec_and_answers_read_by_it() -> None:
             await app.request("orders", Order("pizza"), int, **packed)
 
 
-async def test_nothing_is_sent_before_the_start() -> None:
-    app = oms.App("oms:memory:never-opened")
+async def test_nothing_is_sent_after_the_stop() -> None:
+    app = oms.App("oms:memory:stopped")
+    async with app:
+        pass
     for send in (app.send, app.request):
         with pytest.raises(oms.OMSRuntimeException, match="1503"):
             await send("q", "x")
     with pytest.raises(oms.OMSRuntimeException, match="1503"):
-        async with app.request_stream("q", "x"):
+        app.send_sync("q", "x")
+
+
+async def test_a_stream_needs_a_running_app() -> None:
+    with pytest.raises(oms.OMSRuntimeException, match="1503"):
+        async with oms.App("oms:memory:never-opened").request_stream("q", "x"):
             pass
+
+
+ONLY_SENDS = """
+import asyncio
+import openmessaging as oms
+
+app = oms.App("./store")
+app.queue("mails", 3)
+mails = app.publisher("mails", int)
+
+@app.listener("mails")
+def mail(number: int):
+    raise SystemExit("a listener has run")
+
+async def main():
+    await asyncio.gather(app.send("mails", 0), mails.send(1))
+    app.send_sync("mails", 2)
+    async with oms.testing.TestApp(app):
+        pass
+    await app.send("mails", 3)
+
+asyncio.run(main())
+app.send_sync("mails", 4)
+app.send("mails", 5)
+mails.send(6)
+asyncio.run(app.send("mails", 7))
+"""
+
+
+def test_a_process_that_never_starts_the_app_sends_and_runs_no_listener(tmp_path: Path) -> None:
+    run(ROOT, "-W", "error::RuntimeWarning", "-c", ONLY_SENDS, directory=tmp_path)
+    with blocking.connect(tmp_path / "store") as mq:
+        manager = mq.resource_manager()
+        assert sorted(message.json() for message in manager.browse("mails")) == list(range(8))
+        assert len(manager.describe_queue("mails").offsets) == 3
 
 
 async def test_texts_and_bytes_go_as_they_are() -> None:
@@ -66,3 +113,114 @@ async def test_plain_functions_send_and_ask_without_await() -> None:
             assert sorted([(await consumer.receive(5)).data for _ in range(2)]) == [b"a", b"b"]  # type: ignore[union-attr]
     with pytest.raises(oms.OMSRuntimeException, match="1503"):
         await asyncio.to_thread(app.send, "orders", "late")
+
+
+async def test_the_sync_names() -> None:
+    app = oms.App("oms:memory:never-opened")
+    app.queue("double", deduplication_window=60)
+    invoices = app.publisher("invoices", int)
+
+    @app.service("double")
+    def double(number: int) -> int:
+        return number * 2
+
+    @app.listener("orders")
+    def bill(number: int) -> None:
+        assert app.send_sync("invoices", app.request_sync("double", number, int, call_id="c"), key="k").offset == 0
+        assert invoices.send_sync(app.resume_sync("double", "c", int) + 1).offset == 1
+
+    async with TestApp(app) as test:
+        await test.send("orders", 4)
+        assert [call.error for call in test.calls(bill)] == [None]
+        assert test.sent("invoices") == [8, 9]
+        with pytest.raises(oms.OMSRuntimeException, match="would wait for itself"):
+            app.send_sync("invoices", 0)
+
+
+def test_between_two_runs_of_the_apps_loop() -> None:
+    app = oms.App("oms:memory:paused")
+    with asyncio.Runner() as runner:
+        runner.run(app.start())
+        try:
+            later = [app.send("q", 1)]
+            assert app.send_sync("q", 0).offset == 0
+            assert runner.run(later[0]).offset == 1
+        finally:
+            runner.run(app.stop())
+
+
+def wait(coroutine, loop):
+    return asyncio.run_coroutine_threadsafe(coroutine, loop).result()
+
+
+FROM_A_THREAD = {
+    "at once": lambda call, loop: call("q", 1),
+    "in the app's loop": lambda call, loop: asyncio.run_coroutine_threadsafe(call("q", 1), loop).result(),
+    "in a loop of its own": lambda call, loop: asyncio.run(call("q", 1)),
+    "by a helper": lambda call, loop: wait(call("q", 1), loop),
+}
+OUT_OF_SIGHT = {
+    "in the app's loop, from a list": lambda call, loop: wait(*[call("q", 1), loop]),
+    "in a loop of its own, from a list": lambda call, loop: asyncio.run([call("q", 1)].pop()),
+    "awaited, from a list": lambda call, loop: asyncio.run(asyncio.wait_for([call("q", 1)].pop(), None)),
+}
+
+
+@pytest.mark.parametrize("how", [*FROM_A_THREAD, *OUT_OF_SIGHT])
+async def test_a_plain_listener_of_either_release_sends_once(how: str) -> None:
+    app, loop = oms.App("oms:memory:never-opened"), asyncio.get_running_loop()
+
+    @app.listener("orders")
+    def bill() -> int:
+        return (FROM_A_THREAD | OUT_OF_SIGHT)[how](app.send, loop).offset
+
+    async with TestApp(app) as test:
+        await test.send("orders", 1)
+        assert [(call.result, call.error) for call in test.calls(bill)] == [(0, None)]
+        assert test.sent("q") == [1]
+
+
+@pytest.mark.parametrize("how", [*FROM_A_THREAD, *OUT_OF_SIGHT])
+async def test_a_plain_listener_of_either_release_asks_once(how: str) -> None:
+    app, loop = oms.App("oms:memory:never-opened"), asyncio.get_running_loop()
+
+    @app.service("q")
+    async def is_odd(number: int) -> bool:
+        return bool(number % 2)
+
+    @app.listener("orders")
+    def bill() -> bool:
+        return (FROM_A_THREAD | OUT_OF_SIGHT)[how](app.request, loop)
+
+    async with TestApp(app) as test:
+        await test.send("orders", 1)
+        await test.advance(60)
+        assert test.received(is_odd) == [1]
+        (call,) = test.calls(bill)
+        if how in FROM_A_THREAD:
+            assert call.result is True
+        else:
+            (letter,) = test.dead_letters("orders")
+            assert "request_sync" in letter.properties["dead-letter.reason"]
+
+
+async def test_a_failure_is_in_the_future_of_a_coroutine_that_was_handed_to_the_loop() -> None:
+    app, loop = oms.App("oms:memory:never-opened"), asyncio.get_running_loop()
+    async with TestApp(app):
+        future = await asyncio.to_thread(lambda: asyncio.run_coroutine_threadsafe(app.send("q", object()), loop))
+        with pytest.raises(TypeError):
+            await asyncio.wrap_future(future)
+
+
+async def test_mocks_of_the_coroutines_are_awaitable() -> None:
+    app = oms.App("oms:memory:never-opened")
+    invoices = app.publisher("invoices", int)
+    for owner, name in ((app, "send"), (app, "request"), (app, "resume"), (invoices, "send"), (oms.App, "send")):
+        assert inspect.iscoroutinefunction(getattr(owner, name))
+        with mock.patch.object(owner, name) as patched:
+            await getattr(owner, name)("q", 1)
+        patched.assert_awaited_once_with("q", 1)
+    await mock.create_autospec(oms.App, instance=True).send("q", 1)
+    with mock.patch.object(app, "send") as patched:
+        await asyncio.to_thread(invoices.send_sync, 1)
+    patched.assert_awaited_once()
