@@ -8,8 +8,8 @@ from openmessaging.cli.store import describe
 from openmessaging.model.batch import OWN_IDS, encode, encode_shared
 from openmessaging.model.message import Record
 from openmessaging.storage.inspect import DumpEntry
-from openmessaging.storage.segment.format import ENTRY_HEADER_BYTES, REPLICATED_FORMAT
 from openmessaging.storage.log import Log
+from openmessaging.storage.segment.format import ENTRY_HEADER_BYTES, REPLICATED_FORMAT
 from openmessaging.system import SystemDisk
 from tests.cli.conftest import Oms
 
