@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from datetime import timedelta
 from typing import Any, Protocol
 
 import msgspec
@@ -91,15 +92,22 @@ class AccessPoint(msgspec.Struct, frozen=True):
         """The caller's attributes, overwritten by those the URL sets: ACCESS_POINTS, REGION, ACCOUNT_ID.
 
         What the URL does not say stays the caller's or absent. DRIVER_IMPL is the caller's if given. ACCOUNT_KEY comes
-        from the caller only.
+        from the caller only. A timedelta becomes a number in its attribute's unit.
         """
         hosts = ",".join(_written(host, port) for host, port in self.hosts)
         said = {"ACCESS_POINTS": hosts or self.path, "REGION": self.region, "ACCOUNT_ID": self.account_id}
         return {
             "DRIVER_IMPL": f"io.openmessaging.{self.driver}.MessagingAccessPointImpl",
-            **(given or {}),
+            **{name: _attribute(name, value) for name, value in (given or {}).items()},
             **{name: value for name, value in said.items() if value},
         }
+
+
+def _attribute(name: str, value: object) -> object:
+    if isinstance(value, timedelta):
+        in_ms = name == "OPERATION_TIMEOUT" or name.endswith(("_ms", ".ms"))
+        return round(value / timedelta(milliseconds=1)) if in_ms else value.total_seconds()
+    return value
 
 
 def resolve(where: str | PathLike) -> AccessPoint:

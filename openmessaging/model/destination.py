@@ -5,6 +5,10 @@ Source: specification 1.0.0, "namespace" and "queue"; the rules for single chara
 
 from __future__ import annotations
 
+from openmessaging.model.conversion import (
+    WRONG,
+    as_str,
+)
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.headers import shown
 
@@ -29,7 +33,9 @@ def split_name(text: str, namespace: str = DEFAULT_NAMESPACE) -> tuple[str, str]
 
     Raises OMSRuntimeException 1418 for an invalid name.
     """
-    if isinstance(text, str) and _BETWEEN in text:
+    if type(text) is not str:
+        text = _plain(text, "queue")
+    if _BETWEEN in text:
         namespace, _, text = text.partition(_BETWEEN)
     return check_namespace(namespace), check_name(text, "queue")
 
@@ -38,7 +44,9 @@ def check_namespace(text: str) -> str:
     """A namespace's name: like `check_name`, and without a colon, which ends it in a full name and follows the region
     in a URL. Raises OMSRuntimeException 1418.
     """
-    if isinstance(text, str) and ":" in text:
+    if type(text) is not str:
+        text = _plain(text, "namespace")
+    if ":" in text:
         raise _invalid("namespace", text, "it holds ':'")
     return check_name(text, "namespace")
 
@@ -49,8 +57,8 @@ def check_name(text: str, kind: str) -> str:
     Not empty, at most `MAX_NAME_BYTES` of UTF-8, printable, no blank at either end, neither `/` nor `\\`, not `.` or
     `..`: so no name can be taken for a path. Raises OMSRuntimeException 1418 with the kind as its field.
     """
-    if not isinstance(text, str):
-        raise _invalid(kind, text, f"it is a {type(text).__name__}, not a str")
+    if type(text) is not str:
+        text = _plain(text, kind)
     if why := why_invalid(text):
         raise _invalid(kind, text, why)
     return text
@@ -69,6 +77,13 @@ def why_invalid(text: str) -> str | None:
     if len(text) * 4 > MAX_NAME_BYTES and len(text.encode()) > MAX_NAME_BYTES:
         return f"it has {len(text.encode()):,} bytes, the limit is {MAX_NAME_BYTES}"
     return None
+
+
+def _plain(given: object, kind: str) -> str:
+    text: str = as_str(given)
+    if text is WRONG:
+        raise _invalid(kind, given, f"it is a {type(given).__name__}, not a str")
+    return text
 
 
 def _invalid(kind: str, text: object, why: str) -> OMSRuntimeException:

@@ -12,6 +12,13 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 import msgspec
 
+from openmessaging.model.conversion import (
+    WRONG,
+    as_int,
+    as_key,
+    as_str,
+)
+from openmessaging.model.conversion import shown as shown
 from openmessaging.model.errors import OMSMessageFormatException, bad_format
 
 if TYPE_CHECKING:
@@ -118,6 +125,15 @@ def check_header(name: str, value: Any) -> Any:
     raise bad_format(name, f"{value} is outside {field.low} to {field.high}")
 
 
+def plain_header(name: str, value: Any) -> Any:
+    """A caller's value for a header field, converted where its meaning is plain (`key=17`); otherwise as it is."""
+    field = FIELDS.get(name)
+    if field is None or value is None or type(value) in (bool, str if field.kind == "String" else int):
+        return value
+    converted = as_str(value) if name == "destination" else as_key(value) if field.kind == "String" else as_int(value)
+    return value if converted is WRONG else converted
+
+
 def read_field(name: str, value: Any) -> tuple[str, Any]:
     """Name and value of a field in an input form (JSON, HTTP): `durability` is read as `qos` (0 as 0, 1 as 1).
 
@@ -130,12 +146,6 @@ def read_field(name: str, value: Any) -> tuple[str, Any]:
     if type(value) is not int or value not in (0, 1):
         raise bad_format(name, f"0 (persistent) or 1 (not persistent) wanted, not {shown(value)}", next_step="Use qos")
     return "qos", value
-
-
-def shown(value: object) -> str:
-    """A value for an error text, cut to a readable length."""
-    text = repr(value)
-    return text if len(text) <= 80 else f"{text[:77]}..."
 
 
 def _check_string(name: str, value: Any) -> str:

@@ -13,6 +13,9 @@ from typing import Any, Self, overload
 
 import msgspec
 
+from openmessaging.model.conversion import (
+    unwrapped,
+)
 from openmessaging.model.errors import OMSMessageFormatException, bad_format
 from openmessaging.model.headers import INT_MAX, LONG_MAX, LONG_MIN, shown
 
@@ -212,14 +215,9 @@ def _too_large(field: str, reason: str) -> OMSMessageFormatException:
 
 
 def _plain(name: str, value: Any) -> PropertyValue:
-    if isinstance(value, str):
-        return str.__str__(value)
-    if isinstance(value, int):
-        return int.__int__(value)
-    if isinstance(value, float):
-        return float.__float__(value)
-    if isinstance(value, bytes):
-        return bytes(value)
+    plain: PropertyValue = bytes(value) if isinstance(value, bytes | bytearray | memoryview) else unwrapped(value)
+    if type(plain) in _PLAIN:
+        return plain
     raise bad_format(name, f"a property is str, bytes, bool, int or float, not {type(value).__name__}")
 
 

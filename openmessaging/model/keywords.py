@@ -5,14 +5,15 @@ A `TypedDict` may not repeat a named parameter of its function, which is why the
 
 from collections.abc import Mapping
 from datetime import datetime
-from typing import Literal, TypedDict
+from typing import Annotated, Literal, TypeAlias, TypedDict
 
+from openmessaging.model.conversion import as_given
 from openmessaging.model.key_value import PropertyValue
 from openmessaging.model.settings import Backoff
 from openmessaging.model.timing import Seconds
 
-Properties = Mapping[str, PropertyValue]
-"""The sender's own fields of a message."""
+Properties: TypeAlias = Annotated[Mapping[str, PropertyValue], as_given]
+"""The sender's own fields of a message. `KeyValue` checks them."""
 
 
 class ScheduleHeaders(TypedDict, total=False):

@@ -11,6 +11,9 @@ from typing import Literal
 
 import msgspec
 
+from openmessaging.model.conversion import (
+    StoredSeconds,
+)
 from openmessaging.model.settings import Backoff
 
 By = Literal["id", "key"]
@@ -31,7 +34,7 @@ class Filter(_Operator, frozen=True, tag="filter"):
 class Deduplicate(_Operator, frozen=True, tag="deduplicate"):
     """Passes on only the first of several messages with the same id or key within a window of time."""
 
-    window: float
+    window: StoredSeconds
     """Seconds between the store times of two messages, over 0 and at most a year."""
     by: By = "id"
     """With `key`, messages without a key use their id."""

@@ -11,29 +11,35 @@ from array import array
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from math import isnan
-from numbers import Real
 from typing import Any, TypeAlias
 
 import msgspec
 
+from openmessaging.model.conversion import (
+    convert,
+)
 from openmessaging.model.errors import error
 
 Seconds: TypeAlias = float | timedelta
 """A duration argument."""
+FOREVER = 1e9
+"""Seconds that stand for no timeout."""
 NEVER = 0
 """The expiry of a message that has none."""
 
 
 def seconds(given: Seconds, field: str) -> float:
     """Convert a duration to seconds. Raises OMSRuntimeException 1418, naming the field, for anything else."""
-    if isinstance(given, (float, int)) and not isnan(given):
+    if (type(given) is float and not isnan(given)) or (type(given) is int and 0 <= given <= sys.maxsize):
         return given
-    if isinstance(given, timedelta):
-        return given.total_seconds()
-    if isinstance(given, Real) and not isnan(given):  # those of numpy, for example
-        return float(given)
-    step = "Give a number, as 1.5, or a timedelta"
-    raise error(1418, f"{field}: {given!r} is no number of seconds", next_step=step, field=field)
+    length: float = convert(given, Seconds, field)
+    return length
+
+
+def wait_seconds(given: Seconds, field: str) -> float:
+    """`seconds` for a timeout. Infinity becomes `FOREVER`, which locks and timers take."""
+    length = seconds(given, field)
+    return length if length < FOREVER else FOREVER
 
 
 class Timing(msgspec.Struct, gc=False):

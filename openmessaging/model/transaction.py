@@ -6,6 +6,9 @@ from collections.abc import Sequence
 
 import msgspec
 
+from openmessaging.model.conversion import (
+    StoredSeconds,
+)
 from openmessaging.model.routing import RouteResult
 from openmessaging.model.spi import OutgoingBatch
 
@@ -25,13 +28,13 @@ class Settlement(msgspec.Struct, frozen=True, gc=False):
 class TransactionCheck(msgspec.Struct, frozen=True):
     """The schedule of status checks, which ask a producer whether to commit a prepared message. Times are seconds."""
 
-    first: float = 6.0
+    first: StoredSeconds = 6.0
     """Time from `prepare` to the first check."""
-    interval: float = 30.0
+    interval: StoredSeconds = 30.0
     """Time between checks, and after the last one."""
     limit: int = 15
     """Number of unanswered checks after which the message is rolled back."""
-    expire: float = 86_400.0
+    expire: StoredSeconds = 86_400.0
     """Time after which the message is rolled back in any case, even if no producer could be asked."""
 
 

@@ -1,17 +1,20 @@
-"""Validation of arguments: messages, back-offs, counts and functions."""
+"""Checks of the arguments that `model/conversion.py` leaves to their functions: messages, and the range of counts."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Literal
+import sys
+from collections.abc import Iterable, Mapping, Sequence
 
+from openmessaging.model.conversion import (
+    WRONG,
+    Limit,
+    as_str,
+    convert,
+)
 from openmessaging.model.errors import OMSMessageFormatException, bad_format, error
 from openmessaging.model.message import Message, Record
 from openmessaging.model.settings import Backoff
-from openmessaging.model.spi import GroupConfig
-from openmessaging.model.timing import Seconds, seconds
 
-_USUAL = Backoff()
 NO_BODY = object()
 """The default of `body` in `send(message)`; None is a mistake that is reported."""
 
@@ -27,7 +30,9 @@ def messages_of(given: Message | Iterable[Message]) -> Sequence[Message]:
     """Return a message or an iterable of messages as a sequence. Raises as `message_of`."""
     if isinstance(given, Message):
         return [message_of(given)]
-    if isinstance(given, str | bytes | Mapping) or not isinstance(given, Iterable):
+    if isinstance(given, str | bytes) or not isinstance(given, Iterable):
+        raise no_message(given)
+    if isinstance(given, Mapping) and not isinstance(next(iter(given), None), Message):  # a body, not messages as keys
         raise no_message(given)
     found = given if isinstance(given, list | tuple) else list(given)
     for each in found:
@@ -37,8 +42,9 @@ def messages_of(given: Message | Iterable[Message]) -> Sequence[Message]:
 
 def queue_of(given: object) -> str:
     """Validate the queue of `send(queue, body, …)`. Raises OMSMessageFormatException 1400 unless it is a string."""
-    if isinstance(given, str):
-        return given
+    queue: str = given if type(given) is str else as_str(given)
+    if queue is not WRONG:
+        return queue
     step = "Write send('orders', body, key=…), or send(message) with nothing else"
     raise bad_format("destination", f"the name of a queue is wanted, not {type(given).__name__}", next_step=step)
 
@@ -54,36 +60,14 @@ def no_message(given: object) -> OMSMessageFormatException:
     return bad_format("message", f"a message is wanted, not {type(given).__name__}", next_step=step)
 
 
-def backoff_of(given: Backoff | None, field: str, default: Backoff = _USUAL) -> Backoff:
-    """Validate a back-off; None gives `default`. Raises OMSRuntimeException 1418."""
-    if given is None or isinstance(given, Backoff):
-        return given or default
-    step = f"Write {field}=oms.Backoff(max_delivery=3) for 3 deliveries"
-    raise error(1418, f"{field}: {given!r} is not a Backoff", next_step=step, field=field)
+def backoff_of(given: Backoff | None, field: str) -> Backoff:
+    """Convert a back-off; None gives the default. Raises OMSRuntimeException 1418."""
+    return convert(given, Backoff | None, field) or Backoff()
 
 
-def group_config(
-    start: str, order: Literal["none", "key"], invisible_time: Seconds, backoff: Backoff | None, filter: str | None
-) -> GroupConfig:
-    """Check the types of a consumer's group settings. Raises OMSRuntimeException 1418."""
-    for field, given in (("start", start), ("order", order), ("filter", filter or "")):
-        if not isinstance(given, str):
-            raise error(1418, f"{field}: {given!r} is not a string", field=field)
-    return GroupConfig(
-        start, order, seconds(invisible_time, "invisible_time"), backoff_of(backoff, "backoff"), filter=filter
-    )
-
-
-def count_of(given: int, field: str) -> int:
-    """Validate a non-negative integer. Raises OMSRuntimeException 1418."""
-    if isinstance(given, int) and given >= 0:
-        return given
-    raise error(1418, f"{field}: {given!r} is not a non-negative integer", next_step="Give a whole number", field=field)
-
-
-def function_of(given: Callable[..., Any], field: str) -> Callable[..., Any]:
-    """Validate a callable. Raises OMSRuntimeException 1418."""
-    if callable(given):
-        return given
-    step = f"Give the function itself, without calling it: {field}=handle"
-    raise error(1418, f"{field}: {given!r} is not a function", next_step=step, field=field)
+def count_of(given: int, field: str, least: int = 0) -> int:
+    """Convert a `Limit`. Raises OMSRuntimeException 1418 unless it is at least `least`."""
+    count: int = given if type(given) is int and given <= sys.maxsize else convert(given, Limit, field)
+    if count < least:
+        raise error(1418, f"{field}: {given!r} is not at least {least}", next_step="Give a larger number", field=field)
+    return count

@@ -23,7 +23,6 @@ from openmessaging.model.access_point import AccessPoint, operation_timeout
 from openmessaging.model.blocking_spi import BlockingDriver
 from openmessaging.model.errors import error
 from openmessaging.model.spi import (
-    Capability,
     Done,
     Driver,
     DriverFactory,
@@ -32,6 +31,7 @@ from openmessaging.model.spi import (
     Subscription,
     SubscriptionSpec,
 )
+from openmessaging.model.timed_call import TimedCall
 from openmessaging.model.transaction import Settlement
 from openmessaging.runtime.aio.primitives import call
 from openmessaging.runtime.packer import MAY_BE_STORED
@@ -71,7 +71,7 @@ def open_bridged(factory: DriverFactory, access_point: AccessPoint, attributes: 
     return cast(BlockingDriver, BridgedDriver(driver, operation_timeout(attributes)))
 
 
-class Timed:
+class Timed(TimedCall):
     """A send method callable from any thread. Raises OMSTimeOutException 1410 after `timeout` seconds."""
 
     def __init__(self, method: Callable[..., Any], timeout: float) -> None:
@@ -115,7 +115,9 @@ class Bridged:
 class BridgedDriver(Bridged):
     """A driver over the bridge: a `BlockingDriver`."""
 
-    hand_over = None
+    in_process = False
+    """Even an embedded store is a thread away."""
+    deliver_direct = None
 
     def __init__(self, inner: Driver, timeout: float) -> None:
         super().__init__(inner)
@@ -125,7 +127,6 @@ class BridgedDriver(Bridged):
         self._timeout = timeout
         self.capabilities = inner.capabilities
         self.max_body_bytes = inner.max_body_bytes
-        self.emulated: frozenset[Capability] = getattr(inner, "emulated", frozenset())
 
     def partition_count(self, destination: str) -> int:
         """Number of partitions of a queue. It is cached, so that a send with a key needs one round trip."""

@@ -6,6 +6,9 @@ import threading
 from collections.abc import Hashable
 from typing import Any
 
+from openmessaging.model.conversion import (
+    as_given,
+)
 from openmessaging.model.dead_letter import REASON_CHARACTERS
 
 SHOWN = 10
@@ -26,8 +29,18 @@ def text_of(failure: BaseException) -> str:
     return f"{name}: {text}" if text else name
 
 
-def storable(reason: str) -> str:
-    """Truncate a reason and escape invalid Unicode (such as undecodable file names), so any system can store it."""
+def storable(reason: object) -> str:
+    """The text of a reason, truncated, with invalid Unicode (such as undecodable file names) escaped.
+
+    Nothing is refused, since that would hide the failure that is being reported.
+    """
+    if type(reason) is not str:
+        if isinstance(reason, BaseException):
+            reason = text_of(reason)
+        elif isinstance(reason, bytes):
+            reason = reason.decode(errors="backslashreplace")
+        else:
+            reason = "" if reason is None else str(as_given(reason))
     return reason[:REASON_CHARACTERS].encode("utf-8", "backslashreplace").decode()
 
 

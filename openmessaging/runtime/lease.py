@@ -19,7 +19,7 @@ from openmessaging.model.batch import AT_MOST_ONCE, OWN_IDS, SINGLE_BYTES, Batch
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
 from openmessaging.model.message import Record
 from openmessaging.model.replay import DecodedDelivery, VerifiedDelivery, contents
-from openmessaging.model.spi import Delivery
+from openmessaging.model.spi import Delivery, SubscriptionDefaults
 from openmessaging.runtime.failures import storable
 
 ALL = (1 << 63) - 1
@@ -35,8 +35,8 @@ Decoded = tuple[BatchHeader, dict[str, Any], Sequence[Record]]
 """The header, shared headers and records of a batch."""
 
 
-class Settler(Protocol):
-    """The methods of a subscription that a lease uses; the same in both APIs."""
+class Settler(SubscriptionDefaults, Protocol):
+    """The members of a subscription that a lease uses; the same in both APIs."""
 
     def ack(self, lease_id: int, offsets: Sequence[int] | None) -> None:
         """Acknowledge messages."""
@@ -56,23 +56,6 @@ class Settler(Protocol):
 
     def extend(self, lease_id: int, invisible_time: float) -> int:
         """Extend the lease."""
-        ...
-
-
-class InFlightTracker(Protocol):
-    """Records which messages the application has started on, so that only those count as delivered after a crash.
-
-    A subscription may provide one as `in_flight_tracker`.
-    """
-
-    @property
-    def reports_each(self) -> bool:
-        """Whether the last fetch must be tracked per message rather than per delivery."""
-        ...
-
-    def fetched(self, lease_id: int) -> Callable[[int, int], None] | None:
-        """Register a new lease. Returns a callback that takes the range of offsets in flight (end exclusive); both are
-        `ALL` when the lease is settled."""
         ...
 
 
@@ -161,13 +144,13 @@ class DeliveryOrigin:
 class Lease:
     """The messages fetched under one lease; `pending` holds the unsettled offsets. Thread-safe."""
 
-    __slots__ = ("_failed", "_first", "_mutex", "_note", "id", "pending", "per_message", "settler")
+    __slots__ = ("_failed", "_first", "_mutex", "_report_in_flight", "id", "pending", "per_message", "settler")
 
     def __init__(
         self,
         settler: Settler,
         lease_id: int,
-        note: Callable[[int, int], None] | None = None,
+        report_in_flight: Callable[[int, int], None] | None = None,
         first: int = 0,
         *,
         per_message: bool = False,
@@ -179,7 +162,7 @@ class Lease:
         self.pending: set[int] = set()
         self._failed: set[int] = set()
         self._mutex = threading.Lock()
-        self._note = note
+        self._report_in_flight = report_in_flight
         self._first = first
 
     def decode(self, delivery: Delivery, kind: Callable[..., M], before: DeliveryOrigin | None = None) -> list[M]:
@@ -197,12 +180,12 @@ class Lease:
 
     def begin(self, behind: int) -> None:
         """Mark the unsettled messages before the offset `behind` as in flight."""
-        note = self._note
-        if note is not None:
+        report_in_flight = self._report_in_flight
+        if report_in_flight is not None:
             first, pending = self._first, self.pending
             if first not in pending and first < behind:
                 first = self._first = next(filter(pending.__contains__, range(first, behind)), behind)
-            note(first, behind)
+            report_in_flight(first, behind)
 
     def ack_one(self, offset: int) -> None:
         """Acknowledge one message; twice is allowed. Raises OMSRuntimeException 1418 after a nack or lease expiry."""
@@ -217,8 +200,8 @@ class Lease:
             except BaseException:
                 pending.add(offset)
                 raise
-            if not pending and self._note is not None:
-                self._note(ALL, ALL)
+            if not pending and self._report_in_flight is not None:
+                self._report_in_flight(ALL, ALL)
 
     def ack(self, offsets: Sequence[int]) -> None:
         """Acknowledge several messages, as `ack_one`."""
@@ -231,10 +214,10 @@ class Lease:
             except BaseException:
                 self.pending.update(fresh)
                 raise
-            if self._note is not None:
+            if self._report_in_flight is not None:
                 first, count = self._first, len(fresh)
                 if not self.pending:
-                    self._note(ALL, ALL)
+                    self._report_in_flight(ALL, ALL)
                 elif 2 * sum(fresh) == count * (2 * first + count - 1):
                     self._first = first + count  # only the next `count` offsets have this sum: `begin` need not search
 
@@ -285,7 +268,7 @@ class Lease:
 
     def renew_anywhere(self, seconds: float) -> None:
         """Renew from another thread while the event loop is blocked, if the subscription has `extends_anywhere`."""
-        if getattr(self.settler, "extends_anywhere", False):
+        if self.settler.extends_anywhere:
             self.renew(seconds)
 
     def renew(self, seconds: float) -> bool:
@@ -325,18 +308,20 @@ def leased(settler: Settler, deliveries: Sequence[Delivery]) -> list[tuple[Lease
     """Pair the deliveries of one fetch with their leases; several may share one."""
     leases: dict[int, Lease] = {}
     found: list[tuple[Lease, Delivery]] = []
-    in_flight_tracker: InFlightTracker | None = getattr(settler, "in_flight_tracker", None)
+    in_flight_tracker = settler.in_flight_tracker
     for delivery in deliveries:
         lease = leases.get(delivery.lease_id)
         if lease is None:
-            note = None if in_flight_tracker is None else in_flight_tracker.fetched(delivery.lease_id)
+            report_in_flight = None if in_flight_tracker is None else in_flight_tracker.fetched(delivery.lease_id)
             first = delivery.base_offset + delivery.first
             per_message = (
-                note is not None
+                report_in_flight is not None
                 and in_flight_tracker is not None
                 and (in_flight_tracker.reports_each or delivery.attempt > 1)
             )
-            lease = leases[delivery.lease_id] = Lease(settler, delivery.lease_id, note, first, per_message=per_message)
+            lease = leases[delivery.lease_id] = Lease(
+                settler, delivery.lease_id, report_in_flight, first, per_message=per_message
+            )
         lease.pending.update(offsets_of(delivery))
         found.append((lease, delivery))
     return found
@@ -347,15 +332,15 @@ def leased_one(settler: Settler, delivery: Delivery, kind: Callable[..., M]) -> 
     delivery. Does nothing and returns None if the message needs more before the application gets it."""
     if delivery.attempt != 1 or len(delivery.data) >= SINGLE_BYTES or (decoded := decode_one(delivery.data)) is None:
         return None
-    tracker: InFlightTracker | None = getattr(settler, "in_flight_tracker", None)
+    tracker = settler.in_flight_tracker
     if decoded[0].attributes & AT_MOST_ONCE or (tracker is not None and tracker.reports_each):
         return None
     offset = delivery.base_offset
-    note = None if tracker is None else tracker.fetched(delivery.lease_id)
-    lease = Lease(settler, delivery.lease_id, note, offset)
+    report_in_flight = None if tracker is None else tracker.fetched(delivery.lease_id)
+    lease = Lease(settler, delivery.lease_id, report_in_flight, offset)
     lease.pending.add(offset)
-    if note is not None:
-        note(offset, offset + 1)
+    if report_in_flight is not None:
+        report_in_flight(offset, offset + 1)
     origin = DeliveryOrigin(delivery, None, decoded)
     return kind(decoded[2][0], delivery.destination, origin, 0, lease, offset, origin)
 

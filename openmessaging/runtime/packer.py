@@ -6,7 +6,7 @@ import os
 import secrets
 import socket
 import threading
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -24,9 +24,13 @@ from openmessaging.model.batch import (
     encode_shared,
 )
 from openmessaging.model.compression import kind_of
+from openmessaging.model.conversion import (
+    WRONG,
+    as_dict,
+)
 from openmessaging.model.destination import full_name
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, bad_format, error, unsupported
-from openmessaging.model.headers import DEFAULT_PRIORITY, FIELDS, NAMES, PROVIDER_FIELDS, check_header
+from openmessaging.model.headers import DEFAULT_PRIORITY, FIELDS, NAMES, PROVIDER_FIELDS, check_header, plain_header
 from openmessaging.model.key_value import KeyValue, check_size
 from openmessaging.model.keywords import (
     Properties,
@@ -80,17 +84,23 @@ def new_message(
         if message_key is not None:
             raise bad_format("key", "`key` and `message_key` are two names of one field", next_step="Give one")
         message_key = key
+    if type(message_key) is not str and message_key is not None:
+        message_key = plain_header("messageKey", message_key)
+    if type(queue) is not str:
+        queue = plain_header("destination", queue)
     message = Message(
         Record(as_body(body), check_header("messageKey", message_key)), check_header("destination", queue)
     )
     if properties:
-        if not isinstance(properties, (dict, Mapping)):
+        entries = properties if type(properties) is dict else as_dict(properties)
+        if entries is WRONG:
             raise bad_format("properties", f"a dict is wanted, not {type(properties).__name__}")
-        message.record.properties = KeyValue(properties)
+        message.record.properties = KeyValue(entries)
     if not TIMES.isdisjoint(headers):
         set_times(message, headers)
-    for name, value in headers.items():
-        message.set_header(NAMES.get(name, name), value)
+    for given, value in headers.items():
+        name = NAMES.get(given, given)
+        message.set_header(name, plain_header(name, value))
     return message
 
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from openmessaging.drivers.interface import complete_driver
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.errors import OMSUnsupportException, error
 from openmessaging.model.spi import (
@@ -62,7 +63,7 @@ class CheckedFactory:
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> Driver:
         """Open the driver. Raises its errors, and OMSUnsupportException."""
-        driver = await self._inner.open(access_point, attributes)
+        driver = complete_driver(await self._inner.open(access_point, attributes))
         try:
             wanted = self._requirements.emulate - driver.capabilities
             if wanted:

@@ -23,7 +23,7 @@ from openmessaging.model.errors import CODES, OMSRuntimeException, error
 from openmessaging.model.message import Message, Record, as_body, body_too_large
 from openmessaging.model.rpc import CODE, IDEMPOTENT, KEPT, REPLY_TO, WINDOW, DirectRequest, RpcKind, RpcMessage
 from openmessaging.model.spi import Delivery
-from openmessaging.model.timing import Seconds, seconds
+from openmessaging.model.timing import FOREVER, Seconds, wait_seconds
 from openmessaging.runtime import clock
 from openmessaging.runtime.failures import text_of
 from openmessaging.runtime.lease import DeliveryOrigin
@@ -372,7 +372,7 @@ class ItemsInOrder:
 
 def check_timeout(timeout: Seconds) -> float:
     """Convert a timeout to seconds. Raises OMSRuntimeException 1418 unless it is positive."""
-    length = timeout if type(timeout) is float else seconds(timeout, "timeout")
+    length = timeout if type(timeout) is float and timeout < FOREVER else wait_seconds(timeout, "timeout")
     if not length > 0:
         raise error(1418, f"timeout: {timeout!r} is not a positive number of seconds", field="timeout")
     return length

@@ -61,11 +61,8 @@ def spec_of(name: str, queue: str, message: Message, rule: Rule) -> ScheduleSpec
     if (rule.cron is None) == (rule.every is None):
         step = "Give cron, or every in seconds"
         raise error(1418, "exactly one of cron and every is required", next_step=step, field="cron")
-    for field, text in (("cron", rule.cron or ""), ("zone", rule.zone)):
-        if not isinstance(text, str):
-            raise error(1418, f"{field}: {text!r} is not a text", field=field)
     for field, number in (("count", rule.count), ("catch_up", rule.catch_up)):
-        if number is not None and (type(number) is not int or not 1 <= number < _MAX_COUNT):
+        if number is not None and not 1 <= number < _MAX_COUNT:
             raise error(1418, f"{field}: {number!r} is not from 1 to {_MAX_COUNT:,}", field=field)
     return ScheduleSpec(
         name,
@@ -78,15 +75,8 @@ def spec_of(name: str, queue: str, message: Message, rule: Rule) -> ScheduleSpec
         _time(rule.end, "end"),
         rule.count or 0,
         rule.catch_up,
-        _growth(rule.growth),
+        float(rule.growth or 0),
     )
-
-
-def _growth(growth: float | None) -> float:
-    try:
-        return float(growth or 0)
-    except (TypeError, ValueError):
-        raise error(1418, f"growth: {growth!r} is no number", field="growth") from None
 
 
 def _time(moment: datetime | float | None, field: str) -> int:

@@ -14,6 +14,7 @@ from typing import Any, cast
 
 import msgspec
 
+from openmessaging.drivers.interface import complete_subscription
 from openmessaging.model.access_point import AccessPoint, operation_timeout
 from openmessaging.model.errors import error
 from openmessaging.model.replay import Refused
@@ -142,10 +143,9 @@ class BoundedDriver:
 
     async def subscribe(self, spec: SubscriptionSpec) -> BoundedSubscription:
         """Join a consumer group."""
-        subscription: Subscription = await self._limit.call(self.inner.subscribe, spec)
+        subscription: Subscription = complete_subscription(await self._limit.call(self.inner.subscribe, spec))
         bounded = BoundedSubscription(subscription, self._limit)
-        here = getattr(self.inner, "hand_over", None) is not None  # a store in this process
-        if here or getattr(subscription, "keeps_time", False):
+        if self.inner.in_process or subscription.keeps_time:
             bounded.fetch = subscription.fetch  # type: ignore[method-assign]
         return bounded
 
@@ -162,6 +162,7 @@ class BoundedDriver:
     def begin_to_close(self) -> None:
         """Make all remaining calls share one timeout."""
         self._limit.left = self.timeout
+        self.inner.begin_to_close()
 
     async def close(self) -> None:
         """Close the driver."""
@@ -173,7 +174,7 @@ class BoundedSubscription:
 
     def __init__(self, inner: Subscription, limit: _TimeLimit) -> None:
         self.inner = inner
-        self.in_flight_tracker = getattr(inner, "in_flight_tracker", None)
+        self.in_flight_tracker = inner.in_flight_tracker
         """Copied, because every fetch reads it."""
         self._limit = limit
 

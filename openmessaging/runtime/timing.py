@@ -6,7 +6,11 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
+from openmessaging.model.conversion import (
+    as_float,
+)
 from openmessaging.model.errors import error
+from openmessaging.model.headers import LONG_MAX, LONG_MIN
 from openmessaging.model.message import Message, Record
 from openmessaging.model.spi import Capability, Timing, missing_capability
 from openmessaging.model.timing import NEVER, Seconds, due_ms, expires_ms, pack_times, seconds
@@ -26,8 +30,9 @@ MAX_DELAYED_BATCH = 512
 def ms_of(moment: datetime | float, field: str) -> int:
     """A time (a naive one is local; a number is seconds since the epoch) as ms. Raises OMSRuntimeException 1418."""
     try:
-        if not isinstance(moment, str):
-            return round((moment.timestamp() if isinstance(moment, datetime) else float(moment)) * 1000)
+        at_ms: int = round((moment.timestamp() if isinstance(moment, datetime) else as_float(moment)) * 1000)
+        if LONG_MIN < at_ms < LONG_MAX:
+            return at_ms
     except (TypeError, ValueError, OverflowError):
         pass
     step = "Give a datetime, or seconds since the epoch"
@@ -137,7 +142,7 @@ def in_parts(members: Sequence[int], records: Sequence[Record]) -> Iterator[list
 
     def due(place: int) -> int:
         headers = records[place].headers or {}
-        at: int = headers.get(DELIVER_AT) or now_ms + headers["delayTime"]
+        at: int = headers[DELIVER_AT] if DELIVER_AT in headers else now_ms + headers["delayTime"]
         return at
 
     ordered = sorted(members, key=due)

@@ -10,8 +10,10 @@ from tests.firewall import without_websockets
 from tests.runtime.stalling import Still, still_driver, still_server
 from tests.servers import serving
 
+_SLOW = [pytest.param(door, marks=pytest.mark.slow) for door in ("http", "requests")]
 
-@pytest.fixture(params=["memory", "embedded", "oms", "http", "requests"])
+
+@pytest.fixture(params=["memory", "embedded", "oms", *_SLOW])
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
     """A store of this test alone: in memory, in a directory, behind a server, behind HTTP (WebSocket; requests)."""
     if request.param == "memory":
@@ -38,7 +40,14 @@ def memory() -> str:
     return f"oms:memory:{uuid.uuid4().hex}"
 
 
-@pytest.fixture(params=["oms", "http", "driver"])
+@pytest.fixture
+def served(memory: str) -> Iterator[str]:
+    """A store of this test alone, behind a server."""
+    with serving(memory) as server:
+        yield server.url
+
+
+@pytest.fixture(params=["driver", "oms", _SLOW[0]])
 def still(request: pytest.FixtureRequest) -> Iterator[Still]:
     """A system that can be made to stall."""
     with still_driver() if request.param == "driver" else still_server(request.param == "http") as system:

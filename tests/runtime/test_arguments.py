@@ -3,10 +3,11 @@ from typing import Any
 
 import pytest
 
+from openmessaging import blocking
 from openmessaging.model.errors import OMSMessageFormatException, OMSRuntimeException
 from openmessaging.model.message import Message, Record
 from openmessaging.model.settings import Backoff
-from openmessaging.runtime.arguments import backoff_of, count_of, function_of, messages_of
+from openmessaging.runtime.arguments import backoff_of, count_of, messages_of
 
 MESSAGE = Message(Record(b""), "q")
 
@@ -25,13 +26,13 @@ def test_what_is_no_message(given: Any, step: str) -> None:
         messages_of(given)
 
 
-def test_numbers_and_back_offs() -> None:
+def test_numbers_and_back_offs(memory: str) -> None:
     assert count_of(3, "concurrency") == 3
     assert backoff_of(None, "retry") == Backoff()
-    for wrong in ("3", -1, 1.5):
+    for wrong in ("3", -1, None):
         with pytest.raises(OMSRuntimeException, match="concurrency"):
             count_of(wrong, "concurrency")  # type: ignore[arg-type] # as a user may write it
     with pytest.raises(OMSRuntimeException, match=r"retry=oms\.Backoff\(max_delivery=3\)"):
         backoff_of(3, "retry")  # type: ignore[arg-type] # as a user may write it
     with pytest.raises(OMSRuntimeException, match="without calling it"):
-        function_of(None, "listener")  # type: ignore[arg-type] # as a user may write it
+        blocking.connect(memory).create_push_consumer().bind_queue("q", None)

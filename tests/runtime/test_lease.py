@@ -12,7 +12,7 @@ from openmessaging.model.batch import AT_MOST_ONCE, HOLE, OWN_IDS, SPARSE, attri
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.headers import FIELDS
 from openmessaging.model.message import Record
-from openmessaging.model.spi import Delivery
+from openmessaging.model.spi import Delivery, SubscriptionDefaults
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage
 from openmessaging.runtime.lease import (
     DeliveryOrigin,
@@ -27,7 +27,7 @@ from openmessaging.runtime.lease import (
 from tests.model.values import records
 
 
-class Ledger:
+class Ledger(SubscriptionDefaults):
     """Keeps what was settled, as a subscription would; `over` makes every call fail."""
 
     def __init__(self, offsets: Sequence[int]) -> None:

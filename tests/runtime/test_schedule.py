@@ -35,14 +35,10 @@ def test_blanks_in_cron_do_not_matter() -> None:
     [
         ({"every": None}, "cron"),
         ({"cron": "* * * * *"}, "cron"),
-        ({"every": None, "cron": 5}, "cron"),
-        ({"zone": None}, "zone"),
         ({"every": -1}, "every"),
         ({"every": "soon"}, "every"),
         ({"count": 0}, "count"),
-        ({"count": 1.5}, "count"),
-        ({"count": True}, "count"),
-        ({"catch_up": 2.0}, "catch_up"),
+        ({"catch_up": 0}, "catch_up"),
         ({"start": "tomorrow"}, "start"),
         ({"end": -5}, "end"),
         ({"end": 1e300}, "end"),
@@ -70,5 +66,3 @@ def test_growth_is_a_number() -> None:
     message = scheduled_message("q", b"", None, None, {})
     rule = Rule(None, 2.0, "UTC", None, None, None, 1, 3)
     assert spec_of("s", "default://q", message, rule).growth == 3.0
-    with pytest.raises(OMSRuntimeException, match="growth"):
-        spec_of("s", "default://q", message, Rule(None, 2.0, "UTC", None, None, None, 1, "much"))  # type: ignore[arg-type]

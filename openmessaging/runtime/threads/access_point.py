@@ -9,11 +9,15 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from types import TracebackType
-from typing import Any, Literal, Self, Unpack, cast
+from typing import Annotated, Any, Literal, Self, Unpack
 
 from openmessaging.model.access_point import PathLike, operation_timeout, resolve
+from openmessaging.model.conversion import (
+    Limit,
+    as_given,
+    converting,
+)
 from openmessaging.model.destination import DEFAULT_NAMESPACE, check_name, check_namespace, full_name
-from openmessaging.model.errors import error
 from openmessaging.model.keywords import (
     Properties,
     ReceiveOptions,
@@ -21,9 +25,9 @@ from openmessaging.model.keywords import (
 )
 from openmessaging.model.message import VERSION
 from openmessaging.model.spi import Backoff, Capability, GroupConfig
-from openmessaging.model.timing import Seconds, seconds
+from openmessaging.model.timing import Seconds, seconds, wait_seconds
 from openmessaging.model.transaction import TransactionCheck
-from openmessaging.runtime.arguments import backoff_of, count_of, function_of, group_config, queue_of
+from openmessaging.runtime.arguments import count_of, queue_of
 from openmessaging.runtime.drivers import Options
 from openmessaging.runtime.membership import Membership
 from openmessaging.runtime.requirements import Requirements, requirements_of
@@ -49,6 +53,7 @@ DEFAULT_GROUP = "default"
 """Default consumer group and producer id, used when neither the call nor the attributes name one."""
 
 
+@converting
 def connect(
     url: str | PathLike,
     attributes: Mapping[str, Any] | None = None,
@@ -132,7 +137,7 @@ class AccessPoint(Entered):
     @property
     def emulated(self) -> frozenset[Capability]:
         """The capabilities that this process emulates. Raises as `capabilities`."""
-        return getattr(self._opened(), "emulated", frozenset())
+        return self._opened().emulated
 
     @property
     def max_body_bytes(self) -> int:
@@ -183,13 +188,14 @@ class AccessPoint(Entered):
             producer.start()
         return producer.send(producer.create_message(queue_of(queue), body, key=key, properties=properties, **headers))
 
+    @converting
     def receive(
         self,
         queue: str | Iterable[str],
         group: str | None = None,
         *,
         timeout: Seconds | None = None,
-        prefetch: int = 32,
+        prefetch: Limit = 32,
         **options: Unpack[ReceiveOptions],
     ) -> Iterator[ReceivedMessage]:
         """Iterate over a queue's messages as a member of a consumer group. Unacknowledged messages are redelivered.
@@ -207,11 +213,10 @@ class AccessPoint(Entered):
 
         Raises as `PullConsumer.receive`, and TypeError for an unknown option.
         """
-        known = AccessPoint.create_pull_consumer.__kwdefaults__ or {}
+        known = ReceiveOptions.__annotations__
         for name in options.keys() - known:
-            raise TypeError(f"receive() has no option {name!r}; it takes group, timeout, {', '.join(known)}")
-        several = isinstance(queue, Iterable) and not isinstance(queue, str | bytes)
-        queues = tuple(map(self.full, queue if several else [cast(str, queue)]))
+            raise TypeError(f"receive() has no option {name!r}; it takes group, timeout, prefetch, {', '.join(known)}")
+        queues = tuple(map(self.full, [queue] if isinstance(queue, str) else queue))
         consumer = self.create_pull_consumer(queues, group, prefetch=prefetch, **options)
         key = None if options.get("broadcast") else (queues, consumer.group, prefetch, repr(sorted(options.items())))
         return with_usage_errors(self._messages(consumer, key, timeout))
@@ -226,12 +231,13 @@ class AccessPoint(Entered):
             if key is None:
                 finalize(consumer.stop)
 
+    @converting
     def create_producer(
         self,
         *,
         linger: Seconds = 0.0,
-        batch_bytes: int = 1 << 20,
-        buffer_bytes: int = 32 << 20,
+        batch_bytes: Limit = 1 << 20,
+        buffer_bytes: Limit = 32 << 20,
         timeout: Seconds | None = None,
         compression: str = "none",
         name: str | None = None,
@@ -258,10 +264,10 @@ class AccessPoint(Entered):
         """
         return Producer(
             self,
-            linger=seconds(linger, "linger"),
+            linger=wait_seconds(linger, "linger"),
             batch_bytes=count_of(batch_bytes, "batch_bytes"),
             buffer_bytes=count_of(buffer_bytes, "buffer_bytes"),
-            timeout=self.operation_timeout if timeout is None else seconds(timeout, "timeout"),
+            timeout=self.operation_timeout if timeout is None else wait_seconds(timeout, "timeout"),
             compression=compression,
             producer_id=self.producer_id(producer_id),
             listener=transaction_state_check_listener,
@@ -269,6 +275,7 @@ class AccessPoint(Entered):
             name=None if name is None else check_name(name, "name"),
         )
 
+    @converting
     def create_pull_consumer(
         self,
         queue: str | Iterable[str] | None = None,
@@ -281,7 +288,7 @@ class AccessPoint(Entered):
         broadcast: bool = False,
         update: bool = False,
         filter: str | None = None,
-        prefetch: int = 500,
+        prefetch: Limit = 500,
     ) -> PullConsumer:
         """Create a consumer that you poll with `receive`.
 
@@ -298,11 +305,14 @@ class AccessPoint(Entered):
                 group's filter; one that differs from an existing group's is an error (1418).
             prefetch: messages fetched ahead of `receive`; 0 or 1: one at a time, so idle consumers get their share.
         """
-        config = group_config(start, order, invisible_time, backoff, filter)
+        config = GroupConfig(
+            start, order, seconds(invisible_time, "invisible_time"), backoff or Backoff(), filter=filter
+        )
         return PullConsumer(
             self, Membership(self.group_name(group), config, broadcast, update), queue, count_of(prefetch, "prefetch")
         )
 
+    @converting
     def create_push_consumer(
         self,
         group: str | None = None,
@@ -314,10 +324,10 @@ class AccessPoint(Entered):
         broadcast: bool = False,
         update: bool = False,
         filter: str | None = None,
-        concurrency: int | None = None,
-        batch_size: int = 100,
-        prefetch: int = 32,
-        ack: Literal["after success", "manual"] = "after success",
+        concurrency: Limit | None = None,
+        batch_size: Limit | None = 100,
+        prefetch: Limit = 32,
+        ack: Annotated[Literal["after success", "manual"], as_given] = "after success",
         max_processing: Seconds = 900.0,
         grace: Seconds = 30.0,
     ) -> PushConsumer:
@@ -326,32 +336,35 @@ class AccessPoint(Entered):
         Args:
             concurrency: maximum concurrent listener calls. None: 16 with `order="key"`, otherwise one per partition, in
                 order. A number gives up partition order, but not key order.
-            batch_size: maximum messages per call of a batch listener.
+            batch_size: maximum messages per call of a batch listener; None: 100.
             prefetch: messages per queue fetched while all listeners are busy; 0 leaves them to idle consumers.
             ack: `after success` acknowledges when the listener returns; with `manual` the listener acknowledges through
                 its context. In both modes an exception nacks the message.
             max_processing: seconds that a listener call may take; its lease is renewed until then.
             grace: seconds that `stop` waits for running listeners.
         """
-        config = group_config(start, order, invisible_time, backoff, filter)
+        config = GroupConfig(
+            start, order, seconds(invisible_time, "invisible_time"), backoff or Backoff(), filter=filter
+        )
         return PushConsumer(
             self,
             Membership(self.group_name(group), config, broadcast, update),
             concurrency=count_of(concurrency or 0, "concurrency") or (16 if order == "key" else None),
-            batch_size=count_of(batch_size, "batch_size"),
+            batch_size=count_of(100 if batch_size is None else batch_size, "batch_size"),
             prefetch=count_of(prefetch, "prefetch"),
             auto_ack=ack == "after success",
             max_processing=seconds(max_processing, "max_processing"),
-            grace=seconds(grace, "grace"),
+            grace=wait_seconds(grace, "grace"),
         )
 
+    @converting
     def create_service(
         self,
         queue: str,
         handler: Callable[[Request], Any],
         *,
         group: str | None = None,
-        concurrency: int = 16,
+        concurrency: Limit = 16,
         invisible_time: Seconds = 10.0,
         backoff: Backoff | None = None,
         broadcast: bool = False,
@@ -373,30 +386,24 @@ class AccessPoint(Entered):
 
         Raises OMSRuntimeException 1418 for an invalid name or a concurrency below 1.
         """
-        if count_of(concurrency, "concurrency") < 1:
-            raise error(1418, f"concurrency: {concurrency!r} is not at least 1", field="concurrency")
-        config = GroupConfig(
-            "earliest",
-            "none",
-            seconds(invisible_time, "invisible_time"),
-            backoff_of(backoff, "backoff", _SERVICE_BACKOFF),
-        )
+        config = GroupConfig("earliest", "none", seconds(invisible_time, "invisible_time"), backoff or _SERVICE_BACKOFF)
         membership = Membership(self.group_name(group), config, broadcast, False)
         return ServiceEndpoint(
             self,
             membership,
             queue,
-            function_of(handler, "handler"),
-            concurrency=concurrency,
-            grace=seconds(grace, "grace"),
+            handler,
+            concurrency=count_of(concurrency, "concurrency", 1),
+            grace=wait_seconds(grace, "grace"),
         )
 
     def create_streaming_consumer(self) -> StreamingConsumer:
         """Create a consumer that reads partitions forwards and backwards, without a group."""
         return StreamingConsumer(self)
 
+    @converting
     def create_router(
-        self, functions: Mapping[str, Function], *, concurrency: int = 1, batch_size: int = 100
+        self, functions: Mapping[str, Function], *, concurrency: Limit = 1, batch_size: Limit = 100
     ) -> Router:
         """Create a router, which runs the routes of the current namespace that call the given functions.
 
@@ -456,9 +463,8 @@ class AccessPoint(Entered):
             return
         with scope.opening:
             self._stopped = not self._scopes
-            begin_to_close = getattr(scope.driver, "begin_to_close", None)
-            if begin_to_close is not None:
-                begin_to_close()
+            if scope.driver is not None:
+                scope.driver.begin_to_close()
             failure: Exception | None = None
             for service in list(scope.services):
                 try:

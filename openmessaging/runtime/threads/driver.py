@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any, cast
+from typing import Any
 
+from openmessaging.drivers.interface import complete_driver, complete_factory
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.blocking_spi import BlockingDriver
 from openmessaging.model.errors import OMSRuntimeException
@@ -20,12 +21,11 @@ def open_driver(
     OMSUnsupportException if it lacks a required capability.
     """
     factory = find_factory(access_point.driver, str(attributes.get("DRIVER_IMPL", "")), access_point.url)
-    open_blocking = getattr(factory, "open_blocking", None)
     try:
-        driver = None if open_blocking is None else open_blocking(access_point, attributes)
+        driver = complete_factory(factory).open_blocking(access_point, attributes)
         if driver is not None:
             if driver.capabilities >= requirements.emulate:
-                return _checked(cast(BlockingDriver, driver), requirements)
+                return _checked(complete_driver(driver), requirements)
             driver.close()  # emulation needs the asyncio driver
         from openmessaging.runtime.bridge import open_bridged
 

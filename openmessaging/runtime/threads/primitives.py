@@ -18,6 +18,7 @@ from openmessaging.model.blocking_spi import BlockingDriver as Driver
 from openmessaging.model.blocking_spi import BlockingSubscription as Subscription
 from openmessaging.model.errors import OMSRuntimeException, OMSTimeOutException
 from openmessaging.model.spi import Delivery
+from openmessaging.model.timed_call import TimedCall
 from openmessaging.runtime.failures import is_interrupt
 
 __all__ = [
@@ -270,9 +271,10 @@ def when_ready(value: T, done: Callable[[T], object]) -> None:
 def call_within(timeout: float, function: Callable[..., T], *arguments: Any) -> T:
     """Call a send function. A bridged driver raises OMSTimeOutException 1410 after `timeout` seconds; one that runs in
     the caller's thread has no limit."""
-    # Skip bound methods: a failing attribute lookup costs more than the call.
-    within: Callable[..., T] | None = None if isinstance(function, MethodType) else getattr(function, "within", None)
-    return function(*arguments) if within is None else within(timeout, *arguments)
+    if type(function) is not MethodType and isinstance(function, TimedCall):  # the first test is the cheaper one
+        result: T = function.within(timeout, *arguments)
+        return result
+    return function(*arguments)
 
 
 def report(

@@ -161,6 +161,8 @@ class Redrive:
     def __init__(
         self, driver: Driver, target: str | None, chosen: Chosen, rate: float | None, limit: int, max_redrives: int
     ) -> None:
+        if rate is not None and rate <= 0:
+            raise error(1418, f"rate: {rate!r} is not over 0", next_step="Leave it out for no limit", field="rate")
         self._driver = driver
         self._target = target
         self._chosen = chosen
@@ -186,7 +188,7 @@ class Redrive:
     async def _move(self, subscription: Subscription, left: int, progress: Callable[[int], object] | None) -> None:
         """Process `left` dead letters. Skipped ones are released only at the end, so that none is fetched twice."""
         held: list[int] = []
-        at_once = READ_MESSAGES if self._rate is None else max(1, min(READ_MESSAGES, int(self._rate / 10)))
+        at_once = READ_MESSAGES if self._rate is None else max(1, int(min(READ_MESSAGES, self._rate / 10)))
         try:
             while left > 0 and self._moved < self._limit:
                 deliveries = await subscription.fetch(min(left, at_once), MAX_BYTES, FETCH_WAIT)

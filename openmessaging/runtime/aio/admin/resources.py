@@ -12,6 +12,12 @@ from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, Unpack
 
+from openmessaging.model.conversion import (
+    Key,
+    Limit,
+    convert,
+    converting,
+)
 from openmessaging.model.destination import check_namespace, full_name, split_name
 from openmessaging.model.errors import (
     Code,
@@ -50,6 +56,7 @@ from openmessaging.runtime.aio.admin.replay import (
     resolve,
 )
 from openmessaging.runtime.aio.primitives import Driver, sleep
+from openmessaging.runtime.arguments import message_of
 from openmessaging.runtime.packer import encode_single
 from openmessaging.runtime.positions import (
     READ_MESSAGES,
@@ -71,6 +78,7 @@ if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
 
 
+@converting
 class ResourceManager:
     """Manages namespaces, queues, consumer groups, schedules and routes.
 
@@ -109,12 +117,12 @@ class ResourceManager:
         1418 for a wrong name, number of partitions or setting.
         """
         driver = await self._access_point.get_driver()
-        await driver.create_queue(self._access_point.full(queue), partitions, dict(config))
+        await driver.create_queue(self._access_point.full(queue), partitions, convert(config, QueueSettings, "config"))
 
     async def update_queue(self, queue: str, **config: Unpack[QueueSettings]) -> None:
         """Change the given settings of a queue. Raises OMSDestinationException 1404 when missing."""
         driver = await self._access_point.get_driver()
-        await driver.update_queue(self._access_point.full(queue), dict(config))
+        await driver.update_queue(self._access_point.full(queue), convert(config, QueueSettings, "config"))
 
     async def delete_queue(self, queue: str) -> None:
         """Delete a queue with its messages and groups. Raises OMSDestinationException 1404 when missing."""
@@ -136,14 +144,13 @@ class ResourceManager:
         system allows. Raises OMSDestinationException 1405."""
         driver = await self._access_point.get_driver()
         name = namespace or self._access_point.namespace
-        if hasattr(driver, "describe_queues"):  # third-party drivers may lack it
-            try:
-                return await driver.describe_queues(name)
-            except OMSUnsupportException:
-                pass
-            except OMSRuntimeException as failure:  # an older server, or too large a response
-                if failure.field != "operation" and failure.code != Code.MESSAGE_BODY_TOO_LARGE:
-                    raise
+        try:
+            return await driver.describe_queues(name)
+        except OMSUnsupportException:
+            pass
+        except OMSRuntimeException as failure:  # an older server, or too large a response
+            if failure.field != "operation" and failure.code != Code.MESSAGE_BODY_TOO_LARGE:
+                raise
         found: list[QueueInfo] = []
         for queue in sorted(await driver.list_queues(name)):
             with suppress(OMSDestinationException):  # deleted meanwhile
@@ -175,7 +182,7 @@ class ResourceManager:
         driver = await self._access_point.get_driver()
         await driver.delete_group(self._access_point.full(queue), group)
 
-    async def list_delayed(self, queue: str, maximum: int = 100) -> list[DelayedInfo]:
+    async def list_delayed(self, queue: str, maximum: Limit = 100) -> list[DelayedInfo]:
         """Delayed messages of a queue that are not due yet, at most `maximum`, in the order of sending per partition.
 
         Raises OMSDestinationException 1404 when the queue is missing, OMSUnsupportException.
@@ -191,7 +198,7 @@ class ResourceManager:
         driver = await self._driver_with(Capability.PREPARE)
         return await driver.list_transactions()
 
-    async def end_transaction(self, transaction_id: str, *, commit: bool) -> None:
+    async def end_transaction(self, transaction_id: Key, *, commit: bool) -> None:
         """Commit or roll back a prepared message whose producer is gone. Repeating the call is allowed.
 
         Raises OMSTransactionException if the transaction is unknown or was decided the other way;
@@ -256,7 +263,7 @@ class ResourceManager:
             return
         await driver.seek_group(name, group, per_partition(to, await driver.describe_queue(name)))
 
-    async def peek(self, queue: str, group: str, max_messages: int = 10) -> list[Message]:
+    async def peek(self, queue: str, group: str, max_messages: Limit = 10) -> list[Message]:
         """Return the messages that the group would receive next, without consuming them; fewer if they are large.
 
         Raises OMSDestinationException 1404 when missing; OMSUnsupportException where the system cannot do it.
@@ -271,7 +278,7 @@ class ResourceManager:
         start: Position = "earliest",
         end: Position = "latest",
         *,
-        key: str | None = None,
+        key: Key | None = None,
         partition: int | None = None,
     ) -> AsyncIterator[Message]:
         """Iterate over stored messages, partition by partition and in order, without affecting any group.
@@ -312,7 +319,7 @@ class ResourceManager:
         start: Position = "earliest",
         end: Position = "latest",
         *,
-        name: str | None = None,
+        name: Key | None = None,
         progress: Callable[[CopyInfo], object] | None = None,
     ) -> CopyInfo:
         """Copy messages to another queue, keeping their keys, properties, ids and order. Groups are not affected.
@@ -352,7 +359,7 @@ class ResourceManager:
         driver = await self._driver_with(Capability.COPY)
         return await driver.list_copies()
 
-    async def end_copy(self, name: str) -> None:
+    async def end_copy(self, name: Key) -> None:
         """Abandon an unfinished copy, or forget a completed one. Raises OMSDestinationException 1404."""
         driver = await self._driver_with(Capability.COPY)
         await driver.end_copy(name)
@@ -373,8 +380,8 @@ class ResourceManager:
         to: str | None = None,
         where: Where = None,
         rate: float | None = None,
-        limit: int | None = None,
-        max_redrives: int = MAX_REDRIVES,
+        limit: Limit | None = None,
+        max_redrives: Limit = MAX_REDRIVES,
         progress: Callable[[int], object] | None = None,
     ) -> RedriveReport:
         """Move dead letters back to their queue. Each move is atomic, so a crash loses and duplicates nothing.
@@ -481,7 +488,7 @@ class ResourceManager:
         Raises OMSDestinationException 1404 for a missing queue, OMSMessageFormatException for a bad message.
         """
         driver = await self._driver_with(Capability.ROUTING)
-        return await driver.explain_route(self._access_point.full(queue), encode_single(message))
+        return await driver.explain_route(self._access_point.full(queue), encode_single(message_of(message)))
 
     async def create_schedule(
         self,
@@ -498,8 +505,8 @@ class ResourceManager:
         count: int | None = None,
         catch_up: int = 1_000,
         replace: bool = False,
-        key: str | None = None,
-        message_key: str | None = None,
+        key: Key | None = None,
+        message_key: Key | None = None,
         properties: Properties | None = None,
         **headers: Unpack[ScheduleHeaders],
     ) -> ScheduleInfo:

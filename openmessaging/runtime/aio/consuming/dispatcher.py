@@ -18,6 +18,7 @@ from openmessaging.model.batch import is_at_most_once
 from openmessaging.model.dead_letter import queue_of
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Delivery, GroupInfo
+from openmessaging.model.timing import FOREVER
 from openmessaging.runtime.aio.consuming.message import (
     ReceivedMessage,
     begin,
@@ -63,8 +64,6 @@ RECENT = 5.0
 
 Unit = list[ReceivedMessage]
 """The messages of one listener call."""
-IDLE = 1e9
-"""Stands for no timeout, in seconds."""
 LOOKUP_TIMEOUT = 2.0
 """Timeout in seconds for looking up a group's `max_delivery` for a log line."""
 
@@ -124,7 +123,7 @@ class Dispatcher:
                     await self._room.wait_within(None)
                 continue
             try:
-                await self._fetch.run([(None, partial(self._subscription.fetch, room, MAX_BYTES))], IDLE)
+                await self._fetch.run([(None, partial(self._subscription.fetch, room, MAX_BYTES))], FOREVER)
             except BaseException as failure:
                 if self._stopping and isinstance(failure, Exception):
                     return

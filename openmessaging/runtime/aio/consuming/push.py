@@ -10,12 +10,14 @@ from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from openmessaging.model.conversion import (
+    converting,
+)
 from openmessaging.model.errors import error
-from openmessaging.model.timing import Seconds, seconds
+from openmessaging.model.timing import Seconds, wait_seconds
 from openmessaging.runtime.aio.consuming.consumer import Consumer, PatternBinder, is_pattern
 from openmessaging.runtime.aio.consuming.dispatcher import Dispatcher, FailureHandler
 from openmessaging.runtime.aio.primitives import Event, Timer
-from openmessaging.runtime.arguments import function_of
 from openmessaging.runtime.interceptor import ConsumerInterceptor
 from openmessaging.runtime.membership import Membership
 
@@ -68,6 +70,7 @@ class PushConsumer(Consumer):
         self._serving = False
         self._binder = PatternBinder(access_point, self._unbind)
 
+    @converting
     async def bind_queue(
         self, queues: str | Iterable[str], listener: Callable[..., Any], *, batch: bool = False
     ) -> None:
@@ -82,7 +85,6 @@ class PushConsumer(Consumer):
         Raises OMSDestinationException 1404 for a missing queue that may not be created, OMSRuntimeException 1418 for an
         invalid name; OMSUnsupportException for a pattern if the system cannot list queues.
         """
-        function_of(listener, "listener")
         for queue in self._full_names(queues):
             bind = partial(self._bind, listener, batch)
             if is_pattern(queue):
@@ -102,6 +104,7 @@ class PushConsumer(Consumer):
         if self._serving:
             await self._serve(queue)
 
+    @converting
     async def unbind_queue(self, queues: str | Iterable[str]) -> None:
         """Unsubscribe from queues, waiting up to `grace` for running listener calls."""
         for queue in self._full_names(queues):
@@ -119,7 +122,7 @@ class PushConsumer(Consumer):
         Raises OMSRuntimeException 1503 when it is not running.
         """
         self._require_started()
-        length = seconds(timeout or 0.0, "timeout")
+        length = wait_seconds(timeout or 0.0, "timeout")
         self._stop_timer()
         self.resumed.clear()
         for dispatcher in list(self._dispatchers.values()):

@@ -6,6 +6,10 @@ from collections.abc import AsyncIterator
 from time import monotonic
 from typing import TYPE_CHECKING
 
+from openmessaging.model.conversion import (
+    Key,
+    converting,
+)
 from openmessaging.model.message import Message
 from openmessaging.model.offset_table import OffsetTable
 from openmessaging.model.spi import Capability
@@ -34,7 +38,8 @@ class Table:
         self.queue = access_point.full(queue)
         """Full name."""
 
-    async def get(self, key: str) -> Message | None:
+    @converting
+    async def get(self, key: Key) -> Message | None:
         """Return the newest message with a key, or None if there is none or its body is empty.
 
         Scans backwards, starting with the partition that the key hashes to. Messages that were sent in batches are
@@ -143,7 +148,8 @@ class LiveTable:
                     break
         return found
 
-    async def get(self, key: str) -> Message | None:
+    @converting
+    async def get(self, key: Key) -> Message | None:
         """The newest message of a key, None when there is none or it is empty."""
         await self.refresh()
         return self._messages.get(key)

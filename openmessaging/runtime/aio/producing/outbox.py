@@ -65,7 +65,7 @@ class Outbox:
         self._used = 0
         self._scheduled = False
         self._room: deque[tuple[int, asyncio.Future[None]]] = deque()
-        self._recent_count = getattr(driver, "recent_partition_count", lambda _: None)
+        self._recent_count = driver.recent_partition_count
         self._waiting: dict[str, list[OpenBatch]] = {}
         """Batches that wait for their queue's partition count."""
         self._counting: set[asyncio.Task[None]] = set()
@@ -87,7 +87,7 @@ class Outbox:
     def warn_unsent(self) -> None:
         """Warn about messages that were still unsent when the event loop ended."""
         left: list[_Batch] = [*self._open.values(), *(each for batches in self._waiting.values() for each in batches)]
-        if getattr(self._driver, "hand_over", None) is None:  # an in-process store already has the submitted ones
+        if not self._driver.in_process:  # an in-process store already has the submitted ones
             left += self._in_flight
         self._open, self._waiting, self._in_flight = {}, {}, {}
         if count := sum(not future.done() for batch in left for future in batch.futures):

@@ -10,7 +10,13 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Unpack, cast, overload
 
-from openmessaging.model.errors import OMSRuntimeException, error, transaction_error, unsupported
+from openmessaging.model.conversion import (
+    Key,
+    Limit,
+    convert,
+    converting,
+)
+from openmessaging.model.errors import OMSRuntimeException, transaction_error, unsupported
 from openmessaging.model.headers import LONG_MAX
 from openmessaging.model.keywords import (
     MessageFields,
@@ -30,7 +36,7 @@ from openmessaging.runtime.aio.producing.outbox import Outbox
 from openmessaging.runtime.aio.producing.transaction import Checker, Preparer, Transaction, TransactionalResult
 from openmessaging.runtime.aio.requesting.durable_calls import resume
 from openmessaging.runtime.aio.requesting.requester import ReplyStream, Requester
-from openmessaging.runtime.arguments import NO_BODY, message_of, messages_of, queue_of
+from openmessaging.runtime.arguments import NO_BODY, count_of, message_of, messages_of, queue_of
 from openmessaging.runtime.interceptor import (
     ProducerInterceptor,
     SendHooks,
@@ -232,7 +238,7 @@ class Producer(Service):
         except Exception as failure:
             _dropped(failure)
 
-    async def send_once(self, message: Message, *, key: str | None = None, sequence: int | None = None) -> SendResult:
+    async def send_once(self, message: Message, *, key: Key | None = None, sequence: int | None = None) -> SendResult:
         """Send a message unless it is a duplicate; then the result describes the original and has `duplicate` set.
 
         Args:
@@ -247,6 +253,10 @@ class Producer(Service):
         self._require_started()
         self._require(Capability.UNIQUE)
         message_of(message)
+        if key is not None and not (type(key) is str and key.isascii()):
+            key = convert(key, Key, "key")
+        if sequence is not None and type(sequence) is not int:
+            sequence = convert(sequence, int, "sequence")
         if not self._interceptors:
             return await send_once(self._driver, self._packer, message, key, sequence, self._timeout)
         with SendHooks(self._interceptors, (message,)):
@@ -292,6 +302,7 @@ class Producer(Service):
         if capability not in self._outbox.capabilities:
             raise unsupported(capability, next_step="Send without, or use another system")
 
+    @converting
     async def cancel(self, queue: str, message_id: str) -> bool:
         """Cancel a delayed message. Returns True if it will never be delivered, False if it was already due, already
         cancelled or is unknown.
@@ -302,6 +313,7 @@ class Producer(Service):
         driver = await self._delaying()
         return await driver.cancel_delayed(self._access_point.full(queue), message_id)
 
+    @converting
     async def reschedule(
         self, queue: str, message_id: str, *, delay: Seconds | None = None, deliver_at: datetime | float | None = None
     ) -> bool:
@@ -319,7 +331,7 @@ class Producer(Service):
         timeout: Seconds | None = None,
         *,
         idempotent: bool = False,
-        call_id: str | None = None,
+        call_id: Key | None = None,
     ) -> Message:
         """Send a request to a service and return its reply.
 
@@ -342,12 +354,17 @@ class Producer(Service):
         requester = self._requester or await self._open_requester()
         timeout = check_timeout(self._timeout if timeout is None else timeout)
         message_of(message)
+        if type(idempotent) is not bool:
+            idempotent = convert(idempotent, bool, "idempotent")
+        if call_id is not None:
+            call_id = convert(call_id, Key | None, "call_id")
         if not self._interceptors:
             return await requester.request(message, timeout, idempotent, call_id)
         with SendHooks(self._interceptors, (message,)):
             return await requester.request(message, timeout, idempotent, call_id)
 
-    async def resume(self, queue: str, call_id: str, timeout: Seconds | None = None) -> Message:
+    @converting
+    async def resume(self, queue: str, call_id: Key, timeout: Seconds | None = None) -> Message:
         """Return the reply to an earlier request with a `call_id`, made by any process.
 
         Replies are stored in the queue `<queue>.answers` with the `call_id` as key, for a week unless that queue was
@@ -364,8 +381,9 @@ class Producer(Service):
         timeout = check_timeout(self._timeout if timeout is None else timeout)
         return await resume(await self._access_point.get_driver(), self._access_point.full(queue), call_id, timeout)
 
+    @converting
     async def request_all(
-        self, message: Message, timeout: Seconds | None = None, *, count: int | None = None, idempotent: bool = False
+        self, message: Message, timeout: Seconds | None = None, *, count: Limit | None = None, idempotent: bool = False
     ) -> Replies:
         """Send a request to every service group of a queue and collect one reply from each.
 
@@ -381,8 +399,9 @@ class Producer(Service):
         timeout = check_timeout(self._timeout if timeout is None else timeout)
         return await requester.gather(message_of(message), timeout, count, idempotent)
 
+    @converting
     def request_stream(
-        self, message: Message, timeout: Seconds | None = None, *, window: int = 64, idempotent: bool = False
+        self, message: Message, timeout: Seconds | None = None, *, window: Limit = 64, idempotent: bool = False
     ) -> ReplyStream:
         """Request a stream of replies. Enter the result with `async with` and iterate over it.
 
@@ -397,10 +416,9 @@ class Producer(Service):
         Raises OMSRuntimeException 1418 for a window below 1; the iteration raises as `request`.
         """
         timeout = check_timeout(self._timeout if timeout is None else timeout)
-        if window < 1:
-            raise error(1418, f"window: {window!r} is not at least 1", field="window")
-        return ReplyStream(self._get_requester, message, timeout, window, idempotent)
+        return ReplyStream(self._get_requester, message_of(message), timeout, count_of(window, "window", 1), idempotent)
 
+    @converting
     async def services(self, queue: str | None = None) -> list[ServiceInfo]:
         """List the running services of one queue, or all. Raises OMSRuntimeException 1503 unless started."""
         requester = await self._get_requester()

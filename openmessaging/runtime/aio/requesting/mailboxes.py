@@ -51,7 +51,7 @@ _NEVER = _Listed(-1.0, -1.0, ())
 class QueueMailboxes:
     """The mailbox methods of the driver interface, built on its other methods."""
 
-    hand_over = None
+    deliver_direct = None
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver

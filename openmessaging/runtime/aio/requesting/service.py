@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from openmessaging.drivers.interface import complete_subscription
 from openmessaging.model.batch import is_at_most_once
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.message import Record
@@ -131,13 +132,15 @@ class ServiceEndpoint(Service):
         self._packer.capabilities = driver.capabilities
         self._max_body = driver.max_body_bytes
         self._mailboxes: Any = mailboxes_of(driver)
-        self._subscription: Subscription = await driver.subscribe(self._membership.spec(self.queue))
+        self._subscription: Subscription = complete_subscription(
+            await driver.subscribe(self._membership.spec(self.queue))
+        )
         self._running: dict[str, tuple[Request, ActiveRequest]] = {}
         self._cancelled = Cancelled()
         self._workers = WorkerPool(self._subscription, self.concurrency, self._serve)
         serves = (self.queue, self.group)
         self.address = await call(self._mailboxes.open_mailbox, in_scope(self._take), serves, self._workers)
-        anywhere = getattr(self._subscription, "extends_anywhere", False)
+        anywhere = self._subscription.extends_anywhere
         self._keeper = Heartbeat(self._invisible_time / 3, self._renew, self._renew if anywhere else _nothing)
         self._workers.start()
         self._access_point.attach(self)

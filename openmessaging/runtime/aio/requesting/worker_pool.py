@@ -39,7 +39,7 @@ class WorkerPool:
         self.ready: deque[Job] = deque()
         """Fetched requests that wait for a worker."""
         self._subscription = subscription
-        self.capacity = concurrency
+        self.capacity = self.hands = concurrency  # drivers written against 0.1.0 read `hands`
         self._serve = serve
         self._idle: list[Worker] = []
         self._workers: list[Worker] = []

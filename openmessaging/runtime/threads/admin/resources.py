@@ -13,6 +13,12 @@ from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, Unpack
 
+from openmessaging.model.conversion import (
+    Key,
+    Limit,
+    convert,
+    converting,
+)
 from openmessaging.model.destination import check_namespace, full_name, split_name
 from openmessaging.model.errors import (
     Code,
@@ -41,6 +47,7 @@ from openmessaging.model.spi import (
 from openmessaging.model.timing import Seconds
 from openmessaging.model.transaction import InDoubt
 from openmessaging.routing.text import read_operator
+from openmessaging.runtime.arguments import message_of
 from openmessaging.runtime.packer import encode_single
 from openmessaging.runtime.positions import (
     READ_MESSAGES,
@@ -72,6 +79,7 @@ if TYPE_CHECKING:
     from openmessaging.runtime.threads.access_point import AccessPoint
 
 
+@converting
 class ResourceManager:
     """Manages namespaces, queues, consumer groups, schedules and routes.
 
@@ -110,12 +118,12 @@ class ResourceManager:
         1418 for a wrong name, number of partitions or setting.
         """
         driver = self._access_point.get_driver()
-        driver.create_queue(self._access_point.full(queue), partitions, dict(config))
+        driver.create_queue(self._access_point.full(queue), partitions, convert(config, QueueSettings, "config"))
 
     def update_queue(self, queue: str, **config: Unpack[QueueSettings]) -> None:
         """Change the given settings of a queue. Raises OMSDestinationException 1404 when missing."""
         driver = self._access_point.get_driver()
-        driver.update_queue(self._access_point.full(queue), dict(config))
+        driver.update_queue(self._access_point.full(queue), convert(config, QueueSettings, "config"))
 
     def delete_queue(self, queue: str) -> None:
         """Delete a queue with its messages and groups. Raises OMSDestinationException 1404 when missing."""
@@ -137,14 +145,13 @@ class ResourceManager:
         system allows. Raises OMSDestinationException 1405."""
         driver = self._access_point.get_driver()
         name = namespace or self._access_point.namespace
-        if hasattr(driver, "describe_queues"):  # third-party drivers may lack it
-            try:
-                return driver.describe_queues(name)
-            except OMSUnsupportException:
-                pass
-            except OMSRuntimeException as failure:  # an older server, or too large a response
-                if failure.field != "operation" and failure.code != Code.MESSAGE_BODY_TOO_LARGE:
-                    raise
+        try:
+            return driver.describe_queues(name)
+        except OMSUnsupportException:
+            pass
+        except OMSRuntimeException as failure:  # an older server, or too large a response
+            if failure.field != "operation" and failure.code != Code.MESSAGE_BODY_TOO_LARGE:
+                raise
         found: list[QueueInfo] = []
         for queue in sorted(driver.list_queues(name)):
             with suppress(OMSDestinationException):  # deleted meanwhile
@@ -176,7 +183,7 @@ class ResourceManager:
         driver = self._access_point.get_driver()
         driver.delete_group(self._access_point.full(queue), group)
 
-    def list_delayed(self, queue: str, maximum: int = 100) -> list[DelayedInfo]:
+    def list_delayed(self, queue: str, maximum: Limit = 100) -> list[DelayedInfo]:
         """Delayed messages of a queue that are not due yet, at most `maximum`, in the order of sending per partition.
 
         Raises OMSDestinationException 1404 when the queue is missing, OMSUnsupportException.
@@ -192,7 +199,7 @@ class ResourceManager:
         driver = self._driver_with(Capability.PREPARE)
         return driver.list_transactions()
 
-    def end_transaction(self, transaction_id: str, *, commit: bool) -> None:
+    def end_transaction(self, transaction_id: Key, *, commit: bool) -> None:
         """Commit or roll back a prepared message whose producer is gone. Repeating the call is allowed.
 
         Raises OMSTransactionException if the transaction is unknown or was decided the other way;
@@ -257,7 +264,7 @@ class ResourceManager:
             return
         driver.seek_group(name, group, per_partition(to, driver.describe_queue(name)))
 
-    def peek(self, queue: str, group: str, max_messages: int = 10) -> list[Message]:
+    def peek(self, queue: str, group: str, max_messages: Limit = 10) -> list[Message]:
         """Return the messages that the group would receive next, without consuming them; fewer if they are large.
 
         Raises OMSDestinationException 1404 when missing; OMSUnsupportException where the system cannot do it.
@@ -272,7 +279,7 @@ class ResourceManager:
         start: Position = "earliest",
         end: Position = "latest",
         *,
-        key: str | None = None,
+        key: Key | None = None,
         partition: int | None = None,
     ) -> Iterator[Message]:
         """Iterate over stored messages, partition by partition and in order, without affecting any group.
@@ -313,7 +320,7 @@ class ResourceManager:
         start: Position = "earliest",
         end: Position = "latest",
         *,
-        name: str | None = None,
+        name: Key | None = None,
         progress: Callable[[CopyInfo], object] | None = None,
     ) -> CopyInfo:
         """Copy messages to another queue, keeping their keys, properties, ids and order. Groups are not affected.
@@ -353,7 +360,7 @@ class ResourceManager:
         driver = self._driver_with(Capability.COPY)
         return driver.list_copies()
 
-    def end_copy(self, name: str) -> None:
+    def end_copy(self, name: Key) -> None:
         """Abandon an unfinished copy, or forget a completed one. Raises OMSDestinationException 1404."""
         driver = self._driver_with(Capability.COPY)
         driver.end_copy(name)
@@ -374,8 +381,8 @@ class ResourceManager:
         to: str | None = None,
         where: Where = None,
         rate: float | None = None,
-        limit: int | None = None,
-        max_redrives: int = MAX_REDRIVES,
+        limit: Limit | None = None,
+        max_redrives: Limit = MAX_REDRIVES,
         progress: Callable[[int], object] | None = None,
     ) -> RedriveReport:
         """Move dead letters back to their queue. Each move is atomic, so a crash loses and duplicates nothing.
@@ -482,7 +489,7 @@ class ResourceManager:
         Raises OMSDestinationException 1404 for a missing queue, OMSMessageFormatException for a bad message.
         """
         driver = self._driver_with(Capability.ROUTING)
-        return driver.explain_route(self._access_point.full(queue), encode_single(message))
+        return driver.explain_route(self._access_point.full(queue), encode_single(message_of(message)))
 
     def create_schedule(
         self,
@@ -499,8 +506,8 @@ class ResourceManager:
         count: int | None = None,
         catch_up: int = 1_000,
         replace: bool = False,
-        key: str | None = None,
-        message_key: str | None = None,
+        key: Key | None = None,
+        message_key: Key | None = None,
         properties: Properties | None = None,
         **headers: Unpack[ScheduleHeaders],
     ) -> ScheduleInfo:

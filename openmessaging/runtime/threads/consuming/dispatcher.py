@@ -19,6 +19,7 @@ from openmessaging.model.batch import is_at_most_once
 from openmessaging.model.dead_letter import queue_of
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Delivery, GroupInfo
+from openmessaging.model.timing import FOREVER
 from openmessaging.runtime.failures import INTERVAL, LogLimiter, is_interrupt, text_of
 from openmessaging.runtime.interceptor import (
     ON_ERROR,
@@ -64,8 +65,6 @@ RECENT = 5.0
 
 Unit = list[ReceivedMessage]
 """The messages of one listener call."""
-IDLE = 1e9
-"""Stands for no timeout, in seconds."""
 LOOKUP_TIMEOUT = 2.0
 """Timeout in seconds for looking up a group's `max_delivery` for a log line."""
 
@@ -125,7 +124,7 @@ class Dispatcher:
                     self._room.wait_within(None)
                 continue
             try:
-                self._fetch.run([(None, partial(self._subscription.fetch, room, MAX_BYTES))], IDLE)
+                self._fetch.run([(None, partial(self._subscription.fetch, room, MAX_BYTES))], FOREVER)
             except BaseException as failure:
                 if self._stopping and isinstance(failure, Exception):
                     return

@@ -132,8 +132,8 @@ def begin(messages: Sequence[ReceivedMessage]) -> None:
             lease.begin(offsets[-1] + 1)
             settlers[lease.settler] = None
         for settler in settlers:
-            if (reported := getattr(settler, "reported", None)) is not None:
-                reported()
+            if settler.reported is not None:
+                settler.reported()
     except BaseException:
         for lease, offsets in by_lease(messages):
             lease.release(offsets)

@@ -9,6 +9,7 @@ Source: runtime interface 1.0.0, "pull consumer"; groups, nack, extend, prefetch
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -16,12 +17,18 @@ from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Self, cast
 
+from openmessaging.model.conversion import (
+    Limit,
+    converting,
+    shown,
+)
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Delivery
-from openmessaging.model.timing import Seconds
+from openmessaging.model.timing import FOREVER, Seconds, wait_seconds
 from openmessaging.model.timing import seconds as length
-from openmessaging.runtime.failures import text_of
+from openmessaging.runtime.arguments import count_of
+from openmessaging.runtime.failures import storable, text_of
 from openmessaging.runtime.interceptor import (
     NOTHING,
     POST_RECEIVE,
@@ -51,8 +58,6 @@ Settled = ReceivedMessage | MessageReceipt | str
 """Identifies a delivery: the message, its receipt, or the receipt's text."""
 MAX_BYTES = 8 << 20
 """Maximum bytes per fetch."""
-IDLE = 1e9
-"""Stands for no timeout, in seconds."""
 
 
 class PullConsumer(Consumer):
@@ -75,6 +80,7 @@ class PullConsumer(Consumer):
         self._binder.patterns.update((name, self._bind) for name in names if is_pattern(name))
         self._buffer: PrefetchBuffer = None  # type: ignore[assignment] # set once started
 
+    @converting
     def bind_queue(self, queues: str | Iterable[str]) -> None:
         """Subscribe to more queues. If the consumer is not started, this takes effect when it starts.
 
@@ -94,6 +100,7 @@ class PullConsumer(Consumer):
             self._buffer.bind(queue, self._subscribe(queue))
         self._bound.add(queue)
 
+    @converting
     def unbind_queue(self, queues: str | Iterable[str]) -> None:
         """Unsubscribe from queues. Prefetched messages return to the group and do not count as delivered."""
         for queue in self._full_names(queues):
@@ -120,30 +127,31 @@ class PullConsumer(Consumer):
             if buffer.ready and not buffer.needs_check:
                 message = buffer.ready.pop()
         if message is None:
-            if timeout is not None and not (isinstance(timeout, (int, float)) and timeout >= 0):
-                timeout = length(timeout, "timeout")
+            if timeout is not None and not (isinstance(timeout, (int, float)) and 0 <= timeout <= FOREVER):
+                timeout = wait_seconds(timeout, "timeout")
             message = buffer.take(timeout)
         if self._interceptors and message is not None:
             self._intercept([message])
         return message
 
-    def batch_receive(self, max_messages: int = 500, timeout: Seconds | None = None) -> list[ReceivedMessage]:
+    def batch_receive(self, max_messages: Limit = 500, timeout: Seconds | None = None) -> list[ReceivedMessage]:
         """Return up to `max_messages` as soon as one is available; an empty list where `receive` returns None.
 
         Raises as `receive`, and OMSRuntimeException 1418 for a `max_messages` below 1.
         """
-        if not isinstance(max_messages, int) or max_messages < 1:
-            raise error(1418, f"max_messages: {max_messages!r} is not at least 1", field="max_messages")
+        if type(max_messages) is not int or not 0 < max_messages <= sys.maxsize:
+            max_messages = count_of(max_messages, "max_messages", 1)
         buffer = self._buffer
         if buffer is None:
             self._require_started()
-        messages = buffer.take_many(max_messages, None if timeout is None else length(timeout, "timeout"))
+        messages = buffer.take_many(max_messages, None if timeout is None else wait_seconds(timeout, "timeout"))
         if self._interceptors:
             self._intercept(messages)
         return messages
 
+    @converting
     def receive_from(
-        self, queue: str, partition: int, offset: int, *, max_messages: int = 500, timeout: Seconds = 0.0
+        self, queue: str, partition: int, offset: int, *, max_messages: Limit = 500, timeout: Seconds = 0.0
     ) -> list[Message]:
         """Read from an offset without moving the group. At the end of the partition, wait up to `timeout` seconds.
 
@@ -153,7 +161,7 @@ class PullConsumer(Consumer):
         self._require_started()
         driver = self._access_point.get_driver()
         name = self._access_point.full(queue)
-        return messages_of(driver.read(name, partition, offset, max_messages, length(timeout, "timeout")))
+        return messages_of(driver.read(name, partition, offset, max_messages, wait_seconds(timeout, "timeout")))
 
     def ack(self, what: Settled | Sequence[Settled]) -> None:
         """Acknowledge one or more messages or receipts. Takes effect at once; `flush` waits until it is durable.
@@ -172,7 +180,9 @@ class PullConsumer(Consumer):
         else:
             try:
                 groups = by_lease(cast("Sequence[ReceivedMessage]", what))
-            except (AttributeError, IndexError, TypeError):  # receipts among them, none at all, or not a list
+            except (AttributeError, LookupError, TypeError):  # receipts among them, none at all, or not a list
+                if isinstance(what, bytes) or not isinstance(what, Iterable):
+                    as_receipt(what)
                 groups = ()
             for lease, offsets in groups:
                 lease.ack(offsets)
@@ -191,7 +201,7 @@ class PullConsumer(Consumer):
         else:
             receipt = as_receipt(what)
             after = None if delay is None else length(delay, "delay")
-            self._settler(receipt).nack(receipt.lease_id, [receipt.offset], after, reason)
+            self._settler(receipt).nack(receipt.lease_id, [receipt.offset], after, storable(reason))
 
     def reject(self, what: Settled, reason: str = "") -> None:
         """Move a message to the dead-letter queue now, with `reason`. Raises as `nack`."""
@@ -199,7 +209,7 @@ class PullConsumer(Consumer):
             what.reject(reason)
         else:
             receipt = as_receipt(what)
-            self._settler(receipt).reject(receipt.lease_id, [receipt.offset], reason)
+            self._settler(receipt).reject(receipt.lease_id, [receipt.offset], storable(reason))
 
     def extend(self, what: Settled, seconds: Seconds) -> None:
         """Extend a lease to `seconds` from now, also for other messages of the same fetch. Raises as `nack`."""
@@ -303,10 +313,13 @@ class PullConsumer(Consumer):
 
 
 def as_receipt(what: Settled) -> MessageReceipt:
-    """The receipt of a message, of a receipt, or of its text. Raises OMSRuntimeException 1418 for any other text."""
+    """The receipt of a message, of a receipt, or of its text. Raises OMSRuntimeException 1418 for anything else."""
     if isinstance(what, ReceivedMessage):
         return what.receipt
-    return MessageReceipt.parse(what) if isinstance(what, str) else what
+    if isinstance(what, str | MessageReceipt):
+        return MessageReceipt.parse(what) if isinstance(what, str) else what
+    step = "Give a received message, its receipt, or the receipt's text"
+    raise error(1418, f"what: {shown(what)} is not a received message", next_step=step, field="message")
 
 
 class PrefetchBuffer:
@@ -431,7 +444,7 @@ class PrefetchBuffer:
                 with self.mutex:
                     if self.ready or self._decode():
                         return True
-                left = IDLE if deadline is None else max(deadline - monotonic(), 0.0)
+                left = FOREVER if deadline is None else max(deadline - monotonic(), 0.0)
                 self._queue_added.clear()
                 sources = self._sources(at_least)
                 if not sources and not self.binder:

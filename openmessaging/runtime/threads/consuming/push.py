@@ -11,9 +11,11 @@ from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from openmessaging.model.conversion import (
+    converting,
+)
 from openmessaging.model.errors import error
-from openmessaging.model.timing import Seconds, seconds
-from openmessaging.runtime.arguments import function_of
+from openmessaging.model.timing import Seconds, wait_seconds
 from openmessaging.runtime.interceptor import ConsumerInterceptor
 from openmessaging.runtime.membership import Membership
 from openmessaging.runtime.threads.consuming.consumer import Consumer, PatternBinder, is_pattern
@@ -69,6 +71,7 @@ class PushConsumer(Consumer):
         self._serving = False
         self._binder = PatternBinder(access_point, self._unbind)
 
+    @converting
     def bind_queue(self, queues: str | Iterable[str], listener: Callable[..., Any], *, batch: bool = False) -> None:
         """Subscribe to queues with `listener(message, context)`, or `listener(messages, context)` if `batch` is set.
 
@@ -81,7 +84,6 @@ class PushConsumer(Consumer):
         Raises OMSDestinationException 1404 for a missing queue that may not be created, OMSRuntimeException 1418 for an
         invalid name; OMSUnsupportException for a pattern if the system cannot list queues.
         """
-        function_of(listener, "listener")
         for queue in self._full_names(queues):
             bind = partial(self._bind, listener, batch)
             if is_pattern(queue):
@@ -101,6 +103,7 @@ class PushConsumer(Consumer):
         if self._serving:
             self._serve(queue)
 
+    @converting
     def unbind_queue(self, queues: str | Iterable[str]) -> None:
         """Unsubscribe from queues, waiting up to `grace` for running listener calls."""
         for queue in self._full_names(queues):
@@ -118,7 +121,7 @@ class PushConsumer(Consumer):
         Raises OMSRuntimeException 1503 when it is not running.
         """
         self._require_started()
-        length = seconds(timeout or 0.0, "timeout")
+        length = wait_seconds(timeout or 0.0, "timeout")
         self._stop_timer()
         self.resumed.clear()
         for dispatcher in list(self._dispatchers.values()):

@@ -8,6 +8,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from openmessaging.model.conversion import (
+    converting,
+)
 from openmessaging.model.errors import error
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Delivery
@@ -19,6 +22,7 @@ if TYPE_CHECKING:
     from openmessaging.runtime.threads.access_point import AccessPoint
 
 
+@converting
 class StreamingConsumer(Service):
     """Reads a queue forwards and backwards, without groups and acknowledgements.
 

@@ -18,6 +18,7 @@ from functools import partial
 from itertools import pairwise
 from threading import get_ident
 from time import monotonic
+from typing import Any
 from weakref import WeakSet
 
 import msgspec
@@ -27,6 +28,7 @@ from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.limits import GATHERED_BYTES
 from openmessaging.model.message import Message, partition_of_key
 from openmessaging.model.spi import Placement
+from openmessaging.model.timed_call import TimedCall
 from openmessaging.model.transaction import Settlement
 from openmessaging.runtime.packer import (
     ANYWHERE,
@@ -65,8 +67,10 @@ class Combiner:
 
     def __init__(self, driver: BlockingDriver, packer: Packer, batch_bytes: int, timeout: float) -> None:
         self._driver = driver
-        self._send_within = getattr(driver.send, "within", lambda _, batches: driver.send(batches))
-        self._send_now = getattr(driver.send, "now", lambda *_: None)
+        send: Any = driver.send
+        timed = isinstance(send, TimedCall)
+        self._send_within = send.within if timed else lambda _, batches: send(batches)
+        self._send_now = send.now if timed else lambda *_: None
         self._packer = packer
         self._batch_bytes = batch_bytes
         self._timeout = timeout

@@ -9,11 +9,12 @@ Source: runtime interface 1.0.0, "prepare" and "transaction state check listener
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, Unpack, overload
 
 from openmessaging.model.batch import attributes_of, is_at_most_once
+from openmessaging.model.conversion import shown
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, OMSTransactionException, error, transaction_error
 from openmessaging.model.keywords import (
     MessageFields,
@@ -121,7 +122,10 @@ class Transaction:
         transaction has ended.
         """
         self._require_open()
-        messages = [message] if isinstance(message, ReceivedMessage) else list(message)
+        messages = list(message) if isinstance(message, Iterable) else [message]
+        for each in messages:
+            if not isinstance(each, ReceivedMessage):
+                raise error(1418, f"message: {shown(each)} is not a received message", field="message")
         messages = [each for each in messages if not is_at_most_once(each.record)]
         for each in messages:
             each.lease.check(each.leased_offset)

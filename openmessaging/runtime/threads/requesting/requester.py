@@ -1,7 +1,7 @@
 # Generated from openmessaging/runtime/aio/requesting/requester.py by scripts/unasync.py: change that file instead.
 """The client side of request/reply: sends requests, awaits replies in a mailbox, and cancels abandoned requests.
 
-A request reaches `service.py` by direct delivery (the driver's `hand_over`) or through the service's queue.
+A request reaches `service.py` by direct delivery (the driver's `deliver_direct`) or through the service's queue.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Requester:
     def __init__(self, driver: Driver, namespace: str, compression: str) -> None:
         self._driver = driver
         self._mailboxes: Any = mailboxes_of(driver)
-        self._hand_over = self._mailboxes.hand_over
+        self._deliver_direct = self._mailboxes.deliver_direct
         self._packer = Packer(namespace, compression)
         self._packer.capabilities = driver.capabilities
         self._max_body = driver.max_body_bytes
@@ -197,10 +197,10 @@ class Requester:
             partition, _, priority = route_of(message, counted if type(counted) is int else settled(counted))
         now_ms = clock.time_ns() // 1_000_000
         deadline_ms = now_ms + int(timeout * 1000)
-        hand_over = self._hand_over
-        if hand_over is not None and not idempotent and priority is None:
+        deliver_direct = self._deliver_direct
+        if deliver_direct is not None and not idempotent and priority is None:
             sender = self._packer.born_host, self._producer_id, next(self._numbers)
-            if hand_over(
+            if deliver_direct(
                 DirectRequest(name, partition, record, call_id, self.address, deadline_ms, window, now_ms, *sender)
             ):
                 return
