@@ -20,7 +20,7 @@ LEASE = 6.0
 TAKEN = 2_000
 """Flights that it settles before it is killed, with more in its hands."""
 AHEAD = {"mosquitto": 800}
-"""So far the sender is ahead of the consumers at most, else 4,000: Mosquitto drops what is more than 1,000 behind."""
+"""So far the sender is ahead of the consumers at most, else 4,000: Mosquitto rewrites its backlog at each change."""
 VICTIM = """
 import asyncio, sys, openmessaging as oms
 async def main(url, queue, lease, taken):
@@ -81,7 +81,7 @@ class Journey:
         await consumer.flush()
 
 
-async def until(victim: asyncio.subprocess.Process, word: bytes, note: Callable[[str, bytes], None]) -> None:
+async def read_until(victim: asyncio.subprocess.Process, word: bytes, note: Callable[[str, bytes], None]) -> None:
     """Note what the victim says that it took, until it says a word."""
     assert victim.stdout is not None
     while (line := await victim.stdout.readline()) != word + b"\n":
@@ -90,19 +90,22 @@ async def until(victim: asyncio.subprocess.Process, word: bytes, note: Callable[
         note(number.decode(), body)
 
 
-async def fly(system: str, url: str, count: int) -> None:
-    journey = Journey(AHEAD.get(system, 4_000), count)
+async def fly(journey: Journey, url: str) -> None:
     queue, lease = f"q-{secrets.token_hex(4)}", LEASE
-    async with oms.connect(url, {"CLIENT_ID": "survivor"}) as point:
+    async with oms.connect(url, {"CLIENT_ID": "survivor"}) as point, asyncio.TaskGroup() as tasks:
         if oms.Capability.ADMIN in point.capabilities:
             await point.resource_manager().create_queue(queue, partitions=4)
         command = ["-c", VICTIM, url, queue, str(lease), str(TAKEN)]
         victim = await asyncio.create_subprocess_exec(sys.executable, *command, stdout=asyncio.subprocess.PIPE)
-        await until(victim, b"ready", journey.note)
-        sending = asyncio.create_task(journey.send(point, queue))
-        await until(victim, b"held", journey.note)  # alone, or another could take what it waits for
+        try:
+            await read_until(victim, b"ready", journey.note)
+            sending = tasks.create_task(journey.send(point, queue))
+            await read_until(victim, b"held", journey.note)  # alone, or another could take what it waits for
+        except BaseException:
+            victim.kill()
+            raise
         async with point.create_pull_consumer(queue, group="flights", invisible_time=lease) as survivor:
-            taking = asyncio.create_task(journey.take(survivor))
+            taking = tasks.create_task(journey.take(survivor))
             victim.kill()
             await victim.wait()
             # MQTT keeps a consumer's share for whoever comes back under its name.
@@ -114,7 +117,7 @@ async def fly(system: str, url: str, count: int) -> None:
     assert FlightCounts.of(journey.seen.values()) == FlightCounts.of(journey.flights)
 
 
-@pytest.mark.timeout(200)
+@pytest.mark.timeout(400)
 @pytest.mark.parametrize("count", [6_000, pytest.param(20_000, marks=pytest.mark.soak)])
 @pytest.mark.parametrize("system", [pytest.param(name, marks=pytest.mark.system(name)) for name in SYSTEMS])
 def test_all_flights_arrive_though_a_consumer_is_killed(
@@ -123,4 +126,8 @@ def test_all_flights_arrive_though_a_consumer_is_killed(
     server = request.getfixturevalue(f"{system}_server")
     if system == "rocketmq":  # its name server, for the victim, too
         monkeypatch.setenv("NAMESRV_ADDR", server.attributes["name_server"])
-    asyncio.run(asyncio.wait_for(fly(system, server.url, count), 180))
+    journey = Journey(AHEAD.get(system, 4_000), count)
+    try:
+        asyncio.run(asyncio.wait_for(fly(journey, server.url), 180))
+    except TimeoutError:
+        pytest.fail(f"{len(journey.seen)} of {count} flights arrived; the server's log ends: {server.log_tail()}")

@@ -1,4 +1,7 @@
-"""MQTT: Debian's `mosquitto`. It has no synced writes: its file is rewritten on each change, asynchronously."""
+"""MQTT: Debian's `mosquitto`. It has no synced writes: its file is rewritten on each change, asynchronously.
+
+Its queues are unlimited here. By default it silently drops what exceeds 1,000 messages for a consumer that is away.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +18,7 @@ persistence true
 persistence_location {folder}/
 autosave_interval 1
 autosave_on_changes true
+max_queued_messages 0
 user root
 """
 CONNECT = b"\x10\x0c\x00\x04MQTT\x04\x02\x00\x0a\x00\x00"
