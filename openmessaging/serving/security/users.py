@@ -142,12 +142,21 @@ def read_users(path: str) -> Users | None:
 
 
 def write_users(path: str, users: Users) -> None:
-    """Replace the file, readable by its owner alone. Raises OMSRuntimeException as `Users.check`, and OSError."""
+    """Replace the file, readable by its owner alone.
+
+    Raises OMSRuntimeException as `Users.check`, 1418 for a value that could not be read back, and OSError.
+    """
     users.check()
+    try:
+        data = msgspec.json.encode(users)
+        msgspec.json.decode(data, type=Users)
+    except (msgspec.MsgspecError, TypeError, UnicodeError) as cause:
+        step = "Correct that value; the file is unchanged"
+        raise error(1418, f"the users cannot be stored: {cause}", next_step=step, field="users") from cause
     new = f"{path}.new"
     descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     try:
-        os.write(descriptor, msgspec.json.format(msgspec.json.encode(users), indent=1) + b"\n")
+        os.write(descriptor, msgspec.json.format(data, indent=1) + b"\n")
         os.fsync(descriptor)
     finally:
         os.close(descriptor)

@@ -94,3 +94,12 @@ def test_names_of_fields_stay(path: str) -> None:
     write_users(path.replace("store/", ""), Users(users={"a": User(subjects=["CN=b"])}))
     text = json.loads(Path(path.replace("store/", "")).read_text())
     assert text == {"version": 1, "users": {"a": {"subjects": ["CN=b"]}}, "roles": {}}
+
+
+@pytest.mark.parametrize("user", [User(disabled=1), User(subjects=["CN=\udcff"]), User(subjects=[object()])])
+def test_what_could_not_be_read_back_is_not_written(tmp_path: Path, user: User) -> None:
+    path, before = str(tmp_path / "users.json"), Users(users={"a": User()})
+    write_users(path, before)
+    with pytest.raises(OMSRuntimeException, match="the users cannot be stored"):
+        write_users(path, Users(users={"a": user}))
+    assert read_users(path) == before
