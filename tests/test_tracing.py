@@ -5,7 +5,6 @@ import json
 import subprocess
 import sys
 import threading
-import uuid
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -21,7 +20,10 @@ from opentelemetry.trace import SpanKind, StatusCode
 import openmessaging as oms
 from openmessaging import blocking, tracing
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.testing.servers import OmsServer
 from tests import servers
+from tests.servers import memory
+from tests.waiting import PATIENCE
 
 Work = Callable[[oms.AccessPoint], Awaitable[None]]
 
@@ -52,7 +54,7 @@ def run(url: str, work: Work) -> None:
         async with oms.connect(url) as access_point:
             await work(access_point)
 
-    asyncio.run(asyncio.wait_for(whole(), 30))
+    asyncio.run(asyncio.wait_for(whole(), PATIENCE))
 
 
 def trace_of(span: ReadableSpan) -> str:
@@ -103,7 +105,7 @@ def test_one_trace_from_sender_to_listener_and_on(spans: Spans) -> None:
             assert sent.attributes is not None
             assert sent.attributes["messaging.message.id"] == result.message_id
 
-    run(f"oms:memory:{uuid.uuid4().hex}", work)
+    run(memory(), work)
     (request,) = spans.named("request")
     (sent,) = spans.named("send orders")
     (processed,) = spans.named("process orders")
@@ -144,7 +146,7 @@ def test_retries_and_dead_letters_stay_in_the_trace(spans: Spans) -> None:
 
         await listened(access_point, "orders.g.dead-letter", take, 1)
 
-    run(f"oms:memory:{uuid.uuid4().hex}", work)
+    run(memory(), work)
     (sent,) = spans.named("send orders")
     failed = spans.named("process orders")
     (dead,) = spans.named("process orders.g.dead-letter")
@@ -161,13 +163,13 @@ def test_a_batch_is_one_span_with_a_link_for_each_message(spans: Spans) -> None:
         async with access_point.create_producer() as producer:
             await producer.send([producer.create_message("orders", b"x") for _ in range(3)])
         async with access_point.create_pull_consumer("orders", group="pull") as consumer:
-            messages = await consumer.batch_receive(10, timeout=5)
+            messages = await consumer.batch_receive(10, timeout=PATIENCE)
             with pytest.raises(KeyError), tracing.processing(messages, spans.provider):
                 raise KeyError("x")
             with tracing.processing(messages[0], spans.provider):
                 pass
 
-    run(f"oms:memory:{uuid.uuid4().hex}", work)
+    run(memory(), work)
     sent = spans.named("send orders")
     (received,) = spans.named("receive orders")
     several, one = spans.named("process orders")
@@ -181,12 +183,12 @@ def test_a_batch_is_one_span_with_a_link_for_each_message(spans: Spans) -> None:
 
 
 def test_both_faces_and_services(spans: Spans) -> None:
-    with blocking.connect(f"oms:memory:{uuid.uuid4().hex}") as access_point:
+    with blocking.connect(memory()) as access_point:
         with (
             access_point.create_service("sums", lambda request: b"3", group="s"),
             access_point.create_producer() as producer,
         ):
-            assert producer.request(producer.create_message("sums", b"1+2"), timeout=5).data == b"3"
+            assert producer.request(producer.create_message("sums", b"1+2"), timeout=PATIENCE).data == b"3"
         done = threading.Event()
         consumer = access_point.create_push_consumer("g")
         with consumer, access_point.create_producer() as producer:
@@ -205,7 +207,7 @@ def test_a_send_that_fails_says_so(spans: Spans) -> None:
             with pytest.raises(OMSRuntimeException):
                 await producer.send(producer.create_message("nowhere://orders", b"x"))
 
-    run(f"oms:memory:{uuid.uuid4().hex}", work)
+    run(memory(), work)
     (sent,) = spans.named("send nowhere://orders")
     assert sent.status.status_code is StatusCode.ERROR
     assert (sent.attributes or {})["error.type"] == "1405"
@@ -225,7 +227,7 @@ def test_junk_in_the_place_of_a_context_harms_nobody(spans: Spans, junk: Any) ->
 
         await listened(access_point, "orders", take, 1)
 
-    run(f"oms:memory:{uuid.uuid4().hex}", work)
+    run(memory(), work)
     (processed,) = spans.named("process orders")
     assert processed.links == ()
 
@@ -238,7 +240,7 @@ def test_a_message_that_was_made_elsewhere_goes_on_in_its_trace(spans: Spans) ->
         async with access_point.create_producer() as producer:
             await producer.send(producer.create_message("orders", b"x", properties={"traceparent": given}))
 
-    run(f"oms:memory:{uuid.uuid4().hex}", work)
+    run(memory(), work)
     (sent,) = spans.named("send orders")
     assert trace_of(sent) == given.split("-")[1]
 
@@ -260,7 +262,7 @@ def test_a_context_that_a_message_has_is_linked_and_stays(spans: Spans, name: st
 
         await listened(access_point, "orders", take, 1)
 
-    run(f"oms:memory:{uuid.uuid4().hex}", work)
+    run(memory(), work)
     (request,), (sent,), (processed,) = (spans.named(name) for name in ("request", "send orders", "process orders"))
     assert trace_of(sent) == trace_of(request)
     assert linked(sent) == linked(processed) == [GIVEN.split("-")[2]]
@@ -277,11 +279,11 @@ def test_a_request_that_receives_keeps_what_it_does(spans: Spans) -> None:
             await producer.send(producer.create_message("orders", b"x"))
         async with access_point.create_pull_consumer("orders", group="g") as consumer:
             with tracer.start_as_current_span("GET /next-order"):
-                message = await consumer.receive(timeout=5)
+                message = await consumer.receive(timeout=PATIENCE)
                 with tracing.processing(message, spans.provider), tracer.start_as_current_span("SELECT"):
                     pass
 
-    run(f"oms:memory:{uuid.uuid4().hex}", work)
+    run(memory(), work)
     (sent,), (request,) = spans.named("send orders"), spans.named("GET /next-order")
     (received,), (processed,), (select,) = (
         spans.named(name) for name in ("receive orders", "process orders", "SELECT")
@@ -303,7 +305,7 @@ def test_a_listener_does_not_belong_to_what_started_its_consumer(spans: Spans) -
         with spans.provider.get_tracer("t").start_as_current_span("startup"):
             await listened(access_point, "orders", take, 1)
 
-    run(f"oms:memory:{uuid.uuid4().hex}", work)
+    run(memory(), work)
     (startup,), (processed,) = spans.named("startup"), spans.named("process orders")
     assert trace_of(processed) != trace_of(startup)
 
@@ -315,32 +317,26 @@ def test_a_message_that_is_sent_again_is_another_one(spans: Spans) -> None:
             for _ in range(2):
                 await producer.send(message)
 
-    run(f"oms:memory:{uuid.uuid4().hex}", work)
+    run(memory(), work)
     first, second = spans.named("send orders")
     assert trace_of(first) != trace_of(second)
     assert linked(second) == []
 
 
 @contextmanager
-def server(store: Path) -> Iterator[tuple[str, list[dict[str, Any]]]]:
+def server(folder: Path) -> Iterator[tuple[str, list[dict[str, Any]]]]:
     """A server that writes its spans to its output: where it is, and the spans once it has ended."""
-    command = [sys.executable, "-m", "openmessaging.cli", "serve", "--store", str(store), "--listen", "0", "--json"]
-    environment = {"OMS_SERVE_TRACING_EXPORTER": "console", "OMS_SERVE_STORE_FLUSH": "never", "PATH": "", "HOME": ""}
-    environment["PYTHONPATH"] = str(Path(oms.__file__).parent.parent)
-    process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment)
-    assert process.stdout is not None
+    environment = {"OMS_SERVE_TRACING_EXPORTER": "console", "OMS_SERVE_STORE_FLUSH": "never"}
     found: list[dict[str, Any]] = []
-    try:
-        yield json.loads(process.stdout.readline())["url"], found
-    finally:
-        process.terminate()
-        output, _ = process.communicate(timeout=20)
-    assert process.returncode == 0
-    found += [json.loads(line) for line in output.splitlines()]
+    with OmsServer(folder, environment=environment) as running:
+        yield running.url, found
+        running.process.terminate()
+        assert running.process.wait(PATIENCE) == 0
+    found += [json.loads(line) for line in (folder / "log").read_text().splitlines() if line.startswith('{"name"')]
 
 
 def test_the_broker_is_part_of_the_trace(spans: Spans, tmp_path: Path) -> None:
-    with server(tmp_path / "store") as (url, stored):
+    with server(tmp_path) as (url, stored):
 
         async def work(access_point: oms.AccessPoint) -> None:
             async with access_point.create_producer() as producer:
@@ -376,9 +372,9 @@ def test_what_is_not_used_is_not_imported() -> None:
 
 
 def test_spans_name_the_server(spans: Spans) -> None:
-    with servers.serving(f"oms:memory:{uuid.uuid4().hex}") as server, blocking.connect(server.url) as mq:
+    with servers.serving(memory()) as server, blocking.connect(server.url) as mq:
         mq.send("orders", b"x")
-        next(mq.receive("orders", timeout=10)).ack()
+        next(mq.receive("orders", timeout=PATIENCE)).ack()
     found = [span.attributes for span in (*spans.named("send orders"), *spans.named("receive orders"))]
     assert [f"oms:oms://{each['server.address']}:{each['server.port']}" for each in found] == [
         server.url.rpartition("/")[0]

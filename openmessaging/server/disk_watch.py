@@ -19,13 +19,12 @@ from types import FrameType
 
 import msgspec
 
+from openmessaging.serving.timing import Timing
 from openmessaging.system import disk
 
 logger = logging.getLogger("openmessaging.server")
 SAMPLE_INTERVAL = 0.25
 """Seconds between samples."""
-STALL_SECONDS = 1.0
-"""Seconds in one call after which the disk counts as stalled."""
 _SEVERE = frozenset(("failed", "full", "gone"))
 _SILENT = frozenset(("stopping", "closed", "leader"))
 """Reasons for not being ready that are not logged here."""
@@ -90,9 +89,11 @@ class DiskWatch:
     Args:
         problems: returns the reasons, as `health.problems`; called in this thread.
         alive: called on behalf of the event loop while it is blocked on the disk.
+        timing: says when the disk counts as stalled.
     """
 
-    def __init__(self, problems: Callable[[], dict[str, str]], alive: Callable[[], object]) -> None:
+    def __init__(self, problems: Callable[[], dict[str, str]], alive: Callable[[], object], timing: Timing) -> None:
+        self._timing = timing
         self.calls = DiskCalls()
         self.responder: ProbeResponder | None = None
         self._problems = problems
@@ -106,7 +107,7 @@ class DiskWatch:
     def stalled(self) -> float:
         """Seconds for which the disk has been stalled; 0 if it is not."""
         seconds = self.calls.seconds()
-        return seconds if seconds >= STALL_SECONDS else 0.0
+        return seconds if seconds >= self._timing.disk_stall else 0.0
 
     def start(self) -> None:
         """Start the thread. Call this from the event loop."""
@@ -127,7 +128,7 @@ class DiskWatch:
             self.calls.sample()
             self._log_changes()
             pause = SAMPLE_INTERVAL
-            if self.calls.seconds(self._loop_thread) >= STALL_SECONDS:
+            if self.calls.seconds(self._loop_thread) >= self._timing.disk_stall:
                 self._alive()
                 if self.responder is not None:
                     self.responder.answer(SAMPLE_INTERVAL, self._logged)

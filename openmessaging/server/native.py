@@ -31,6 +31,7 @@ class NativeListener(Server, Listener):
             connection=node.native_connection,
             sockets=node.sockets,
             throttle=node.throttle,
+            timing=node.timing,
         )
         self._unix, self._tcp, self._tls = node.config.listen.unix, tcp, tls
         self.port: int | None = None

@@ -31,6 +31,7 @@ from openmessaging.serving.process_limits import SocketBudget, open_files
 from openmessaging.serving.security import Security
 from openmessaging.serving.spi import Driver
 from openmessaging.serving.throttle import ReadThrottle
+from openmessaging.serving.timing import Timing
 
 if TYPE_CHECKING:
     from openmessaging.ledger.proofs.signer import Signer
@@ -62,8 +63,11 @@ class Node:
     """This node as a member of a cluster; None for a single server."""
     _signer: Signer | None = None
 
-    def __init__(self, config: Config, protocols: Sequence[Configure] = PROTOCOLS) -> None:
+    def __init__(
+        self, config: Config, protocols: Sequence[Configure] = PROTOCOLS, timing: Timing | None = None
+    ) -> None:
         self.config = config
+        self.timing = timing or Timing()
         self._protocols = protocols
         path = config.store.path
         self.store_url = path if path.startswith("oms:") else f"oms:embedded://{path}"
@@ -79,7 +83,7 @@ class Node:
         self.throttle = ReadThrottle()
         """What all listeners together may read from the store at once."""
         self.draining = False
-        self.disk_watch = DiskWatch(self._problems, self.notifier.alive)
+        self.disk_watch = DiskWatch(self._problems, self.notifier.alive, self.timing)
         self._watching: asyncio.Task[None] | None = None
         self._tracing: Tracing | None = None
         self.started_ms = self.now_ms()
@@ -254,15 +258,15 @@ class Node:
             await asyncio.to_thread(self._tracing.close)
 
 
-def node_for(config: Config, protocols: Sequence[Configure] = PROTOCOLS) -> Node:
+def node_for(config: Config, protocols: Sequence[Configure] = PROTOCOLS, timing: Timing | None = None) -> Node:
     """Create a single server, or a node of the configured cluster. Raises OMSRuntimeException 1418."""
     if config.cluster.file:
         from openmessaging.server.cluster.node import ClusterNode  # a single server does not load the ledger
 
-        return ClusterNode(config, protocols)
+        return ClusterNode(config, protocols, timing)
     if config.cluster.node:
         raise error(1418, "a node is named, but no cluster", next_step="Add --cluster FILE", field="cluster.file")
-    return Node(config, protocols)
+    return Node(config, protocols, timing)
 
 
 def check(config: Config) -> None:

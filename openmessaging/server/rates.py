@@ -19,6 +19,7 @@ from openmessaging.broker.maintenance.statistics import QueueTotals
 from openmessaging.serving.metrics import Metrics
 from openmessaging.serving.native.server import Server
 from openmessaging.serving.spi import Driver
+from openmessaging.serving.timing import Timing
 
 KEPT = 300
 """Samples in a ring: five minutes when they are a second apart."""
@@ -28,7 +29,6 @@ ring's whole span. Charts of other queues start when they are opened."""
 MAX_BUSY = 100
 _FIELDS = 5
 
-EVERY = 1.0
 _SHARE = 20
 """Minimum pause after a sample, as a multiple of its duration. Caps sampling at 5 % of a core."""
 
@@ -266,6 +266,11 @@ class SampledNode(Protocol):
         """Source of the send latency."""
         ...
 
+    @property
+    def timing(self) -> Timing:
+        """Source of the interval."""
+        ...
+
 
 class RateSampler:
     """Samples a node periodically in the running event loop. `now_ms` is the wall clock."""
@@ -310,5 +315,5 @@ class RateSampler:
         latency = self._sends.take(self._node.metrics.sends.counts())
         self.rates.take(self._now_ms(), totals, self._node.server.connections, latency)
         took = loop.time() - began
-        self._timer = loop.call_later(max(EVERY - took, took * _SHARE), self._sample)
+        self._timer = loop.call_later(max(self._node.timing.sample - took, took * _SHARE), self._sample)
         self._notify(True)

@@ -30,7 +30,8 @@ class FramedConnection(asyncio.Protocol, ABC):
         logger: logs heartbeat timeouts.
     """
 
-    def __init__(self, max_bytes: int, logger: logging.Logger) -> None:
+    def __init__(self, max_bytes: int, logger: logging.Logger, burst: float = _SOON) -> None:
+        self._burst = burst
         self._loop = asyncio.get_running_loop()
         self._reader = FrameReader(max_bytes)
         self._transport: asyncio.Transport = None  # type: ignore[assignment] # set by connection_made()
@@ -115,7 +116,7 @@ class FramedConnection(asyncio.Protocol, ABC):
     def send_urgent(self, kind: int, request: int, body: bytes = b"") -> None:
         """Write a latency-sensitive frame immediately. Frames that follow in a burst are batched as by `send_frame`."""
         now = monotonic()
-        if now - self._last_urgent < _SOON:
+        if now - self._last_urgent < self._burst:
             self.send_frame(kind, request, body)
             return
         self._last_urgent = now

@@ -24,8 +24,9 @@ class Tunnel(asyncio.Transport):
         extra: the values for `get_extra_info`.
     """
 
-    def __init__(self, protocol: asyncio.Protocol, extra: dict[str, Any] | None = None) -> None:
+    def __init__(self, protocol: asyncio.Protocol, extra: dict[str, Any] | None = None, linger: float = LINGER) -> None:
         super().__init__(extra)
+        self._linger = linger
         self._loop = asyncio.get_running_loop()
         self._protocol = protocol
         self._out = bytearray()
@@ -125,11 +126,11 @@ class Tunnel(asyncio.Transport):
         self._reading.set()
 
     def close(self) -> None:
-        """Close once buffered data is sent, or after `LINGER` seconds."""
+        """Close once buffered data is sent, or after `linger` seconds."""
         if not self._closing:
             self._closing = True
             self._written.set()
-            self._loop.call_later(LINGER, self.abort)
+            self._loop.call_later(self._linger, self.abort)
 
     def abort(self) -> None:
         """Close at once, discarding buffered data."""

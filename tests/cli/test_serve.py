@@ -1,12 +1,9 @@
 """`oms serve`, as a process."""
 
 import json
-import os
+import re
 import signal
 import socket
-import subprocess
-import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -14,20 +11,31 @@ import pytest
 from openmessaging import blocking
 from openmessaging.cli.root import main, run
 from openmessaging.cli.serve import configured
+from openmessaging.testing.servers import OmsServer
+from tests.waiting import PATIENCE, until
+
+UNHURRIED = {"OMS_SERVE_HEALTH_LOOP_LAG": "1000"}
+"""A busy machine puts no warning into the log."""
+
+
+def log_of(server: OmsServer) -> list[str]:
+    """Its lines, without the one that `--json` prints."""
+    return [line for line in (server.folder / "log").read_text().splitlines() if not line.startswith('{"url"')]
+
+
+def terminate(server: OmsServer) -> None:
+    server.process.send_signal(signal.SIGTERM)
+    assert server.process.wait(PATIENCE) == 0
 
 
 def test_it_serves_until_it_is_told_to_stop(tmp_path) -> None:
-    program = [sys.executable, "-m", "openmessaging.cli", "serve", "--store", str(tmp_path / "store")]
-    options = ["--listen", "0", "--unix", str(tmp_path / "oms.sock"), "--flush", "never", "--json"]
-    process = subprocess.Popen([*program, *options], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-    assert process.stdout is not None
-    started = json.loads(process.stdout.readline())
-    with blocking.connect(started["url"]) as access_point, access_point.create_producer() as producer:
-        producer.send(producer.create_message("orders", b"x"))
-    process.send_signal(signal.SIGTERM)
-    _, told = process.communicate(timeout=10)
-    assert process.returncode == 0
-    assert told.splitlines()[-1] == "oms serve: stopping"
+    options = ["--listen", "0", "--unix", str(tmp_path / "oms.sock"), "--flush", "never"]
+    with OmsServer(tmp_path, arguments=options, environment=UNHURRIED) as server:
+        started = json.loads(until(lambda: re.search(r'{"url".*}', (tmp_path / "log").read_text()))[0])
+        with blocking.connect(started["url"]) as access_point, access_point.create_producer() as producer:
+            producer.send(producer.create_message("orders", b"x"))
+        terminate(server)
+    assert log_of(server)[-1] == "oms serve: stopping"
     with blocking.connect(started["store"]) as access_point:
         assert access_point.resource_manager().describe_queue("orders").messages == 1
 
@@ -63,47 +71,37 @@ def test_options_win_over_the_environment(tmp_path: Path, monkeypatch: pytest.Mo
 
 @pytest.mark.skipif(not hasattr(signal, "SIGHUP"), reason="not on Windows")
 def test_sighup_reads_the_users_again(tmp_path: Path) -> None:
-    store = tmp_path / "store"
-    program = [sys.executable, "-m", "openmessaging.cli", "serve", "--store", str(store), "--listen", "0", "--json"]
     audit = tmp_path / "audit"
-    environment = {**os.environ, "OMS_SERVE_SECURITY_AUDIT": str(audit)}
-    with subprocess.Popen(program, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, env=environment) as process:
-        assert process.stdout is not None
-        process.stdout.readline()
-        assert run(main, ["user", "add", "alice", "--store", str(store)]) == 0
-        process.send_signal(signal.SIGHUP)
-        while "users-read" not in audit.read_text():
-            time.sleep(0.02)
-        process.terminate()
-        assert process.wait(10) == 0
+    with OmsServer(tmp_path, environment={"OMS_SERVE_SECURITY_AUDIT": str(audit)}) as server:
+        assert run(main, ["user", "add", "alice", "--store", str(server.store)]) == 0
+        server.process.send_signal(signal.SIGHUP)
+        until(lambda: "users-read" in audit.read_text())
+        terminate(server)
 
 
 def test_systemd_is_told_and_the_watchdog_is_fed(tmp_path: Path) -> None:
-    program = [sys.executable, "-m", "openmessaging.cli", "serve", "--store", str(tmp_path / "store"), "--listen", "0"]
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
-        manager.settimeout(20)
+        manager.settimeout(PATIENCE)
         told = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "2000000"}
-        process = subprocess.Popen([*program, "--log-format", "json"], stderr=subprocess.PIPE, env=os.environ | told)
-        assert manager.recv(1000).startswith(b"READY=1\nSTATUS=serving oms:embedded://")
-        assert manager.recv(1000) == b"WATCHDOG=1"
-        process.terminate()
-        while (message := manager.recv(1000)) == b"WATCHDOG=1":
-            pass
-        assert message.startswith(b"STOPPING=1")
-        _, log = process.communicate(timeout=10)
-    assert process.returncode == 0
-    lines = [json.loads(line) for line in log.splitlines()]
+        in_memory = ["--store", "oms:memory:systemd"]  # a slow disk would be warned about
+        with OmsServer(
+            tmp_path, arguments=["--log-format", "json", *in_memory], environment=told | UNHURRIED
+        ) as server:
+            assert manager.recv(1000).startswith(b"READY=1\nSTATUS=serving oms:memory:systemd")
+            assert manager.recv(1000) == b"WATCHDOG=1"
+            server.process.terminate()
+            assert until(lambda: manager.recv(1000), lambda said: said != b"WATCHDOG=1").startswith(b"STOPPING=1")
+            assert server.process.wait(PATIENCE) == 0
+    lines = [json.loads(line) for line in log_of(server)]
     assert lines[-1]["message"] == "stopping"
     assert {line["level"] for line in lines} == {"info"}
 
 
 @pytest.mark.parametrize(("options", "browser"), [(["--http", "0"], "http://127.0.0.1:"), ([], "--http 7668")])
 def test_it_says_where_programs_and_browsers_find_it(tmp_path: Path, options: list[str], browser: str) -> None:
-    program = [sys.executable, "-m", "openmessaging.cli", "serve", "--store", str(tmp_path / "store"), "--listen", "0"]
-    with subprocess.Popen([*program, *options], stderr=subprocess.PIPE, text=True) as process:
-        assert process.stderr is not None
-        with blocking.connect(process.stderr.readline().split()[-1]) as access_point:
+    with OmsServer(tmp_path, arguments=["--listen", "0", *options]) as server:
+        programs, browsers, *_ = until(lambda: log_of(server), lambda lines: len(lines) >= 2)
+        with blocking.connect(programs.split()[-1]) as access_point:
             access_point.resource_manager().create_queue("orders")
-        assert browser in process.stderr.readline()
-        process.terminate()
+        assert browser in browsers

@@ -1,7 +1,6 @@
 """The dashboard in a real Chromium, on a node of this process with 20,000 flights in it and traffic going on.
 
-Needs Chromium (CHROMIUM says where, else it is looked for by its names). Without it these tests are skipped; under
-continuous integration, where CI is set, they fail.
+Needs Chromium (CHROMIUM says where, else it is looked for by its names).
 """
 
 import os
@@ -12,14 +11,16 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 
-import httpx
 import pytest
 
 from openmessaging import blocking as oms
 from openmessaging.demo.data import Flight, read
+from openmessaging.testing.servers import Missing
 from tests.server.http.callbacks.receiver import Receiver
 from tests.server.http.callbacks.test_manager import section
+from tests.server.http.clients import CLIENT
 from tests.servers import Serving, serving
+from tests.waiting import PATIENCE
 
 ROOT = Path(__file__).parent.parent.parent
 PICTURES = ROOT / "build" / "dashboard"
@@ -29,14 +30,8 @@ OPTIONS = (
     "--disable-component-update", "--disable-sync",
 )  # fmt: skip
 CALLS = 8
-PATIENCE_MS = 30_000
+PATIENCE_MS = 1000 * PATIENCE
 """The machine may be busy."""
-
-
-def missing(what: str) -> None:
-    if os.environ.get("CI"):
-        pytest.fail(what)
-    pytest.skip(what)
 
 
 def chromium() -> str | None:
@@ -48,9 +43,10 @@ def chromium() -> str | None:
 def browser():
     path = chromium()
     if path is None:
-        missing("there is no Chromium: apt-get install chromium, or say where with CHROMIUM=/path")
-    playwright = pytest.importorskip("playwright.sync_api")
-    with playwright.sync_playwright() as running:
+        raise Missing("there is no Chromium: apt-get install chromium, or say where with CHROMIUM=/path")
+    from playwright.sync_api import sync_playwright
+
+    with sync_playwright() as running:
         started = running.chromium.launch(executable_path=path, args=list(OPTIONS))
         yield started
         started.close()
@@ -77,7 +73,7 @@ def fill(access_point: oms.AccessPoint, flights: list[Flight]) -> None:
             delay = 3_600.0 + 60 * number
             producer.send(producer.create_message("calls", b"Boarding", message_key=f"gate-{number}", delay=delay))
     with access_point.create_pull_consumer("flights", group="board") as consumer:
-        for received in consumer.batch_receive(500, timeout=5):
+        for received in consumer.batch_receive(500, timeout=PATIENCE):
             if int(received.properties["delay"]) > 120:
                 received.reject("later than two hours: ask the passengers")
             else:
@@ -106,7 +102,7 @@ def call_back(http: str, receiver: Receiver) -> None:
     receiver.answer = lambda call: (500 if call.fields["x-oms-consumerid"] == "lounge" else 204, {})
     for group in ("lounge", "desk"):  # what fails makes little traffic while the other one proves itself
         path = f"{http}/v1/queues/late-flights/groups/{group}/callback"
-        httpx.put(path, json={"url": f"{receiver.url}&for={group}"}).raise_for_status()
+        CLIENT.put(path, json={"url": f"{receiver.url}&for={group}"}).raise_for_status()
 
 
 @pytest.fixture(scope="module")  # another module may run a loop of its own, and counts threads

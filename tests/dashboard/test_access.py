@@ -4,14 +4,17 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-import httpx
 import pytest
 
 from openmessaging.serving.security.passwords import hash_password
-from tests.dashboard.conftest import PICTURES, ROOT, missing
+from openmessaging.testing.servers import Missing
+from tests.dashboard.conftest import PICTURES, ROOT
 from tests.dashboard.test_pages import FLIGHTS, expect, found
+from tests.server.http.clients import CLIENT
 from tests.servers import Serving, serving
 from tests.serving.security.helpers import add_user
+
+pytestmark = pytest.mark.system("chromium")
 
 AXE = ROOT / "dashboard" / "node_modules" / "axe-core" / "axe.min.js"
 PLACES = {
@@ -39,7 +42,7 @@ def settle(page) -> None:
 def violations(page) -> list[str]:
     """What axe finds wrong by the rules of WCAG 2.2 AA and good practice."""
     if not AXE.exists():
-        missing("axe is not installed: `make dashboard` fetches it")
+        raise Missing("axe is not installed: `make dashboard` fetches it")
     page.evaluate(AXE.read_text())  # in the page's own world, where its policy lets nothing else be loaded
     tags = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best-practice"]
     result = page.evaluate("tags => axe.run({ runOnly: tags })", tags)
@@ -150,7 +153,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Serving,
     }
     with serving("oms:memory:guarded", http={"listen": "127.0.0.1:0"}, security={"users": str(path)}) as node:
         for name in ("orders", "secrets"):
-            answer = httpx.post(f"{node.http}/v1/queues", json={"name": name}, auth=("root", "correct horse"))
+            answer = CLIENT.post(f"{node.http}/v1/queues", json={"name": name}, auth=("root", "correct horse"))
             assert answer.status_code == 201
         yield node, tokens
 

@@ -10,6 +10,8 @@ from tests.dashboard.test_pages import expect
 from tests.server.cluster.nodes import Nodes
 from tests.serving.security.helpers import add_user
 
+pytestmark = pytest.mark.system("chromium")
+
 
 def look(page, name):
     """Check the page on a desktop and on a phone, and keep pictures."""

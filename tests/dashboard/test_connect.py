@@ -1,27 +1,28 @@
 """The pages of pipelines and schemas."""
 
 import json
-from uuid import uuid4
 
-import httpx
 import pytest
 
 from tests.dashboard.conftest import PICTURES
 from tests.dashboard.test_access import PHONE, settle, violations
 from tests.dashboard.test_pages import expect
-from tests.server.http.connect.helpers import NUMBERS, PIPELINES, failing, until, working
-from tests.servers import serving
+from tests.server.http.clients import client_of
+from tests.server.http.connect.helpers import NUMBERS, PIPELINES, failing, until_answer, working
+from tests.servers import memory, serving
+
+pytestmark = pytest.mark.system("chromium")
 
 
 @pytest.fixture(scope="module")
 def broker():
-    with serving(f"oms:memory:{uuid4().hex}", http={"listen": "127.0.0.1:0"}) as node:
+    with serving(memory(), http={"listen": "127.0.0.1:0"}) as node:
         yield node
 
 
 @pytest.fixture
 def client(broker):
-    with httpx.Client(base_url=broker.http, timeout=120) as made:
+    with client_of(broker) as made:
         yield made
 
 
@@ -36,7 +37,7 @@ def check_layout(page, name):
 
 def test_a_failed_pipeline_is_found_restarted_and_paused(visit, broker, client, tmp_path):
     def reaches(state):
-        until(client, f"{PIPELINES}/orders/status", lambda status: status["state"] == state)
+        until_answer(client, f"{PIPELINES}/orders/status", lambda status: status["state"] == state)
 
     page = visit("#/pipelines")
     expect(page.get_by_text("oms connect apply")).to_be_visible()

@@ -6,6 +6,9 @@ import pytest
 
 from openmessaging import blocking as oms
 from tests.dashboard.conftest import CALLS, PATIENCE_MS
+from tests.waiting import PATIENCE
+
+pytestmark = pytest.mark.system("chromium")
 
 FLIGHTS = "#/queues/default%3A%2F%2Fflights"
 EVIL = "<img src=x onerror=\"document.title='broken'\">"
@@ -162,7 +165,7 @@ def test_a_group_is_moved_and_deleted(visit, broker):
     with oms.connect(broker.url) as access_point, access_point.create_producer() as producer:
         producer.send([producer.create_message("moves", b"x") for _ in range(3)])
         with access_point.create_pull_consumer("moves", group="g") as consumer:
-            for received in consumer.batch_receive(3, timeout=5):
+            for received in consumer.batch_receive(3, timeout=PATIENCE):
                 received.ack()
             consumer.flush()
     page = visit("#/queues/default%3A%2F%2Fmoves")

@@ -16,6 +16,7 @@ from openmessaging.server.node import Node
 from openmessaging.serving.native.connection import Connection
 from openmessaging.wire import MAGIC, VERSION, Hello, Kind, encode_frame
 from tests.servers import config_of
+from tests.waiting import PATIENCE
 
 _INPUTS_OF_A_NODE = 2_000
 """So that what inputs have stored does not grow for ever."""
@@ -123,7 +124,7 @@ class Edge:
             for _ in range(3):
                 await asyncio.sleep(0)
 
-        self._loop.run_until_complete(asyncio.wait_for(talk(), 10))
+        self._loop.run_until_complete(asyncio.wait_for(talk(), PATIENCE))
         found, self._failures.found = self._failures.found, []
         assert not found, found
         return bytes(wire.written)

@@ -5,7 +5,6 @@ import json
 import logging
 import socket
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -18,10 +17,11 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.server.disk_watch import ProbeResponder
 from openmessaging.system import disk
 from tests.servers import serving
+from tests.waiting import PATIENCE, until
 
 
 @contextmanager
-def standing(monkeypatch: pytest.MonkeyPatch, *names: str) -> Iterator[threading.Event]:
+def stalling(monkeypatch: pytest.MonkeyPatch, *names: str) -> Iterator[threading.Event]:
     """Calls to the disk that wait until this ends."""
     goes, reached = threading.Event(), threading.Event()
 
@@ -44,10 +44,21 @@ def standing(monkeypatch: pytest.MonkeyPatch, *names: str) -> Iterator[threading
 
 def ask(port: int, path: str) -> tuple[int, Any]:
     """Status and body of a GET."""
-    client = http.client.HTTPConnection("127.0.0.1", port, timeout=20)
+    client = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE)
     client.request("GET", path)
     response = client.getresponse()
     return response.status, json.loads(response.read())
+
+
+def impatient_client(url: str) -> blocking.AccessPoint | None:
+    """A client that waits half a second; None if this machine was too busy to connect in that time."""
+    access_point = blocking.connect(url, {"OPERATION_TIMEOUT": 500})
+    try:
+        access_point.send("other", b"x")
+    except OMSRuntimeException:
+        access_point.close()
+        return None
+    return access_point
 
 
 @pytest.mark.parametrize(("flush", "call"), [("never", "_pwrite"), ("always", "_sync")])
@@ -56,25 +67,30 @@ def test_probes_are_answered_while_the_disk_stalls(
 ) -> None:
     monkeypatch.setattr(disk, "_DSYNC", None)  # writes and syncs are calls of their own
     caplog.set_level(logging.INFO, "openmessaging.server")
-    with serving(f"oms:embedded://{tmp_path}/store", {"flush": flush}, http={"listen": "127.0.0.1:0"}) as server:
+    with (
+        serving(f"oms:embedded://{tmp_path}/store", {"flush": flush}, http={"listen": "127.0.0.1:0"}) as server,
+        blocking.connect(server.url, {"OPERATION_TIMEOUT": 120_000}) as access_point,
+        access_point.create_producer() as producer,
+        until(lambda: impatient_client(server.url)) as impatient,
+    ):
         port = server.node.http.port
-        with blocking.connect(server.url, {"OPERATION_TIMEOUT": 1000}) as access_point:
-            producer = access_point.create_producer()
-            producer.start()
-            producer.send(producer.create_message("orders", b"x"))
-            with standing(monkeypatch, call) as reached:
-                with pytest.raises(OMSRuntimeException, match="1410"):
-                    producer.send(producer.create_message("orders", b"x"))
-                assert reached.is_set()
-                assert ask(port, "/healthz") == (200, {"live": True})
-                while "not ready: the disk has not answered for 1 s" not in caplog.text:
-                    time.sleep(0.01)
-                status, body = ask(port, "/readyz")
-                assert (status, body["reasons"][0].startswith("the disk has not answered for ")) == (503, True)
-            assert producer.send(producer.create_message("orders", b"x")).offset == 2
+        producer.send(producer.create_message("orders", b"x"))
+        with stalling(monkeypatch, call) as reached:
+            server.node.timing.disk_stall = 0.3
+            sending = producer.send_async(producer.create_message("orders", b"x"))
+            assert reached.wait(PATIENCE)
+            with pytest.raises(OMSRuntimeException, match="1410"):
+                impatient.send("other", b"x")
+            assert ask(port, "/healthz") == (200, {"live": True})
+            until(lambda: "not ready: the disk has not answered for " in caplog.text)
+            status, body = ask(port, "/readyz")
+            assert (status, body["reasons"][0].startswith("the disk has not answered for ")) == (503, True)
+            assert not sending.done()
+        assert sending.result().offset == 1
+        assert producer.send(producer.create_message("orders", b"x")).offset == 2
 
 
-TROUBLES = {"stalled": "the disk stands"}
+PROBLEMS = {"stalled": "the disk stands"}
 
 
 @pytest.mark.parametrize(
@@ -93,9 +109,9 @@ def test_probes_are_answered(path: str, first: str, last: str | None) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listening:
         listening.setblocking(False)
         responder = ProbeResponder([listening], None)
-        with socket.create_connection(listening.getsockname(), 10) as client, client.makefile("rb") as answer:
+        with socket.create_connection(listening.getsockname(), PATIENCE) as client, client.makefile("rb") as answer:
             client.sendall(f"GET {path} HTTP/1.1\r\nhost: x\r\n\r\n".encode())
-            responder.answer(10, TROUBLES)
+            responder.answer(PATIENCE, PROBLEMS)
             lines = answer.read().decode().splitlines()
             assert lines[0] == first
             assert last in (None, lines[-1])
@@ -107,9 +123,9 @@ def test_a_silent_client_blocks_no_others(monkeypatch: pytest.MonkeyPatch) -> No
     before = threading.active_count()
     with socket.create_server(("127.0.0.1", 0)) as listening:
         responder = ProbeResponder([listening], None)
-        clients = [socket.create_connection(listening.getsockname(), 10) for _ in range(5)]
+        clients = [socket.create_connection(listening.getsockname(), PATIENCE) for _ in range(5)]
         for _ in clients:
-            responder.answer(0.01, TROUBLES)
+            responder.answer(0.01, PROBLEMS)
         assert threading.active_count() <= before + 2, "others wait in line"
         for client in clients:
             client.close()

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from openmessaging.server.health import BEAT, HealthSection, LagMonitor, problems
 from tests.broker.stores import code_of, open_client, simulated
+from tests.waiting import PATIENCE
 
 BOUNDS = HealthSection()
 
@@ -52,4 +53,5 @@ def test_a_loop_that_is_late_is_noticed() -> None:
         lag_monitor.stop()
         return lag_monitor.lag
 
-    assert 0.15 < asyncio.run(asyncio.wait_for(work(), 10)) < 2
+    began = time.monotonic()
+    assert 0.15 < asyncio.run(asyncio.wait_for(work(), PATIENCE)) <= time.monotonic() - began - BEAT

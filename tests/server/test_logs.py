@@ -8,13 +8,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import httpx
 import pytest
 
 from openmessaging import blocking
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.server.logs import LogSection, configure
-from tests.servers import serving
+from tests.server.http.clients import CLIENT
+from tests.servers import memory, serving
 from tests.serving.security.helpers import add_user
 
 LOGGER = logging.getLogger("openmessaging.server")
@@ -69,10 +69,10 @@ def test_keys_are_not_logged(tmp_path: Path) -> None:
     wrong = key[:-4] + "xxxx"
     stream = io.StringIO()
     configure(LogSection("json", "debug"), stream)
-    with serving("oms:memory:", http={"listen": "127.0.0.1:0"}, security={"users": str(users)}) as node:
+    with serving(memory(), http={"listen": "127.0.0.1:0"}, security={"users": str(users)}) as node:
         for shown, status in ((key, 200), (wrong, 401)):
             url = f"{node.http}/v1/queues?namespace=default"
-            assert httpx.get(url, headers={"authorization": f"Bearer {shown}"}).status_code == status
+            assert CLIENT.get(url, headers={"authorization": f"Bearer {shown}"}).status_code == status
             with contextlib.suppress(OMSRuntimeException), blocking.connect(node.url, {"ACCOUNT_KEY": shown}) as point:
                 point.resource_manager().list_queues("default")
     written = stream.getvalue()

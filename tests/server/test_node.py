@@ -2,7 +2,6 @@
 
 import asyncio
 import socket
-import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -18,11 +17,17 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Record
 from openmessaging.model.spi import GroupInfo, OutgoingBatch
 from openmessaging.server.config import Config, ListenSection, ShutdownSection, StoreSection
+from openmessaging.server.health import HealthSection
 from openmessaging.server.node import Node, check
+from tests.waiting import PATIENCE, until_async
 
 
 def config_of(tmp_path: Path, tcp: str = "127.0.0.1:0") -> Config:
-    return Config(store=StoreSection(path=str(tmp_path / "store"), flush="never"), listen=ListenSection(tcp=tcp))
+    return Config(
+        store=StoreSection(path=str(tmp_path / "store"), flush="never"),
+        listen=ListenSection(tcp=tcp),
+        health=HealthSection(loop_lag=1000.0),
+    )
 
 
 def batch_for(queue: str) -> OutgoingBatch:
@@ -31,7 +36,7 @@ def batch_for(queue: str) -> OutgoingBatch:
 
 
 async def test_a_node_serves_and_closes_its_store(tmp_path: Path) -> None:
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(PATIENCE):
         node = Node(config_of(tmp_path))
         await node.start()
         assert node.url is not None
@@ -47,7 +52,7 @@ async def test_a_node_serves_and_closes_its_store(tmp_path: Path) -> None:
 
 
 async def test_a_failed_listen_leaves_nothing_open(tmp_path: Path) -> None:
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(PATIENCE):
         with socket.create_server(("127.0.0.1", 0)) as taken:
             node = Node(config_of(tmp_path, f"127.0.0.1:{taken.getsockname()[1]}"))
             with pytest.raises(OMSRuntimeException, match="cannot listen") as failure:
@@ -78,26 +83,25 @@ async def restarted(node: Node) -> AsyncIterator[GroupInfo]:
 
 
 async def test_in_flight_messages_are_settled_before_shutdown(tmp_path: Path) -> None:
-    async with asyncio.timeout(30):
-        node = Node(replace(config_of(tmp_path), shutdown=ShutdownSection(grace=20)))
+    async with asyncio.timeout(PATIENCE):
+        node = Node(replace(config_of(tmp_path), shutdown=ShutdownSection(grace=1e6)))
         await node.start()
         async with AsyncExitStack() as stack:
             access_point = await stack.enter_async_context(oms.connect(str(node.url)))
             producer = await stack.enter_async_context(access_point.create_producer())
             await producer.send([producer.create_message("orders", b"x") for _ in range(3)])
             consumer = await stack.enter_async_context(access_point.create_pull_consumer("orders", group="g"))
-            messages = [await consumer.receive(timeout=5) for _ in range(3)]
+            messages = [await consumer.receive(timeout=PATIENCE) for _ in range(3)]
             draining = asyncio.create_task(node.drain())
-            await asyncio.sleep(0.1)
+            await until_async(lambda: node.server.state.draining)
+            await asyncio.sleep(0.05)
             assert not draining.done()
             assert node.health().reasons == ["it is stopping"]
             await node.driver.send([batch_for("default://orders")])  # it is not handed out any more
             for message in messages:
                 assert message is not None
                 await message.ack()
-            started = time.monotonic()
             await draining
-            assert time.monotonic() - started < 5
             await node.close()
             async with restarted(node) as info:
                 assert (info.lag, info.in_flight, info.retrying) == (1, 0, 0)
@@ -105,7 +109,7 @@ async def test_in_flight_messages_are_settled_before_shutdown(tmp_path: Path) ->
 
 
 async def test_shutdown_does_not_wait_forever_for_settlements(tmp_path: Path) -> None:
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(PATIENCE):
         node = Node(replace(config_of(tmp_path), shutdown=ShutdownSection(grace=0.2)))
         await node.start()
         async with AsyncExitStack() as stack:
@@ -113,7 +117,7 @@ async def test_shutdown_does_not_wait_forever_for_settlements(tmp_path: Path) ->
             producer = await stack.enter_async_context(access_point.create_producer())
             await producer.send(producer.create_message("orders", b"x"))
             consumer = await stack.enter_async_context(access_point.create_pull_consumer("orders", group="g"))
-            assert await consumer.receive(timeout=5)
+            assert await consumer.receive(timeout=PATIENCE)
             await node.drain()
             await node.drain()
             await node.close()

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from openmessaging.server.notify import Notifier
+from tests.waiting import PATIENCE
 
 
 @pytest.mark.parametrize("abstract", [False, True])
@@ -14,7 +15,7 @@ def test_ready_alive_stopping(tmp_path: Path, abstract: bool) -> None:
     path = f"@openmessaging-test-{os.getpid()}" if abstract else str(tmp_path / "notify")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(path.replace("@", "\0"))
-        manager.settimeout(5)
+        manager.settimeout(PATIENCE)
         notifier = Notifier({"NOTIFY_SOCKET": path, "WATCHDOG_USEC": "30000000", "WATCHDOG_PID": str(os.getpid())})
         assert notifier.watchdog == 30
         notifier.ready("serving")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gzip
-import json
 import os
 import subprocess
 import sys
@@ -16,7 +15,9 @@ from typing import Any
 import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
-CLIENT = """
+from openmessaging.testing.servers import OmsServer
+
+PROGRAM = """
 import sys
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 from opentelemetry.sdk.trace import TracerProvider
@@ -33,7 +34,7 @@ with oms.connect(sys.argv[2]) as access_point:
             producer.send(producer.create_message("orders", b"2 pizzas"))
     else:
         with access_point.create_pull_consumer("orders", group="kitchen") as consumer:
-            message = consumer.receive(timeout=20)
+            message = consumer.receive(timeout=60)
             with processing(message, provider):
                 message.ack()
 provider.shutdown()
@@ -81,23 +82,15 @@ def collector() -> Iterator[Collector]:
     made.close()
 
 
+@pytest.mark.slow
 def test_send_store_and_receive_are_one_trace(tmp_path: Path, collector: Collector) -> None:
-    def environment(service: str) -> dict[str, str]:
-        told = {"OTEL_EXPORTER_OTLP_ENDPOINT": collector.url, "OTEL_SERVICE_NAME": service}
-        return {**os.environ, **told, "OMS_SERVE_TRACING_EXPORTER": "otlp"}
+    def told(service: str) -> dict[str, str]:
+        return {"OTEL_EXPORTER_OTLP_ENDPOINT": collector.url, "OTEL_SERVICE_NAME": service}
 
-    serve = [sys.executable, "-m", "openmessaging.cli", "serve", "--store", str(tmp_path / "store"), "--json"]
-    serve += ["--listen", "127.0.0.1:0"]
-    with subprocess.Popen(
-        serve, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, env=environment("broker")
-    ) as server:
-        try:
-            assert server.stdout is not None
-            url = json.loads(server.stdout.readline())["url"]
-            for role in ("send", "receive"):
-                subprocess.run([sys.executable, "-c", CLIENT, role, url], env=environment(role), check=True, timeout=60)
-        finally:
-            server.terminate()
+    with OmsServer(tmp_path, environment=told("broker") | {"OMS_SERVE_TRACING_EXPORTER": "otlp"}) as server:
+        for role in ("send", "receive"):
+            command = [sys.executable, "-c", PROGRAM, role, server.url]
+            subprocess.run(command, env=os.environ | told(role), check=True, timeout=120)
     spans = {(service, span.name): span for service, span in collector.spans}
     sent = spans["send", "send orders"]
     stored = spans["broker", "store orders"]

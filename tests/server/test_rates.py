@@ -8,6 +8,8 @@ from openmessaging.broker.maintenance.statistics import QueueTotals
 from openmessaging.server import rates as module
 from openmessaging.server.rates import KEPT, Latency, LatencyWindow, QueueRate, Rates, RateSampler
 from openmessaging.serving.metrics import Metrics
+from tests.servers import patient
+from tests.waiting import PATIENCE
 
 
 def totals(name, stored, settled, in_flight=0):
@@ -105,6 +107,7 @@ class Growing:
         self.driver = self.server = self
         self.connections = 3
         self.metrics = Metrics()
+        self.timing = patient(sample=0.001)
 
     def totals(self):
         self.stored += 10
@@ -112,10 +115,8 @@ class Growing:
         return [QueueTotals("a", self.stored, self.stored, 0, 0, self.stored, 0)]
 
 
-async def test_samples_come_by_themselves_until_it_is_stopped(monkeypatch):
-    monkeypatch.setattr(module, "EVERY", 0.001)
-
-    async with asyncio.timeout(10):
+async def test_samples_come_by_themselves_until_it_is_stopped():
+    async with asyncio.timeout(PATIENCE):
         clock = iter(range(0, 1_000_000, 1_000))
         watch = RateSampler(Growing(), lambda: next(clock))
         watch.start()

@@ -1,6 +1,5 @@
 """The threat model is kept: each threat names a test that is there."""
 
-import ast
 import re
 from pathlib import Path
 
@@ -16,10 +15,7 @@ def test_each_threat_has_its_test(row: str) -> None:
     named = re.findall(r"`([\w/.]+\.py)::(\w+)`", row)
     assert named, "no test"
     for file, function in named:
-        path = Path(__file__).parent / file
-        tree = ast.parse(path.read_text())
-        found = {each.name for each in ast.walk(tree) if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef)}
-        assert function in found, f"{file} has no {function}"
+        assert f"def {function}(" in (ROOT / "tests" / file).read_text(), f"{file} has no {function}"
 
 
 def test_there_are_threats_of_every_kind() -> None:

@@ -2,7 +2,6 @@
 
 import asyncio
 import builtins
-import uuid
 from collections.abc import Callable
 from typing import Any
 
@@ -19,6 +18,8 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Record
 from openmessaging.model.spi import OutgoingBatch, Placement
 from openmessaging.server.tracing import TracedDriver, TracingSection, opened
+from tests.servers import memory
+from tests.waiting import PATIENCE
 
 PARENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 
@@ -35,11 +36,11 @@ def spans_of(work: Callable[[Any], Any]) -> list[ReadableSpan]:
     provider.add_span_processor(SimpleSpanProcessor(exporter))
 
     async def whole() -> None:
-        driver = await embedded.open(parse(f"oms:memory:{uuid.uuid4().hex}"), {})
+        driver = await embedded.open(parse(memory()), {})
         await work(TracedDriver(driver, provider.get_tracer("t")))
         await driver.close()
 
-    asyncio.run(asyncio.wait_for(whole(), 20))
+    asyncio.run(asyncio.wait_for(whole(), PATIENCE))
     return list(exporter.get_finished_spans())
 
 

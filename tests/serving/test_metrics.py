@@ -1,7 +1,6 @@
 """Metrics of a running node, read by Prometheus' own parser."""
 
 import asyncio
-import uuid
 from pathlib import Path
 
 import pytest
@@ -10,7 +9,8 @@ from prometheus_client.parser import text_string_to_metric_families as parse
 import openmessaging as oms
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.server.node import Node
-from tests.servers import config_of
+from tests.servers import config_of, memory
+from tests.waiting import PATIENCE
 
 Values = dict[tuple[str, ...], float]
 
@@ -39,7 +39,7 @@ def run(url: str, work, **sections) -> None:
         finally:
             await node.close()
 
-    asyncio.run(asyncio.wait_for(whole(), 30))
+    asyncio.run(asyncio.wait_for(whole(), PATIENCE))
 
 
 def test_sends_and_receives_are_counted(tmp_path: Path) -> None:
@@ -50,12 +50,12 @@ def test_sends_and_receives_are_counted(tmp_path: Path) -> None:
         backoff = oms.Backoff(initial=0.0, max_delivery=2)
         async with access_point.create_pull_consumer("orders", group="g", backoff=backoff, prefetch=1) as consumer:
             for _ in range(2):
-                message = await consumer.receive(timeout=5)
+                message = await consumer.receive(timeout=PATIENCE)
                 await message.ack()
             for _ in range(2):  # the same twice, then it is dead
-                message = await consumer.receive(timeout=5)
+                message = await consumer.receive(timeout=PATIENCE)
                 await message.nack()
-            message = await consumer.receive(timeout=5)
+            message = await consumer.receive(timeout=PATIENCE)
             await consumer.flush()
             values = await read(node)
         assert values["oms_queue_messages", "default://orders"] == 5
@@ -86,7 +86,7 @@ def test_errors_are_counted_by_code() -> None:
                 await access_point.resource_manager().describe_queue("nowhere")
         assert (await read(node))["oms_errors_total", "1404"] == 2
 
-    run(f"oms:memory:{uuid.uuid4().hex}", work)
+    run(memory(), work)
 
 
 def test_names_are_bounded() -> None:
@@ -96,7 +96,7 @@ def test_names_are_bounded() -> None:
                 await producer.send(producer.create_message(f"q{number}", b"x"))
         for number in range(4):
             async with access_point.create_pull_consumer(f"q{number}", group=f"g{number}") as consumer:
-                message = await consumer.receive(timeout=5)
+                message = await consumer.receive(timeout=PATIENCE)
                 if number != 3:
                     await message.ack()
                 await consumer.flush()
@@ -104,8 +104,8 @@ def test_names_are_bounded() -> None:
             access_point.create_pull_consumer("q0", group="a", broadcast=True) as one,
             access_point.create_pull_consumer("q0", group="b", broadcast=True) as another,
         ):
-            assert await one.receive(timeout=5)
-            assert await another.receive(timeout=5)
+            assert await one.receive(timeout=PATIENCE)
+            assert await another.receive(timeout=PATIENCE)
             values = await read(node)
         queues = {labels[1]: value for labels, value in values.items() if labels[0] == "oms_queue_messages"}
         assert queues == {"default://q0": 1, "default://q1": 1, "(others)": 2}
@@ -119,7 +119,7 @@ def test_names_are_bounded() -> None:
         assert ("oms_group_lag_messages", "default://q1", "g1") not in values
         assert values["oms_groups",] == 3
 
-    run(f"oms:memory:{uuid.uuid4().hex}", work, metrics={"max_series": 2})
+    run(memory(), work, metrics={"max_series": 2})
 
 
 def test_counters_never_fall() -> None:
@@ -131,7 +131,7 @@ def test_counters_never_fall() -> None:
                 await producer.send(producer.create_message(f"q{number}", b"x"))
             for number in range(3):
                 async with access_point.create_pull_consumer(f"q{number}", group="g") as consumer:
-                    await (await consumer.receive(timeout=5)).ack()
+                    await (await consumer.receive(timeout=PATIENCE)).ack()
         before: Values = {}
 
         async def look() -> None:
@@ -144,11 +144,11 @@ def test_counters_never_fall() -> None:
 
         for _ in range(2):
             async with access_point.create_pull_consumer("q3", group="a", broadcast=True) as consumer:
-                assert await consumer.receive(timeout=5)
+                assert await consumer.receive(timeout=PATIENCE)
                 await look()
             await look()
         async with access_point.create_pull_consumer("q3", group="b", broadcast=True) as consumer:
-            assert await consumer.receive(timeout=5)
+            assert await consumer.receive(timeout=PATIENCE)
         await look()
         assert group(before, "received_messages_total", "default://q3", "(broadcast)") == 3
         for name in ("q2", "q0", "q1", "q3"):
@@ -157,4 +157,4 @@ def test_counters_never_fall() -> None:
         assert group(before, "received_messages_total", "(others)", "(others)") == 2
         assert ("oms_group_received_messages_total", "default://q3", "(broadcast)") not in await read(node)
 
-    run(f"oms:memory:{uuid.uuid4().hex}", work, metrics={"max_series": 1})
+    run(memory(), work, metrics={"max_series": 1})

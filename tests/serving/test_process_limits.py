@@ -3,7 +3,6 @@
 import logging
 import resource
 import socket
-import uuid
 
 import pytest
 
@@ -11,7 +10,8 @@ from openmessaging import blocking
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.serving.process_limits import RESERVE, SocketBudget, allow_files, check_memory, open_files
 from openmessaging.wire import Refusal
-from tests.servers import serving
+from tests.servers import memory, serving
+from tests.waiting import PATIENCE
 
 
 def test_clients_leave_files_to_the_store(caplog: pytest.LogCaptureFixture) -> None:
@@ -28,13 +28,13 @@ def test_clients_leave_files_to_the_store(caplog: pytest.LogCaptureFixture) -> N
 
 @pytest.mark.parametrize("kind", ["oms", "http"])
 def test_idle_connections_are_refused_when_there_is_no_room(kind: str) -> None:
-    with serving(f"oms:memory:{uuid.uuid4().hex}", http={"listen": "127.0.0.1:0"}) as server:
+    with serving(memory(), http={"listen": "127.0.0.1:0"}) as server:
         server.server.state.sockets.limit = 2
         with blocking.connect(server.url) as access_point:
             access_point.resource_manager().create_queue("orders")
             port = server.port if kind == "oms" else server.node.http.port
-            with socket.create_connection(("127.0.0.1", port), 10):
-                with socket.create_connection(("127.0.0.1", port), 10) as late:
+            with socket.create_connection(("127.0.0.1", port), PATIENCE):
+                with socket.create_connection(("127.0.0.1", port), PATIENCE) as late:
                     answer = late.makefile("rb").read()
                 assert b"there is no room for more" in answer
                 with pytest.raises(OMSRuntimeException, match="there is no room for more"):

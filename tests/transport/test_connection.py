@@ -11,15 +11,16 @@ from typing import Any
 import pytest
 import trustme
 
-from openmessaging.transport.connection import MOMENT, FramedConnection
+from openmessaging.transport.connection import FramedConnection
 from openmessaging.wire import Frame, FrameReader, Kind, ProtocolError
+from tests.waiting import PATIENCE
 
 
 class End(FramedConnection):
     """Notes the frames that come."""
 
     def __init__(self) -> None:
-        super().__init__(1 << 20, logging.getLogger("test"))
+        super().__init__(1 << 20, logging.getLogger("test"), burst=PATIENCE)
         self.taken: list[int] = []
 
     @property
@@ -60,8 +61,7 @@ async def test_frames_of_a_turn_go_out_at_its_end() -> None:
         assert there(other) == [1, 2]
 
 
-async def test_what_somebody_waits_for_goes_out_at_once_and_takes_the_others_along(monkeypatch) -> None:
-    monkeypatch.setattr("openmessaging.transport.connection._SOON", 1.0)  # whatever the speed of this machine
+async def test_what_somebody_waits_for_goes_out_at_once_and_takes_the_others_along() -> None:
     async with connected() as (end, other):
         end.send_deferred(Kind.PING, 3)
         end.send_frame(Kind.PING, 1)
@@ -81,7 +81,7 @@ async def test_what_nobody_waits_for_goes_alone_after_a_moment() -> None:
         await asyncio.sleep(0)
         assert there(other) == []
         reader, _ = await asyncio.open_connection(sock=other.dup())
-        data = await asyncio.wait_for(reader.read(1 << 16), MOMENT * 100)
+        data = await asyncio.wait_for(reader.read(1 << 16), PATIENCE)
         assert [frame.request for frame in FrameReader(1 << 20).feed(data)] == [1, 2]
 
 
@@ -157,7 +157,7 @@ def test_nothing_is_written_past_tls() -> None:
         server = await loop.create_server(accept, "127.0.0.1", 0, ssl=serving)
         port = server.sockets[0].getsockname()[1]
         _, end = await loop.create_connection(End, "127.0.0.1", port, ssl=asking, server_hostname="localhost")
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(PATIENCE):
             for number in (1, 2, 3):
                 end._last_urgent = 0.0
                 end.send_urgent(Kind.PING, number)

@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from openmessaging.transport import tunnel as module
 from openmessaging.transport.tunnel import PIECE_BYTES, Tunnel
+from tests.waiting import PATIENCE
 
 
 class Recorder(asyncio.Protocol):
@@ -38,13 +38,13 @@ class Recorder(asyncio.Protocol):
 class Pipe:
     """Carries bytes between a tunnel and a test."""
 
-    def __init__(self) -> None:
+    def __init__(self, **options: float) -> None:
         self.inward: asyncio.Queue[bytes | Exception] = asyncio.Queue()
         self.outward: asyncio.Queue[bytes] = asyncio.Queue()
         self.open = asyncio.Event()
         self.open.set()
         self.protocol = Recorder()
-        self.tunnel = Tunnel(self.protocol, {"peername": ("192.0.2.1", 7)})
+        self.tunnel = Tunnel(self.protocol, {"peername": ("192.0.2.1", 7)}, **options)
 
     async def receive(self) -> bytes:
         item = await self.inward.get()
@@ -58,8 +58,8 @@ class Pipe:
 
 
 @contextlib.asynccontextmanager
-async def running() -> AsyncIterator[Pipe]:
-    pipe = Pipe()
+async def running(**options: float) -> AsyncIterator[Pipe]:
+    pipe = Pipe(**options)
     task = asyncio.ensure_future(pipe.tunnel.run(pipe.receive, pipe.send))
     await asyncio.sleep(0)
     yield pipe
@@ -75,7 +75,7 @@ async def turns(count: int = 10) -> None:
 
 
 def run(test) -> None:
-    asyncio.run(asyncio.wait_for(test(), 10))
+    asyncio.run(asyncio.wait_for(test(), PATIENCE))
 
 
 def test_bytes_pass_both_ways_in_pieces() -> None:
@@ -139,11 +139,9 @@ def test_what_was_written_goes_out_before_the_end() -> None:
     run(test)
 
 
-def test_an_end_that_nobody_takes_comes_all_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "LINGER", 0.05)
-
+def test_an_end_that_nobody_takes_comes_all_the_same() -> None:
     async def test() -> None:
-        async with running() as pipe:
+        async with running(linger=0.05) as pipe:
             pipe.open.clear()
             pipe.tunnel.write(b"last")
             await turns()

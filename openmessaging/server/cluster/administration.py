@@ -10,7 +10,6 @@ import msgspec
 
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.server.cluster.file import NodeAddresses, check_distinct
-from openmessaging.server.cluster.leadership import ELECTION_WAIT
 from openmessaging.serving.security import Action, Identity
 from openmessaging.wire import Call
 from openmessaging.wire.cluster import ClusterStatus, MemberStatus
@@ -83,7 +82,7 @@ async def _remove(node: ClusterNode, name: str) -> None:
 
 async def _soon(node: ClusterNode, holds: Callable[[list[MemberStatus]], bool]) -> bool:
     """Whether a condition on the members holds after a moment: a new leader has not heard from all of them yet."""
-    await node.leadership.until(lambda: holds(node.status().members), ELECTION_WAIT)
+    await node.leadership.until(lambda: holds(node.status().members), node.timing.member_wait)
     return holds(node.status().members)
 
 

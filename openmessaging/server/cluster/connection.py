@@ -11,9 +11,7 @@ import msgspec
 
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.server.cluster.administration import execute
-from openmessaging.server.cluster.leadership import ELECTION_WAIT
 from openmessaging.serving.native.connection import Connection
-from openmessaging.serving.native.in_flight import RECONNECT_GRACE
 from openmessaging.serving.native.state import ConnectionState
 from openmessaging.serving.security import Credentials, Identity
 from openmessaging.wire import Call, Frame, Hello, Kind, ProtocolError, Refusal, Welcome
@@ -42,7 +40,7 @@ class ClusterConnection(Connection):
         leadership, security = self._leadership, self._state.security
         if hello.probe_ms is not None:
             known = None, leadership.other_leader
-            seconds = min(hello.probe_ms / 1000, ELECTION_WAIT)
+            seconds = min(hello.probe_ms / 1000, self._state.timing.election_wait)
             await leadership.until(lambda: leadership.serving or leadership.other_leader not in known, seconds)
             self.send_frame(Kind.WELCOME, request, self._greeting().encoded())
             return  # the client disconnects, or the handshake times out
@@ -58,7 +56,7 @@ class ClusterConnection(Connection):
             raise leadership.refusal()
         self._welcome(request, identity, hello.channel)
         assert self._requests is not None
-        self._requests.services_due = leadership.serving_since + RECONNECT_GRACE
+        self._requests.services_due = leadership.serving_since + self._state.timing.reconnect_grace
 
     def _greeting(self) -> Welcome:
         welcome = super()._greeting()

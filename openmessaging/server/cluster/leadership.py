@@ -16,16 +16,14 @@ from openmessaging.model.spi import DriverDefaults
 from openmessaging.server.cluster.file import ClusterFile, NodeAddresses
 from openmessaging.server.config import address
 from openmessaging.serving.spi import Driver, LocalStore
+from openmessaging.serving.timing import Timing
 from openmessaging.wire.bodies import NOT_LEADER, ClusterView
-
-ELECTION_WAIT = 2.0
-"""Seconds for which a client's request is held while there is no leader."""
 
 
 class Leadership:
     """The leadership as seen from one node. `scheme` is that of the nodes' HTTP."""
 
-    def __init__(self, replica: Replica, file: ClusterFile, scheme: str) -> None:
+    def __init__(self, replica: Replica, file: ClusterFile, scheme: str, timing: Timing) -> None:
         self.replica = replica
         self.storage: LeaderStorage | None = None
         """The log of the term whose store is being served."""
@@ -34,6 +32,7 @@ class Leadership:
         self.transferring = False
         self._file = file
         self._scheme = scheme
+        self._timing = timing
         self._changed = asyncio.Event()
 
     @property
@@ -71,7 +70,7 @@ class Leadership:
 
     async def elected(self) -> None:
         """Wait briefly until this node serves or can name the leader."""
-        await self.until(lambda: self.serving or self.other_leader, ELECTION_WAIT)
+        await self.until(lambda: self.serving or self.other_leader, self._timing.election_wait)
 
     def members(self) -> dict[str, NodeAddresses]:
         """Return the members' addresses; those in the file until this node has joined."""

@@ -30,6 +30,7 @@ from openmessaging.serving.exposition import Family
 from openmessaging.serving.native.connection import Connection
 from openmessaging.serving.native.state import ConnectionState
 from openmessaging.serving.spi import Driver
+from openmessaging.serving.timing import Timing
 from openmessaging.wire import software
 from openmessaging.wire.cluster import ClusterStatus, MemberStatus
 
@@ -45,9 +46,11 @@ class ClusterNode(Node):
 
     leadership: Leadership
 
-    def __init__(self, config: Config, protocols: Sequence[Configure] = PROTOCOLS) -> None:
+    def __init__(
+        self, config: Config, protocols: Sequence[Configure] = PROTOCOLS, timing: Timing | None = None
+    ) -> None:
         self.file = read_cluster_file(config.cluster.file)
-        super().__init__(self.file.applied_to(config), protocols)
+        super().__init__(self.file.applied_to(config), protocols, timing)
         for peer in (self.config.cluster.listen, *(each.peer for each in self.file.nodes.values())):
             self.file.check_peer(peer, config)
         self.cluster = self
@@ -84,7 +87,8 @@ class ClusterNode(Node):
             listen=config.cluster.listen,
             segment_bytes=config.store.segment_bytes,
         )
-        self.leadership = Leadership(self._ledger.replica, file, "https" if config.tls.certificate else "http")
+        scheme = "https" if config.tls.certificate else "http"
+        self.leadership = Leadership(self._ledger.replica, file, scheme, self.timing)
         notify = partial(asyncio.get_running_loop().call_soon_threadsafe, self.leadership.notify)
         self._store = ReplicatedStore(self._directory, config.store)
         self._signer = self._store.signer

@@ -32,7 +32,7 @@ from openmessaging.server.http.names import Namespace, queue_of
 from openmessaging.server.http.problem import Problem, problem_of
 from openmessaging.server.http.request import Request, Response
 from openmessaging.server.http.router import Route, SocketRoute, converted
-from openmessaging.server.http.streams import EVENT_STREAM, KEEP_ALIVE, QUIET, event, event_stream, run_duplex
+from openmessaging.server.http.streams import EVENT_STREAM, KEEP_ALIVE, event, event_stream, run_duplex
 
 if TYPE_CHECKING:
     from openmessaging.server.http.websocket import WebSocket
@@ -85,7 +85,7 @@ async def _group_events(request: Request, subscription: Subscription, body: Body
     try:
         yield KEEP_ALIVE
         while not request.app.stopping:
-            deliveries = await request.app.fetch(subscription, READ, MAX_BYTES, QUIET)
+            deliveries = await request.app.fetch(subscription, READ, MAX_BYTES, request.app.node.timing.keep_alive)
             views = await _views(subscription, deliveries, body)
             yield b"".join(event(msgspec.json.encode(view).decode()) for view in views) or KEEP_ALIVE
     except (asyncio.CancelledError, GeneratorExit):
@@ -108,14 +108,14 @@ class SocketConsumer:
 
     async def send(self) -> None:
         """Send messages while the client reads and settles them."""
-        loop = asyncio.get_running_loop()
-        while not self._request.app.stopping:
+        loop, app = asyncio.get_running_loop(), self._request.app
+        while not app.stopping:
             await self._socket.ready()
             credit = self._query.max_in_flight - len(self._in_flight)
             if credit <= 0:
                 await self._wait_for_credit(loop)
                 continue
-            deliveries = await self._request.app.fetch(self._subscription, min(credit, READ), MAX_BYTES, QUIET)
+            deliveries = await app.fetch(self._subscription, min(credit, READ), MAX_BYTES, app.node.timing.keep_alive)
             views = await _views(self._subscription, deliveries, self._query.body)
             ends = {delivery.lease_id: delivery.deadline_ms for delivery in deliveries}
             now, now_ms = loop.time(), time.time() * 1000

@@ -28,8 +28,6 @@ _WINDOW_BYTES = 1 << 20
 """Flow-control window: body bytes buffered per stream before a handler starts reading."""
 _RESETS = 1000
 """Stream resets allowed per connection, in excess of answered streams."""
-_ROUND_TRIP = 0.5
-"""Assumed upper bound of a round trip, seconds."""
 _ANY = (1 << 31) - 1
 """The highest possible stream id."""
 
@@ -323,7 +321,7 @@ class Http2(FlowControl):
         """
         if not self._draining:
             self._draining = True
-            self._loop.call_later(_ROUND_TRIP, self._send_goaway)
+            self._loop.call_later(self._listener.timing.round_trip, self._send_goaway)
             self._update_deadline()
 
     def _send_goaway(self) -> None:
@@ -333,7 +331,7 @@ class Http2(FlowControl):
             # Encoded here because h2 would close all streams.
             frame = struct.pack(">III", 0, self._last, h2.errors.ErrorCodes.NO_ERROR)
             self._transport.write(b"\0\0\x08\x07\0" + frame)
-            self._loop.call_later(_ROUND_TRIP, self._after_goaway)
+            self._loop.call_later(self._listener.timing.round_trip, self._after_goaway)
 
     def _after_goaway(self) -> None:
         self._goaway_delivered = True

@@ -22,8 +22,6 @@ from openmessaging.serving.spi import Driver
 logger = logging.getLogger("openmessaging.server.http")
 _DISMISS_POLL = 0.005
 """Seconds between looks at the pending requests before a transfer of the leadership."""
-_SWEEP = 1.0
-"""Seconds between deadline checks."""
 
 
 class Client(Protocol):
@@ -53,6 +51,7 @@ class HttpListener(Listener):
         self, app: Application, host: str = "127.0.0.1", port: int = 0, tls: ssl.SSLContext | None = None
     ) -> None:
         self.app = app
+        self.timing = app.node.timing
         self._host, self._tls = host, tls
         self._sockets = app.node.sockets
         self._drained = False
@@ -67,7 +66,7 @@ class HttpListener(Listener):
         self._servers: list[asyncio.Server] = []
         self._loop = asyncio.get_running_loop()
         self._gone = asyncio.Event()
-        self._sweeping = self._loop.call_later(_SWEEP, self._sweep)
+        self._sweeping = self._loop.call_later(self.timing.sweep, self._sweep)
 
     @property
     def connections(self) -> int:
@@ -175,7 +174,7 @@ class HttpListener(Listener):
         self._clients.add(upgraded)
 
     def _sweep(self) -> None:
-        self._sweeping = self._loop.call_later(_SWEEP, self._sweep)
+        self._sweeping = self._loop.call_later(self.timing.sweep, self._sweep)
         now = self._loop.time()
         for client in [each for each in self._clients if each.deadline < now]:
             client.overdue()

@@ -22,7 +22,7 @@ from openmessaging.server.http.messages import BodyForm, to_view
 from openmessaging.server.http.names import Namespace, queue_of
 from openmessaging.server.http.request import Request, Response
 from openmessaging.server.http.router import Route, SocketRoute, converted
-from openmessaging.server.http.streams import EVENT_STREAM, KEEP_ALIVE, QUIET, event, event_stream, pieces, run_duplex
+from openmessaging.server.http.streams import EVENT_STREAM, KEEP_ALIVE, event, event_stream, pieces, run_duplex
 
 if TYPE_CHECKING:
     from openmessaging.server.http.websocket import WebSocket
@@ -95,9 +95,10 @@ class QueueReader:
         return [message for message in messages if message.record is not HOLE]
 
     async def _wait(self) -> list[Delivery]:
+        wait = self._request.app.node.timing.keep_alive
         for partition, offset in self._next.items():
             if partition not in self._reads:
-                reading = self._driver.read(self._name, partition, offset, self._sizes.get(partition, 1), QUIET)
+                reading = self._driver.read(self._name, partition, offset, self._sizes.get(partition, 1), wait)
                 self._reads[partition] = asyncio.ensure_future(reading)
         await asyncio.wait(self._reads.values(), return_when=asyncio.FIRST_COMPLETED)
         partition = next(number for number, task in self._reads.items() if task.done())

@@ -24,8 +24,6 @@ from openmessaging.server.http.router import Route, tagged
 from openmessaging.serving.spi import Driver
 
 MAX_FOUND = 500
-_SECONDS = 0.5
-"""Time limit per request; the client continues with `next`."""
 _BLOCK = 512
 _BLOCK_BYTES = 1 << 20
 """After a block larger than this, the next one is smaller."""
@@ -104,7 +102,7 @@ async def search(request: Request) -> Found:
     query: SearchQuery = request.query
     matches = _predicate(query)
     readers = await _readers(request.driver, queue_of(request), query)
-    until = monotonic() + _SECONDS
+    until = monotonic() + request.app.node.timing.search
     heap: list[tuple[int, int, Message]] = []
     for number, reader in enumerate(readers):
         await _push(heap, number, reader)

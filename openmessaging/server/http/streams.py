@@ -16,8 +16,6 @@ if TYPE_CHECKING:
 EVENT_STREAM = "text/event-stream"
 KEEP_ALIVE = b":\n\n"
 """An SSE comment that keeps an idle connection open."""
-QUIET = 15.0
-"""Idle seconds before a keep-alive."""
 
 PIECE_BYTES = 64 << 10
 

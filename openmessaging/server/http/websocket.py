@@ -25,8 +25,6 @@ if TYPE_CHECKING:
 _GUID = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 _UNREAD_BYTES = 4 << 20
 """Buffered message bytes at which reading pauses."""
-_PING = 20.0
-"""Seconds between pings. Proxies typically close idle connections after 60 s."""
 _SILENT = 3
 """Multiple of `http.idle` after which a client that ignores pings is dropped."""
 GOING_AWAY, INVALID, TOO_BIG, FAILED = 1001, 1007, 1009, 1011
@@ -136,7 +134,7 @@ class WebSocket(FlowControl):
         self._ping_later()
 
     def _ping_later(self) -> None:
-        self.deadline = self._loop.time() + min(_PING, self._limits.idle)
+        self.deadline = self._loop.time() + min(self._listener.timing.ping, self._limits.idle)
 
     def connection_lost(self, failure: Exception | None) -> None:  # noqa: ARG002 - the interface's
         """Cancel the handler and release the user's connection slot."""

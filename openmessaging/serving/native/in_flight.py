@@ -14,10 +14,9 @@ from functools import partial
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.serving.native.acknowledgements import ReleasedLeases
 from openmessaging.serving.spi import Subscription
+from openmessaging.serving.timing import Timing
 from openmessaging.wire.bodies import AT_ONCE, SOON
 
-RECONNECT_GRACE = 2.0
-"""Seconds that a disconnected client has to reconnect."""
 CRASH_WINDOW = 30.0
 """Seconds after a crash during which the group's other members report starts immediately. One of them will receive the
 poison message, whose attempt may not have been counted."""
@@ -73,7 +72,9 @@ class InFlightTracker:
         returned: ReleasedLeases,
         crashes: RecentCrashes,
         gone: Callable[[], object],
+        timing: Timing,
     ) -> None:
+        self._timing = timing
         self._is_leased = is_leased
         self._returned = returned
         self._crashes = crashes
@@ -127,7 +128,7 @@ class InFlightTracker:
         self._connections -= 1
         if not self._connections:
             self._timer = asyncio.get_running_loop().call_later(
-                RECONNECT_GRACE if self._leases else 0.0, self._reconnect_timeout
+                self._timing.reconnect_grace if self._leases else 0.0, self._reconnect_timeout
             )
 
     def _reconnect_timeout(self) -> None:
@@ -177,7 +178,8 @@ class InFlightTracker:
 class InFlightTrackers:
     """The in-flight trackers of all clients of a server."""
 
-    def __init__(self, is_leased: Callable[[int], bool], returned: ReleasedLeases) -> None:
+    def __init__(self, is_leased: Callable[[int], bool], returned: ReleasedLeases, timing: Timing) -> None:
+        self._timing = timing
         self._is_leased = is_leased
         self._returned = returned
         self._crashes = RecentCrashes()
@@ -189,7 +191,9 @@ class InFlightTrackers:
         found = self._clients.get(key)
         if found is None:
             gone = partial(self._clients.pop, key, None)
-            found = self._clients[key] = InFlightTracker(self._is_leased, self._returned, self._crashes, gone)
+            found = self._clients[key] = InFlightTracker(
+                self._is_leased, self._returned, self._crashes, gone, self._timing
+            )
         return found
 
     async def end(self) -> None:

@@ -99,6 +99,7 @@ class ConnectionMailboxes:
         deliver: the same without buffering, for RPC messages and requests.
         done: queues a non-urgent confirmation.
         idle: called when a direct request has been answered.
+        reconnect_grace: seconds that a service has to come back.
     """
 
     def __init__(
@@ -108,7 +109,9 @@ class ConnectionMailboxes:
         deliver: Callable[..., None],
         done: Callable[[int], object],
         idle: Callable[[], object],
+        reconnect_grace: float = _RECONNECT_GRACE,
     ) -> None:
+        self._reconnect_grace = reconnect_grace
         self._driver = driver
         self._answer = answer
         self._send = deliver
@@ -203,7 +206,7 @@ class ConnectionMailboxes:
             self._driver.mailboxes.close(address, take)
         sink, group = self._sinks.pop(address, (None, ""))
         if sink is not None:
-            self._loop.call_later(_RECONNECT_GRACE, self._fail_pending, sink, address, group)
+            self._loop.call_later(self._reconnect_grace, self._fail_pending, sink, address, group)
 
     def _fail_pending(self, sink: RemoteSink, address: str, group: str) -> None:
         """Fail a service's pending requests unless it has reconnected."""

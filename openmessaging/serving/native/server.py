@@ -19,6 +19,7 @@ from openmessaging.serving.process_limits import SocketBudget, open_files
 from openmessaging.serving.security import Security
 from openmessaging.serving.spi import Driver
 from openmessaging.serving.throttle import ReadThrottle
+from openmessaging.serving.timing import Timing
 
 
 class Server:
@@ -34,6 +35,7 @@ class Server:
         connection: creates the server side of a connection.
         sockets: the budget of client sockets, if other protocols share it.
         throttle: the limit on reads, if other protocols share it.
+        timing: internal waits.
     """
 
     def __init__(
@@ -48,6 +50,7 @@ class Server:
         *,
         sockets: SocketBudget | None = None,
         throttle: ReadThrottle | None = None,
+        timing: Timing | None = None,
     ) -> None:
         self.security = security or Security()
         self.state = ConnectionState(
@@ -59,6 +62,7 @@ class Server:
             own,
             sockets or SocketBudget(open_files()),
             throttle or ReadThrottle(),
+            timing or Timing(),
         )
         """Shared by all connections, including tunnelled ones."""
         self.new_connection = partial(connection, self.state)

@@ -55,7 +55,7 @@ class Session:
                 await self._incoming.put(new)
                 self._up += len(new)
 
-    async def get(self, at: int, wait: float) -> bytes | None:
+    async def get(self, at: int, wait: float, max_wait: float = MAX_WAIT) -> bytes | None:
         """Return bytes for the client from position `at`: empty after `wait` seconds, None once closed. Raises
         OMSRuntimeException 1418 unless `at` is the start or the end of the previous response."""
         if self._outgoing and at == self._down + len(self._outgoing):
@@ -66,7 +66,7 @@ class Session:
         elif at != self._down:
             raise error(1418, f"position {at} where {self._down} follows", field="at")
         try:
-            async with asyncio.timeout(min(wait, MAX_WAIT)):
+            async with asyncio.timeout(min(wait, max_wait)):
                 await self._readable.wait()
         except TimeoutError:
             return b""

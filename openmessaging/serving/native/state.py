@@ -19,6 +19,7 @@ from openmessaging.serving.process_limits import SocketBudget
 from openmessaging.serving.security import Security
 from openmessaging.serving.spi import Driver
 from openmessaging.serving.throttle import ReadThrottle
+from openmessaging.serving.timing import Timing
 from openmessaging.wire import VERSION, Welcome, software
 
 if TYPE_CHECKING:
@@ -88,6 +89,7 @@ class ConnectionState:
         own: str,
         sockets: SocketBudget,
         throttle: ReadThrottle,
+        timing: Timing,
     ) -> None:
         self.driver = driver
         self.metrics = metrics
@@ -95,6 +97,7 @@ class ConnectionState:
         self.limits = limits
         self.now_ms = now_ms
         self.own = own
+        self.timing = timing
         self.connections: set[Connection] = set()
         self.draining = False
         self.sockets = sockets
@@ -105,13 +108,13 @@ class ConnectionState:
         self.ending: set[asyncio.Task[None]] = set()
         """Cleanup tasks of disconnected clients."""
         self.returned = ReleasedLeases()
-        self.in_flight_tracker = InFlightTrackers(driver.is_leased, self.returned)
+        self.in_flight_tracker = InFlightTrackers(driver.is_leased, self.returned, self.timing)
         self._orders: WeakValueDictionary[tuple[str, str], SendOrder] = WeakValueDictionary()
 
     def switch_to(self, driver: Driver) -> None:
         """Serve another driver, and forget what the clients of the previous one held."""
         self.driver = driver
-        self.in_flight_tracker = InFlightTrackers(driver.is_leased, self.returned)
+        self.in_flight_tracker = InFlightTrackers(driver.is_leased, self.returned, self.timing)
         self._orders.clear()
 
     async def until(self, done: Callable[[], bool], seconds: float) -> bool:

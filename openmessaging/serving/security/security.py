@@ -369,10 +369,10 @@ class Security:
                 logger.error("the certificates stay as they were: %s", failure)
                 self.audit.server_event("certificates-unreadable", reason=failure.reason)
 
-    async def watch(self) -> None:
-        """Check expiry, files and storage quotas every second until cancelled."""
+    async def watch(self, seconds: float = WATCH_SECONDS) -> None:
+        """Check expiry, files and storage quotas at this interval until cancelled."""
         while True:
-            await asyncio.sleep(WATCH_SECONDS)
+            await asyncio.sleep(seconds)
             with contextlib.suppress(OSError):
                 self.refresh()
             with contextlib.suppress(OMSRuntimeException):  # the store has lost its leadership meanwhile

@@ -2,33 +2,21 @@
 
 import asyncio
 import time
-from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import patch
 
 from openmessaging.drivers.oms.cluster import ClusterAdmin
 from openmessaging.model.errors import error
-from openmessaging.server import Limits
 from openmessaging.server.cluster.node import ClusterNode
 from openmessaging.testing.servers import free_port
-from tests.servers import Serving, serving
+from tests.servers import Serving, patient, serving
+from tests.waiting import until
 
-T = TypeVar("T")
 PATIENT = {"OPERATION_TIMEOUT": 120_000}
 QUIET = 60.0
 """An election timeout that no slow machine reaches."""
-MEMBER_WAIT = "openmessaging.server.cluster.administration.ELECTION_WAIT"
-_LIMITS = Limits(handshake=QUIET)
-
-
-def until(found: Callable[[], T | None]) -> T:
-    deadline = time.monotonic() + 200
-    while not (value := found()):
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
-    return value
 
 
 class Nodes(ExitStack):
@@ -41,11 +29,11 @@ class Nodes(ExitStack):
         self.ports: dict[str, int] = {}
         self.running: dict[str, Serving] = {}
         self._stacks: dict[str, ExitStack] = {}
-        self._sections = {"health": {"loop_lag": 1000.0}, **sections}
-        self.enter_context(patch("openmessaging.server.disk_watch.STALL_SECONDS", 1000.0))
+        self._sections = sections
+        self.timing = patient()
+        """The waits of all its nodes."""
         for name in ("oms.link.HELLO_TIMEOUT", "http.factory.CONNECT_TIMEOUT", "oms.factory.CONNECT_TIMEOUT"):
             self.enter_context(patch(f"openmessaging.drivers.{name}", QUIET))
-        self.enter_context(patch(MEMBER_WAIT, QUIET))
         for module in ("core", "progress"):
             self.enter_context(patch(f"openmessaging.ledger.raft.{module}.HEARTBEATS_PER_TIMEOUT", 10 * QUIET))
         for name in names:
@@ -59,7 +47,9 @@ class Nodes(ExitStack):
     def start(self, names: str) -> None:
         for name in names:
             sections = {**self._sections, "cluster": {"file": str(self.file), "node": name}}
-            node = serving(str(self.folder / name), {"segment_bytes": 1 << 20}, _LIMITS, self.ports[name], **sections)
+            node = serving(
+                str(self.folder / name), {"segment_bytes": 1 << 20}, None, self.ports[name], self.timing, **sections
+            )
             self._stacks[name] = ExitStack()
             self.callback(self._stacks[name].close)
             self.running[name] = self._stacks[name].enter_context(node)
@@ -96,7 +86,7 @@ class Nodes(ExitStack):
                 return views[0].leader
             return None
 
-        return until(agreed)
+        return until(agreed, seconds=200)
 
     def follower(self) -> str:
         return min(self.running.keys() - {self.leader()})

@@ -8,11 +8,12 @@ import pytest
 
 from openmessaging.ledger.proofs import keys
 from tests.cli.conftest import Oms
-from tests.server.cluster.nodes import MEMBER_WAIT, Nodes, until
-from tests.server.cluster.test_node import CLIENT
-from tests.servers import serving
+from tests.server.cluster.nodes import Nodes
+from tests.server.http.clients import CLIENT
+from tests.servers import memory, serving
 from tests.serving.security.helpers import add_user
 from tests.serving.security.test_tls import Files
+from tests.waiting import until
 
 
 def cli_of(nodes: Nodes) -> Oms:
@@ -29,7 +30,7 @@ def test_a_cluster_grows_from_one_node_and_its_leader_is_removed(tmp_path: Path)
         nodes.leader()
         assert "node a leads" in cli("cluster", "status").stdout
         assert "Name one of: a" in cli("cluster", "transfer", "z", code=1).stderr
-        with patch(MEMBER_WAIT, 0):
+        with patch.object(nodes.timing, "member_wait", 0):
             assert "no majority would be running" in cli("cluster", "remove", "a", code=1).stderr
         nodes.describe("b")
         add = "cluster", "add", "b", "--cluster", str(nodes.file)
@@ -57,6 +58,7 @@ def test_one_surviving_node_is_recovered(tmp_path: Path) -> None:
         assert "kept" in cli("receive", "q", "--peek").stdout
 
 
+@pytest.mark.slow
 def test_with_tls_and_users_only_admins_change_the_cluster(tmp_path: Path) -> None:
     files, users, audit = Files(tmp_path), tmp_path / "users.json", tmp_path / "audit.log"
     admin, sender = add_user(users, "root", "* *"), add_user(users, "shop", "send,manage *")
@@ -109,7 +111,7 @@ def test_status_reports_former_members_that_lead_beside_a_recovered_node(tmp_pat
         assert "nodes a, b each lead" in cli("cluster", "status", code=1).stdout
 
 
-@pytest.mark.parametrize("clustered", [False, True])
+@pytest.mark.parametrize("clustered", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_a_server_reports_while_it_cannot_sign(tmp_path: Path, clustered: bool) -> None:
     keys.create(key := str(tmp_path / "key"))
     obstacle = tmp_path / "a" / "proofs" / "tree"
@@ -132,7 +134,7 @@ def test_what_is_not_a_cluster(tmp_path: Path, unused_port: int) -> None:
     assert "not the store of a cluster" in cli.error("cluster", "recover", str(tmp_path), "--yes")["reason"]
     for command in ("status", "transfer"):
         assert cli.error("cluster", command, "--url", f"oms://127.0.0.1:{unused_port}")["code"] == 10000
-        with serving("oms:memory:single") as single:
+        with serving(memory()) as single:
             assert "single server" in cli.error("cluster", command, "--url", single.url)["reason"]
 
 

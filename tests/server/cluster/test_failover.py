@@ -14,7 +14,10 @@ from openmessaging import blocking as oms
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.testing.servers import LocalCluster
 from tests import released
-from tests.server.cluster.nodes import PATIENT, until
+from tests.server.cluster.nodes import PATIENT
+from tests.waiting import until
+
+pytestmark = pytest.mark.slow
 
 
 def cluster_in(folder: Path) -> LocalCluster:

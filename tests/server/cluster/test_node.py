@@ -13,20 +13,21 @@ import pytest
 from openmessaging import blocking as oms
 from openmessaging.wire import Hello, Kind
 from openmessaging.wire.bodies import decode_body
-from tests.server.cluster.nodes import PATIENT, Nodes, until
+from tests.server.cluster.nodes import PATIENT, Nodes
 from tests.server.http.binding.requests import consuming
 from tests.server.http.callbacks.receiver import Receiver
 from tests.server.http.callbacks.test_manager import section
+from tests.server.http.clients import CLIENT
 from tests.server.http.connect.test_pipelines import IDLE, ONE
-from tests.servers import serving
+from tests.servers import memory, serving
 from tests.serving.native.test_connection import Raw
-
-CLIENT = httpx.Client(timeout=120, trust_env=False, headers={"connection": "close"})
+from tests.waiting import PATIENCE, until
 
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
-    with Nodes(tmp_path_factory.mktemp("cluster"), callbacks=section(timeout=60.0)) as made:
+    with Nodes(tmp_path_factory.mktemp("cluster"), callbacks=section()) as made:
+        made.timing.election_wait = PATIENCE
         made.start("abc")
         yield made
 
@@ -81,7 +82,7 @@ def test_a_client_of_one_follower_keeps_its_leases_and_services_through_a_transf
 
 
 def test_a_new_leader_keeps_requests_for_services_that_reconnect(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("openmessaging.server.cluster.connection.RECONNECT_GRACE", 1e6)
+    monkeypatch.setattr(nodes.timing, "reconnect_grace", 1e6)
     nodes.leader()
     with oms.connect(nodes.url, PATIENT) as mq, mq.create_producer() as producer, ThreadPoolExecutor(1) as pool:
         mq.resource_manager().create_queue("late")
@@ -139,9 +140,9 @@ def test_schemas_pipelines_callbacks_and_streams_follow_the_leadership(nodes: No
         assert ask(nodes, first, "/metrics").text.count("# TYPE oms_callbacks ") == 1
 
 
-def test_a_node_without_a_majority_says_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("openmessaging.server.cluster.leadership.ELECTION_WAIT", 0.01)
+def test_a_node_without_a_majority_says_so(tmp_path: Path) -> None:
     with Nodes(tmp_path) as nodes:
+        nodes.timing.election_wait = 0.01
         nodes.start("a")
         for path in ("/healthz", "/ui/", "/v1/cluster"):
             assert ask(nodes, "a", path).status_code == 200
@@ -152,6 +153,6 @@ def test_a_node_without_a_majority_says_so(tmp_path: Path, monkeypatch: pytest.M
 
 
 def test_a_single_server_has_no_cluster_and_counts_as_leader() -> None:
-    with serving("oms:memory:single", http={"listen": "0"}, health={"loop_lag": 1000.0}) as single:
+    with serving(memory(), http={"listen": "0"}) as single:
         assert CLIENT.get(f"{single.http}/v1/cluster").status_code == 204
         assert CLIENT.get(f"{single.http}/readyz?leader=true").status_code == 200

@@ -8,18 +8,19 @@ from collections.abc import Iterator
 import httpx
 import pytest
 
-from tests.servers import Serving, serving
+from tests.server.http.clients import client_of
+from tests.servers import Serving, memory, serving
 
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[Serving]:
-    with serving(f"oms:memory:{uuid.uuid4().hex}", http={"listen": "127.0.0.1:0"}) as running:
+    with serving(memory(), http={"listen": "127.0.0.1:0"}) as running:
         yield running
 
 
 @pytest.fixture
 def client(node: Serving) -> Iterator[httpx.Client]:
-    with httpx.Client(base_url=node.http, timeout=20) as made:
+    with client_of(node) as made:
         yield made
 
 

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-import httpx
 from wsproto.events import CloseConnection, TextMessage
 
+from tests.server.http.clients import client_of
 from tests.server.http.test_websocket import Client
 from tests.servers import Serving
 
@@ -31,7 +31,7 @@ def read_events(lines: Iterator[str]) -> Iterator[dict[str, str]]:
 @contextmanager
 def following(node: Serving, path: str, **headers: str) -> Iterator[Iterator[dict[str, str]]]:
     """The events of a path."""
-    with httpx.Client(base_url=node.http, timeout=20) as client, client.stream("GET", path, headers=headers) as answer:
+    with client_of(node) as client, client.stream("GET", path, headers=headers) as answer:
         assert answer.status_code == 200, answer.read()
         assert answer.headers["content-type"] == "text/event-stream"
         yield read_events(answer.iter_lines())

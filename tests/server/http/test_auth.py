@@ -7,7 +7,8 @@ import httpx
 import pytest
 
 from openmessaging.serving.security.passwords import hash_password
-from tests.servers import Serving, serving
+from tests.server.http.clients import CLIENT
+from tests.servers import Serving, memory, serving
 from tests.serving.security.helpers import add_user
 
 
@@ -23,19 +24,19 @@ def token(users: Path) -> str:
 
 @pytest.fixture
 def node(users: Path, token: str) -> Iterator[Serving]:
-    with serving("oms:memory:", http={"listen": "127.0.0.1:0"}, security={"users": str(users)}) as running:
+    with serving(memory(), http={"listen": "127.0.0.1:0"}, security={"users": str(users)}) as running:
         yield running
 
 
 def status(node: Serving, namespace: str = "default", **headers: str) -> int:
     url, query = f"{node.http}/v1/queues", {"namespace": namespace}
-    return httpx.post(url, params=query, json={"name": "a"}, headers=headers).status_code
+    return CLIENT.post(url, params=query, json={"name": "a"}, headers=headers).status_code
 
 
 def test_tokens_and_passwords(node: Serving, token: str) -> None:
     assert status(node, authorization=f"Bearer {token}") == 201
     basic = httpx.BasicAuth("alice", "correct horse")
-    assert httpx.get(f"{node.http}/v1/queues", params={"namespace": "default"}, auth=basic).status_code == 200
+    assert CLIENT.get(f"{node.http}/v1/queues", params={"namespace": "default"}, auth=basic).status_code == 200
     assert status(node, "other", authorization=f"Bearer {token}") == 403
 
 
@@ -43,7 +44,7 @@ def test_tokens_and_passwords(node: Serving, token: str) -> None:
     "header", ["", "Bearer", "Bearer x", "Basic eDp5", "Basic ?", "Digest x", "Bearer oms_01234567_x"]
 )
 def test_others_are_answered_401(node: Serving, header: str) -> None:
-    answer = httpx.get(f"{node.http}/v1/namespaces", headers={"Authorization": header} if header else {})
+    answer = CLIENT.get(f"{node.http}/v1/namespaces", headers={"Authorization": header} if header else {})
     assert answer.status_code == 401
     assert answer.json()["code"] == 1401
     assert "Bearer" in answer.headers["www-authenticate"]

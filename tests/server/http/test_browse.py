@@ -72,6 +72,6 @@ def test_redrive_by_id(client: httpx.Client, queue: str) -> None:
     assert len(letters) == 2
     report = client.post(f"{path}/dead-letters/redrive", json={"messageIds": [letters[1]["messageId"]]}).json()
     assert (report["found"], report["matched"], report["redriven"], report["kept"]) == (2, 1, 1, [])
-    back = client.post(f"{path}/receive", json={"maxMessages": 2, "wait": 5}).json()["messages"]
+    back = client.post(f"{path}/receive", json={"maxMessages": 2, "wait": 50}).json()["messages"]
     assert [each["text"] for each in back] == ["b"]
     assert client.post(f"{path}/dead-letters/redrive").json()["redriven"] == 1

@@ -14,7 +14,9 @@ import pytest
 
 from openmessaging.broker.runner import Runner
 from openmessaging.server.http.request import Body, Request
+from tests.server.http.clients import client_of
 from tests.servers import Serving
+from tests.waiting import PATIENCE, until
 
 
 def path_of(queue: str) -> str:
@@ -42,7 +44,7 @@ def test_receive_and_acknowledge_from_another_connection(client: httpx.Client, n
     assert [each["text"] for each in got] == ["a", "b", "c"]
     assert [each["offset"] for each in got] == [0, 1, 2]
     assert got[0]["deliveryCount"] == 1
-    with httpx.Client(base_url=node.http) as other:
+    with client_of(node) as other:
         done = other.post(f"{path_of(queue)}/ack", json={"receipts": receipts(got), "durable": True})
         assert done.json() == {"settled": 3, "failures": []}
         assert other.get(path_of(queue)).json()["lag"] == 0
@@ -80,7 +82,7 @@ def test_give_back_extend_reject(client: httpx.Client, queue: str) -> None:
     again = receive(client, queue)
     assert again[0]["deliveryCount"] == 1
     client.post(f"{path_of(queue)}/nack", json={"receipts": receipts(again), "delay": 0, "reason": "no"})
-    third = receive(client, queue, wait=5)
+    third = receive(client, queue, wait=50)
     assert third[0]["deliveryCount"] == 2
     client.post(f"{path_of(queue)}/reject", json={"receipts": receipts(third), "reason": "never", "durable": True})
     letters = client.get(f"{path_of(queue)}/dead-letters").json()["messages"]
@@ -93,26 +95,28 @@ def test_a_long_poll_ends_when_a_message_comes(client: httpx.Client, node: Servi
     found: list[object] = []
 
     def wait() -> None:
-        with httpx.Client(base_url=node.http, timeout=30) as other:
-            found.extend(each["text"] for each in receive(other, queue, wait=20))
+        with client_of(node) as other:
+            found.extend(each["text"] for each in receive(other, queue, wait=50))
 
     waiting = threading.Thread(target=wait)
     waiting.start()
     began = time.monotonic()
     send(client, queue, "new")
-    waiting.join(20)
+    waiting.join(PATIENCE)
     assert found == ["new"]
-    assert time.monotonic() - began < 10
+    assert time.monotonic() - began < 40, "it did not wait to its end"
     assert receive(client, queue, wait=0.01) == []
 
 
 def test_a_disconnected_long_poll_takes_nothing(client: httpx.Client, node: Serving, queue: str) -> None:
     send(client, queue, "old")
     client.post(f"{path_of(queue)}/ack", json={"receipts": receipts(receive(client, queue))})
-    with httpx.Client(base_url=node.http, timeout=0.2) as impatient, contextlib.suppress(httpx.ReadTimeout):
-        impatient.post(f"{path_of(queue)}/receive", json={"wait": 20})
+    with client_of(node, timeout=0.2) as impatient, contextlib.suppress(httpx.ReadTimeout):
+        impatient.post(f"{path_of(queue)}/receive", json={"wait": 50})
+    client.get("/healthz")  # by now the server has read the request
+    until(lambda: not node.node.http.busy, seconds=40)
     send(client, queue, "new")
-    assert [each["text"] for each in receive(client, queue, wait=10)] == ["new"]
+    assert [each["text"] for each in receive(client, queue, wait=50)] == ["new"]
 
 
 def test_invisible_time_bodies_and_messagepack(client: httpx.Client, queue: str) -> None:
@@ -120,7 +124,9 @@ def test_invisible_time_bodies_and_messagepack(client: httpx.Client, queue: str)
     client.post(f"/v1/queues/{queue}/messages", json={"json": {"a": [1, 2]}, "properties": {"n": {"long": "5"}}})
     got = receive(client, queue, maxMessages=2, body="json", invisibleTime=0.05)
     assert (got[0]["data"], got[1]["json"]) == ("/wA=", {"a": [1, 2]})
-    assert len(receive(client, queue, maxMessages=2, wait=10)) == 2
+    again = []
+    until(lambda: again.extend(receive(client, queue, maxMessages=2, wait=50)) or len(again) >= 2)
+    assert len(again) == 2
     answer = client.post(
         f"/v1/queues/{queue}/groups/binary/receive", json={"maxMessages": 2}, headers={"accept": "application/msgpack"}
     )
@@ -156,8 +162,8 @@ def test_undelivered_messages_are_released_uncounted(client: httpx.Client, node:
         response.undelivered()
         return int(response.status)
 
-    assert asyncio.run_coroutine_threadsafe(hang_up(), node.loop).result(10) == 200
-    assert [each["deliveryCount"] for each in receive(client, queue, maxMessages=2, wait=5)] == [1, 1]
+    assert asyncio.run_coroutine_threadsafe(hang_up(), node.loop).result(PATIENCE) == 200
+    assert [each["deliveryCount"] for each in receive(client, queue, maxMessages=2, wait=50)] == [1, 1]
 
 
 def test_a_queue_that_was_made_anew_is_found(client: httpx.Client, queue: str) -> None:
@@ -165,15 +171,15 @@ def test_a_queue_that_was_made_anew_is_found(client: httpx.Client, queue: str) -
     receive(client, queue)
     client.delete(f"/v1/queues/{queue}")
     send(client, queue, "new")
-    assert [each["text"] for each in receive(client, queue, wait=5)] == ["new"]
+    assert [each["text"] for each in receive(client, queue, wait=50)] == ["new"]
 
 
 def test_a_group_that_others_deleted_is_made_anew(client: httpx.Client, node: Serving, queue: str) -> None:
     send(client, queue, "a")
     assert len(receive(client, queue)) == 1
     deleting = node.node.driver.delete_group(f"default://{queue}", "workers")
-    asyncio.run_coroutine_threadsafe(deleting, node.loop).result(10)
-    assert [each["text"] for each in receive(client, queue, wait=5)] == ["a"]
+    asyncio.run_coroutine_threadsafe(deleting, node.loop).result(PATIENCE)
+    assert [each["text"] for each in receive(client, queue, wait=50)] == ["a"]
 
 
 async def test_a_message_does_not_wake_every_long_poll(
@@ -188,7 +194,10 @@ async def test_a_message_does_not_wake_every_long_poll(
         return found
 
     monkeypatch.setattr(Runner, "receive", counted)
-    async with asyncio.timeout(30), httpx.AsyncClient(base_url=f"{node.http}/v1/queues/{queue}", timeout=30) as client:
+    async with (
+        asyncio.timeout(PATIENCE),
+        httpx.AsyncClient(base_url=f"{node.http}/v1/queues/{queue}", timeout=30) as client,
+    ):
         await client.put("/groups/g", json={})
         polls = [asyncio.create_task(client.post("/groups/g/receive", json={"wait": 30})) for _ in range(members)]
         for _ in polls:

@@ -13,7 +13,8 @@ from wsproto.events import BytesMessage
 
 from tests.server.http.streams import Socket, following
 from tests.server.http.test_queue_events import send
-from tests.servers import Serving
+from tests.servers import Serving, steady
+from tests.waiting import PATIENCE, until
 
 
 def opened(node: Serving, queue: str, **query: Any) -> Socket:
@@ -25,14 +26,7 @@ def opened(node: Serving, queue: str, **query: Any) -> Socket:
 
 def group_of(node: Serving, queue: str) -> Any:
     described = node.node.driver.describe_group(f"default://{queue}", "g")
-    return asyncio.run_coroutine_threadsafe(described, node.loop).result(5)
-
-
-def until(check: Any, seconds: float = 10.0) -> None:
-    deadline = time.monotonic() + seconds
-    while not check():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
+    return asyncio.run_coroutine_threadsafe(described, node.loop).result(PATIENCE)
 
 
 def test_messages_are_received_and_acknowledged(node: Serving, client: httpx.Client, queue: str) -> None:
@@ -118,10 +112,9 @@ def test_max_in_flight_is_respected(node: Serving, client: httpx.Client, queue: 
 
 def test_an_expired_lease_frees_capacity(node: Serving, client: httpx.Client, queue: str) -> None:
     send(client, queue, "a", "b")
-    config = {"group": {"invisible_time": 0.4}}
-    client.post(f"/v1/queues/{queue}/groups/g/receive", json={"maxMessages": 1, **config})
+    client.put(f"/v1/queues/{queue}/groups/g", json={"invisible_time": 0.2}).raise_for_status()
     socket = opened(node, queue, maxInFlight=1)
-    assert socket.hear()["messages"][0]["text"] == "b"
+    assert socket.hear()["messages"][0]["text"] == "a"
     assert socket.hear()["messages"][0]["text"] in ("a", "b")
     socket.close()
 
@@ -143,11 +136,7 @@ def test_nothing_is_leased_for_who_does_not_read(node: Serving, client: httpx.Cl
         client.post(f"/v1/queues/{queue}/messages", content=bytes(500_000))
     socket = opened(node, queue, maxInFlight=1000, body="data")
     until(lambda: client.get(f"/v1/queues/{queue}/groups/g").status_code == 200)
-    found = 0
-    while (now := group_of(node, queue).in_flight) != found or not found:
-        found = now
-        time.sleep(0.5)
-    assert found < 40
+    assert steady(lambda: group_of(node, queue).in_flight, 0.3) < 40
     socket.close()
     until(lambda: group_of(node, queue).in_flight == 0)
 

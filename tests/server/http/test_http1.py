@@ -11,13 +11,14 @@ import httpx
 import pytest
 
 from tests.servers import Serving
+from tests.waiting import PATIENCE
 
 SEND = b"POST /v1/queues/%s/messages HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1\r\n\r\nx"
 
 
 @pytest.fixture
 def connection(node: Serving) -> Iterator[socket.socket]:
-    with socket.create_connection(("127.0.0.1", int(node.http.rpartition(":")[2])), 10) as made:
+    with socket.create_connection(("127.0.0.1", int(node.http.rpartition(":")[2])), PATIENCE) as made:
         yield made
 
 
@@ -80,7 +81,7 @@ def test_half_a_body_stores_nothing(node: Serving, connection: socket.socket, qu
     async def queues() -> list[str]:
         return await node.node.driver.list_queues("default")
 
-    assert f"default://{queue}" not in asyncio.run_coroutine_threadsafe(queues(), node.loop).result(10)
+    assert f"default://{queue}" not in asyncio.run_coroutine_threadsafe(queues(), node.loop).result(PATIENCE)
 
 
 OFFER = b"connection: Upgrade, HTTP2-Settings\r\nupgrade: h2c\r\nhttp2-settings: AAMAAABk\r\n"

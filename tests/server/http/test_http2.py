@@ -15,7 +15,9 @@ import httpx
 import pytest
 from hyperframe.frame import Frame, GoAwayFrame, RstStreamFrame
 
-from tests.servers import Serving, serving
+from tests.server.http.clients import client_of
+from tests.servers import Serving, memory, patient, serving
+from tests.waiting import PATIENCE, until
 
 
 def test_many_requests_share_a_connection(node: Serving, queue: str) -> None:
@@ -30,7 +32,7 @@ def test_many_requests_share_a_connection(node: Serving, queue: str) -> None:
 
 
 def test_large_bodies_and_errors(node: Serving, queue: str) -> None:
-    with httpx.Client(base_url=node.http, http1=False, http2=True, timeout=20) as client:
+    with client_of(node, http1=False, http2=True) as client:
         assert client.post(f"/v1/queues/{queue}/messages", content=bytes(3 << 20)).status_code == 200
         refused = client.post(f"/v1/queues/{queue}/messages", content=bytes((4 << 20) + 1))
         assert (refused.status_code, refused.json()["code"]) == (413, 1413)
@@ -42,7 +44,7 @@ class Raw:
     """HTTP/2 frame by frame."""
 
     def __init__(self, node: Serving) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", int(node.http.rpartition(":")[2])), 15)
+        self.socket = socket.create_connection(("127.0.0.1", int(node.http.rpartition(":")[2])), PATIENCE)
         self.http = h2.connection.H2Connection()
         self.http.initiate_connection()
         self.last = -1
@@ -116,7 +118,7 @@ def test_a_stream_given_up_takes_nothing(raw: Raw, client: httpx.Client, queue: 
     raw.http.reset_stream(stream)
     assert raw.until(h2.events.ResponseReceived, raw.ask("GET", "/v1/namespaces"))
     client.post(f"/v1/queues/{queue}/messages", content=b"x")
-    got = client.post(f"/v1/queues/{queue}/groups/g/receive", json={"wait": 5}).json()["messages"]
+    got = client.post(f"/v1/queues/{queue}/groups/g/receive", json={"wait": 50}).json()["messages"]
     assert [each["deliveryCount"] for each in got] == [1]
 
 
@@ -153,13 +155,13 @@ def test_too_many_headers_and_too_many_resets(raw: Raw) -> None:
 
 def test_a_client_knows_which_requests_count_when_the_server_stops(queue: str) -> None:
     """What was asked before is answered; what comes later was not taken, and may be sent again."""
-    with serving("oms:memory:", http={"listen": "127.0.0.1:0"}) as node:
+    with serving(memory(), http={"listen": "127.0.0.1:0"}) as node:
         raw = Raw(node)
         path = f"/v1/queues/{queue}/messages"
         upload = raw.ask("POST", path, end=False)
         raw.until(h2.events.RemoteSettingsChanged)
         assert raw.until(h2.events.ResponseReceived, last := raw.ask("POST", path))
-        closing = asyncio.run_coroutine_threadsafe(node.node.http.close(10), node.loop)
+        closing = asyncio.run_coroutine_threadsafe(node.node.http.close(1e6), node.loop)
         frames = Frames(raw.socket)
         assert frames.until(GoAwayFrame).last_stream_id == last
         late = raw.ask("POST", path)
@@ -170,32 +172,32 @@ def test_a_client_knows_which_requests_count_when_the_server_stops(queue: str) -
         while frames.more():
             pass
         assert upload in frames.ended
-        closing.result(10)
+        closing.result(PATIENCE)
         raw.socket.close()
 
 
-def test_a_client_with_one_request_gets_its_answer_first(queue: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_client_with_one_request_gets_its_answer_first(queue: str) -> None:
     """The library of most Python programs takes GOAWAY for the end of all requests."""
-    monkeypatch.setattr("openmessaging.server.http.http2._ROUND_TRIP", 30)  # however slow this machine is
-    with serving("oms:memory:", http={"listen": "127.0.0.1:0"}) as node:
+    with serving(memory(), http={"listen": "127.0.0.1:0"}, timing=patient(round_trip=PATIENCE)) as node:
         raw = Raw(node)
         upload = raw.ask("POST", f"/v1/queues/{queue}/messages", end=False)
         raw.until(h2.events.RemoteSettingsChanged)
-        closing = asyncio.run_coroutine_threadsafe(node.node.http.close(10), node.loop)
+        until(lambda: node.node.http.busy)
+        closing = asyncio.run_coroutine_threadsafe(node.node.http.close(1e6), node.loop)
         raw.http.send_data(upload, b"x", end_stream=True)
         raw.flush()
         assert raw.until(h2.events.StreamEnded, upload)
         ended = raw.until(h2.events.ConnectionTerminated)
         assert (ended.error_code, ended.last_stream_id) == (h2.errors.ErrorCodes.NO_ERROR, upload)
         raw.socket.close()
-        closing.result(10)
+        closing.result(PATIENCE)
 
 
 def test_a_silent_client_does_not_delay_shutdown() -> None:
-    with serving("oms:memory:", http={"listen": "127.0.0.1:0"}) as node:
+    with serving(memory(), http={"listen": "127.0.0.1:0"}) as node:
         raw = Raw(node)
         assert raw.until(h2.events.ResponseReceived, raw.ask("GET", "/v1/namespaces"))
-        asyncio.run_coroutine_threadsafe(node.node.http.close(10), node.loop).result(5)
+        asyncio.run_coroutine_threadsafe(node.node.http.close(1e6), node.loop).result(PATIENCE)
         raw.socket.close()
 
 

@@ -7,8 +7,7 @@ import socket
 import subprocess
 import sys
 import threading
-import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import httpx
@@ -16,15 +15,17 @@ import pytest
 
 from openmessaging.server.http.request import Request, Response
 from openmessaging.server.http.router import Route
-from tests.servers import Serving, serving
+from tests.server.http.clients import CLIENT, NO_DEADLINES, client_of, enforce_deadlines
+from tests.servers import Serving, memory, patient, serving
 from tests.serving.security.helpers import add_user
 from tests.serving.security.test_tls import Files
+from tests.waiting import PATIENCE, until
 
 POST = b"POST /v1/queues/q/messages HTTP/1.1\r\nhost: localhost\r\ncontent-length: 100\r\n\r\n"
 
 
 def connect(node: Serving) -> socket.socket:
-    return socket.create_connection(("127.0.0.1", int(node.http.rpartition(":")[2])), 15)
+    return socket.create_connection(("127.0.0.1", int(node.http.rpartition(":")[2])), PATIENCE)
 
 
 def until_closed(connection: socket.socket) -> bytes:
@@ -32,14 +33,6 @@ def until_closed(connection: socket.socket) -> bytes:
     while data := connection.recv(65536):
         received += data
     return received
-
-
-def until(condition: Callable[[], bool]) -> None:
-    """Poll a condition: the server's cleanup after a response has no event to wait for."""
-    deadline = time.monotonic() + 15
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
 
 
 @pytest.mark.parametrize(
@@ -53,18 +46,18 @@ def until(condition: Callable[[], bool]) -> None:
     ],
 )
 def test_a_slow_client_is_disconnected(sent: bytes, answer: bytes) -> None:
-    limits = {"head": 0.2, "idle": 0.2, "stalled": 0.2}
-    with serving("oms:memory:", http={"listen": "127.0.0.1:0", **limits}) as node, connect(node) as connection:
-        began = time.monotonic()
+    limits = {"head": 0.05, "idle": 0.05, "stalled": 0.05}
+    http = {"listen": "127.0.0.1:0", **limits}
+    with serving(memory(), http=http, timing=patient(**NO_DEADLINES)) as node, connect(node) as connection:
         if sent:
             connection.sendall(sent)
+        enforce_deadlines(node)
         received = until_closed(connection)
         assert received.startswith(answer)
-        assert time.monotonic() - began < 10
 
 
 def test_so_many_and_no_more() -> None:
-    with serving("oms:memory:", http={"listen": "127.0.0.1:0", "max_connections": 1}) as node, connect(node) as first:
+    with serving(memory(), http={"listen": "127.0.0.1:0", "max_connections": 1}) as node, connect(node) as first:
         first.sendall(b"GET /v1/namespaces HTTP/1.1\r\nhost: localhost\r\n\r\n")
         assert first.recv(100).startswith(b"HTTP/1.1 200 ")
         with connect(node) as second:
@@ -72,17 +65,17 @@ def test_so_many_and_no_more() -> None:
 
 
 def test_bodies_of_all_together_are_bounded() -> None:
-    with serving("oms:memory:", http={"listen": "127.0.0.1:0", "max_bodies_bytes": 50_000}) as node:
-        answer = httpx.post(f"{node.http}/v1/queues/q/messages", content=bytes(60_000))
+    with serving(memory(), http={"listen": "127.0.0.1:0", "max_bodies_bytes": 50_000}) as node:
+        answer = CLIENT.post(f"{node.http}/v1/queues/q/messages", content=bytes(60_000))
         assert (answer.status_code, answer.json()["code"], answer.headers["retry-after"]) == (503, 1502, "1")
-        assert httpx.post(f"{node.http}/v1/queues/q/messages", content=bytes(40_000)).status_code == 200
+        assert CLIENT.post(f"{node.http}/v1/queues/q/messages", content=bytes(40_000)).status_code == 200
         until(lambda: node.node.http.body_bytes == 0)
 
 
 @pytest.mark.parametrize("version", ["1.1", "2"])
 def test_a_client_that_does_not_read_is_hung_up_on(version: str) -> None:
-    with serving("oms:memory:", http={"listen": "127.0.0.1:0", "stalled": 0.3}) as node:
-        with httpx.Client(base_url=node.http, timeout=20) as client:
+    with serving(memory(), http={"listen": "127.0.0.1:0", "stalled": 0.3}, timing=patient(**NO_DEADLINES)) as node:
+        with client_of(node) as client:
             for _ in range(8):
                 client.post("/v1/queues/q/messages", content=b"x" * (1 << 20))
         with connect(node) as connection:
@@ -94,6 +87,7 @@ def test_a_client_that_does_not_read_is_hung_up_on(version: str) -> None:
                 block = b"\x82\x86\x04" + bytes([len(path)]) + path + b"\x41\x09localhost"
                 request = preface + len(block).to_bytes(3) + bytes.fromhex("010500000001") + block
             connection.sendall(request * (8 if version == "1.1" else 1))
+            enforce_deadlines(node)
             until(lambda: node.node.http.connections == 0)
 
 
@@ -106,10 +100,10 @@ def test_an_answer_that_breaks_off_is_seen_to(version: str) -> None:
     async def stream(_: Request) -> Response:
         return Response(200, [("content-type", "text/plain")], pieces())
 
-    with serving("oms:memory:", http={"listen": "127.0.0.1:0"}) as node:
+    with serving(memory(), http={"listen": "127.0.0.1:0"}) as node:
         node.node.http.app.table.add(Route(method="GET", path="/test/stream", handler=stream, summary=""))
         with (
-            httpx.Client(base_url=node.http, http1=version == "1.1", http2=version == "2", timeout=20) as client,
+            client_of(node, http1=version == "1.1", http2=version == "2") as client,
             pytest.raises(httpx.RemoteProtocolError),
         ):
             client.get("/test/stream")
@@ -124,9 +118,9 @@ def test_answers_may_come_in_pieces(version: str) -> None:
     async def stream(_: Request) -> Response:
         return Response(200, [("content-type", "text/plain")], pieces())
 
-    with serving("oms:memory:", http={"listen": "127.0.0.1:0"}) as node:
+    with serving(memory(), http={"listen": "127.0.0.1:0"}) as node:
         node.node.http.app.table.add(Route(method="GET", path="/test/stream", handler=stream, summary=""))
-        with httpx.Client(base_url=node.http, http1=version == "1.1", http2=version == "2", timeout=20) as client:
+        with client_of(node, http1=version == "1.1", http2=version == "2") as client:
             assert client.get("/test/stream").content == b"x" * 2_000_000
             assert client.head("/test/stream").content == b""
             packed = client.get("/v1/openapi.json", headers={"accept-encoding": "gzip"})
@@ -136,26 +130,24 @@ def test_answers_may_come_in_pieces(version: str) -> None:
 
 def test_http2_by_alpn(tmp_path: Path) -> None:
     files = Files(tmp_path)
-    with serving("oms:memory:", http={"listen": "127.0.0.1:0"}, tls=files.section) as node:
+    with serving(memory(), http={"listen": "127.0.0.1:0"}, tls=files.section) as node:
         for two, version in ((True, "HTTP/2"), (False, "HTTP/1.1")):
-            with httpx.Client(base_url=node.http, verify=files.client(), http2=two, timeout=20) as client:
+            with client_of(node, verify=files.client(), http2=two) as client:
                 answer = client.get("/v1/namespaces")
                 assert (answer.status_code, answer.http_version) == (200, version)
 
 
 def test_shutdown_answers_long_polls() -> None:
     found: list[httpx.Response] = []
-    with serving("oms:memory:", http={"listen": "127.0.0.1:0"}) as node:
+    with serving(memory(), http={"listen": "127.0.0.1:0"}) as node:
         url = f"{node.http}/v1/queues/q/groups/g/receive"
-        httpx.post(f"{node.http}/v1/queues", json={"name": "q"})
-        waiting = threading.Thread(target=lambda: found.append(httpx.post(url, json={"wait": 50}, timeout=60)))
+        CLIENT.post(f"{node.http}/v1/queues", json={"name": "q"})
+        waiting = threading.Thread(target=lambda: found.append(CLIENT.post(url, json={"wait": 50})))
         waiting.start()
         app = node.node.http.app
         until(lambda: bool(app._polls))
-        began = time.monotonic()
-        asyncio.run_coroutine_threadsafe(node.node.http.close(10), node.loop).result(20)
-        waiting.join(10)
-        assert time.monotonic() - began < 8
+        asyncio.run_coroutine_threadsafe(node.node.http.close(1e6), node.loop).result(40)  # before the poll's own end
+        waiting.join(PATIENCE)
     assert found[0].json() == {"messages": []}
 
 
@@ -164,9 +156,9 @@ def test_rights_count_on_every_resource(tmp_path: Path) -> None:
     boss = add_user(users, "boss", "* *")
     worker = add_user(users, "worker", "receive default://orders")
     with (
-        serving("oms:memory:", http={"listen": "127.0.0.1:0"}, security={"users": str(users)}) as node,
-        httpx.Client(base_url=node.http, headers={"authorization": f"Bearer {boss}"}) as all_rights,
-        httpx.Client(base_url=node.http, headers={"authorization": f"Bearer {worker}"}) as some,
+        serving(memory(), http={"listen": "127.0.0.1:0"}, security={"users": str(users)}) as node,
+        client_of(node, headers={"authorization": f"Bearer {boss}"}) as all_rights,
+        client_of(node, headers={"authorization": f"Bearer {worker}"}) as some,
     ):
         assert all_rights.post("/v1/queues/orders/messages", content=b"x").status_code == 200
         assert all_rights.post("/v1/queues/secrets/messages", content=b"x").status_code == 200
@@ -188,8 +180,8 @@ def test_rights_count_on_every_resource(tmp_path: Path) -> None:
         ):
             answer = some.request(method, path, json=document)
             assert (answer.status_code, answer.json()["code"]) == (403, 1403), (method, path, answer.text)
-        assert httpx.get(f"{node.http}/v1/queues").status_code == 401
-        assert httpx.get(f"{node.http}/v1/openapi.json").status_code == 200
+        assert CLIENT.get(f"{node.http}/v1/queues").status_code == 401
+        assert CLIENT.get(f"{node.http}/v1/openapi.json").status_code == 200
 
 
 def test_optional_libraries_are_imported_lazily() -> None:

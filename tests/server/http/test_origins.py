@@ -11,8 +11,9 @@ from wsproto.events import AcceptConnection, RejectConnection
 
 from openmessaging.model.errors import OMSSecurityException
 from openmessaging.server.http.origins import Origins
+from tests.server.http.clients import CLIENT, client_of
 from tests.server.http.test_websocket import Client
-from tests.servers import Serving, serving
+from tests.servers import Serving, memory, serving
 from tests.serving.security.helpers import add_user
 from tests.serving.security.test_tls import Files
 
@@ -91,9 +92,9 @@ def test_a_cross_site_websocket_is_refused(node: Serving) -> None:
 
 def test_trusted_hosts_are_allowed() -> None:
     http = {"listen": "127.0.0.1:0", "trusted_hosts": ["broker.example.org"]}
-    with serving("oms:memory:", http=http) as node:
+    with serving(memory(), http=http) as node:
         headers = {"host": "broker.example.org", "origin": "https://broker.example.org"}
-        assert httpx.get(f"{node.http}/v1/namespaces", headers=headers).status_code == 200
+        assert CLIENT.get(f"{node.http}/v1/namespaces", headers=headers).status_code == 200
         assert isinstance(Client(node, "/v1/native", host="broker.example.org").next(), AcceptConnection)
 
 
@@ -121,12 +122,12 @@ def operator(tmp_path_factory: pytest.TempPathFactory) -> Iterator[httpx.Client]
     shown = files.authority.issue_cert(common_name="boss", organization_name="Shop", organization_unit_name="Till")
     with (
         serving(
-            "oms:memory:",
+            memory(),
             http={"listen": "127.0.0.1:0", "trusted_hosts": ["pages.example.org"]},
             tls={**files.section, "client_authority": str(files.authorities)},
             security={"users": str(users)},
         ) as node,
-        httpx.Client(base_url=node.http, verify=files.client(shown)) as client,
+        client_of(node, verify=files.client(shown)) as client,
     ):
         assert client.post("/v1/queues/orders/messages", content=b"2 pizzas").status_code == 200
         yield client

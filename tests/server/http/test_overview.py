@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 
 import httpx
+import pytest
 
 import openmessaging.blocking as oms
-from tests.servers import Serving
+from tests.servers import Serving, memory, patient, serving
+from tests.waiting import PATIENCE
+
+
+@pytest.fixture
+def node() -> Iterator[Serving]:
+    with serving(memory(), http={"listen": "127.0.0.1:0"}, timing=patient(sample=0.05)) as running:
+        yield running
 
 
 def events(response: httpx.Response, count: int) -> list[tuple[str, dict]]:
@@ -42,7 +51,7 @@ def test_sums_over_all_queues(node: Serving, client: httpx.Client, queue: str) -
         producer.send([producer.create_message(queue, b"x") for _ in range(3)])
         producer.send(producer.create_message(queue, b"later", delay=600))
         with access_point.create_pull_consumer(queue, group="g") as consumer:
-            kept, dead = consumer.batch_receive(2, timeout=5)
+            kept, dead = consumer.batch_receive(2, timeout=PATIENCE)
             kept.ack()
             dead.reject("no")
             consumer.flush()
@@ -63,7 +72,7 @@ def test_dead_letters_that_were_sent_back_do_not_count(node: Serving, client: ht
     with oms.connect(node.url) as access_point, access_point.create_producer() as producer:
         producer.send(producer.create_message(queue, b"x"))
         with access_point.create_pull_consumer(queue, group="g") as consumer:
-            consumer.batch_receive(1, timeout=5)[0].reject("no")
+            consumer.batch_receive(1, timeout=PATIENCE)[0].reject("no")
             consumer.flush()
         fresh(client)
         assert client.get("/v1/overview").json()["deadLetters"] == before + 1

@@ -10,8 +10,10 @@ from prometheus_client.parser import text_string_to_metric_families as parse
 
 from openmessaging.server.http import probes
 from openmessaging.server.http.router import Route
-from tests.servers import Serving, serving
+from tests.server.http.clients import CLIENT
+from tests.servers import Serving, memory, serving
 from tests.serving.security.helpers import add_user
+from tests.waiting import PATIENCE
 
 
 def test_health(node: Serving, client: httpx.Client) -> None:
@@ -58,7 +60,7 @@ def test_a_probe_is_answered_while_the_node_drains(node: Serving, client: httpx.
         asked.append((await asyncio.to_thread(client.get, "/readyz")).status_code)
         node.node.draining = False
 
-    asyncio.run_coroutine_threadsafe(drain(), node.loop).result(10)
+    asyncio.run_coroutine_threadsafe(drain(), node.loop).result(PATIENCE)
     assert asked == [503]
 
 
@@ -66,10 +68,10 @@ def test_metrics_need_the_global_look_grant(tmp_path: Path) -> None:
     users = tmp_path / "users.json"
     watcher = add_user(users, "prometheus", "look *")
     worker = add_user(users, "worker", "send,receive default://*")
-    with serving("oms:memory:", http={"listen": "127.0.0.1:0"}, security={"users": str(users)}) as node:
+    with serving(memory(), http={"listen": "127.0.0.1:0"}, security={"users": str(users)}) as node:
         codes = [
-            httpx.get(f"{node.http}/metrics", headers={"authorization": f"Bearer {key}"} if key else {}).status_code
+            CLIENT.get(f"{node.http}/metrics", headers={"authorization": f"Bearer {key}"} if key else {}).status_code
             for key in (watcher, worker, "")
         ]
         assert codes == [200, 403, 401]
-        assert httpx.get(f"{node.http}/readyz").status_code == 200
+        assert CLIENT.get(f"{node.http}/readyz").status_code == 200

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+from contextlib import closing
 
 import httpx
 import pytest
 
+from tests.server.http.clients import client_of
 from tests.server.http.streams import Socket, following
-from tests.servers import Serving
+from tests.servers import Serving, serving
+from tests.waiting import PATIENCE
 
 
 def send(client: httpx.Client, queue: str, *texts: str, **more: object) -> None:
@@ -75,7 +79,7 @@ def test_from_an_offset_a_time_and_of_one_partition(node: Serving, client: httpx
 def test_new_priority_partitions_are_read(
     node: Serving, client: httpx.Client, queue: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("openmessaging.server.http.queue_events.QUIET", 0.2)
+    monkeypatch.setattr(node.node.timing, "keep_alive", 0.2)
     send(client, queue, "a")
     with following(node, f"/v1/queues/{queue}/events") as events:
         next(events)
@@ -153,17 +157,14 @@ def test_pages_of_other_sites_open_no_websocket(client: httpx.Client, queue: str
 
 
 def test_streams_end_with_the_server(queue: str) -> None:
-    from tests.servers import serving
-
     with serving(f"oms:memory:{queue}", http={"listen": "127.0.0.1:0"}) as node:
-        with httpx.Client(base_url=node.http) as client:
+        with client_of(node) as client:
             send(client, queue, "a")
-        context = following(node, f"/v1/queues/{queue}/events")
-        events = context.__enter__()
-        next(events)
-        socket = Socket(node, f"/v1/queues/{queue}/events")
-        socket.next()
-    assert list(events) == []
-    assert socket.hear()[0] in (1000, 1001)
-    socket.close()
-    context.__exit__(None, None, None)
+        with following(node, f"/v1/queues/{queue}/events") as events:
+            next(events)
+            with closing(Socket(node, f"/v1/queues/{queue}/events")) as socket:
+                socket.next()
+                stopping = asyncio.run_coroutine_threadsafe(node.node.close(), node.loop)
+                assert list(events) == []
+                assert socket.hear()[0] in (1000, 1001)
+        stopping.result(PATIENCE)

@@ -6,6 +6,7 @@ import httpx
 import pytest
 
 from openmessaging.broker.admin import Admin
+from tests.server.http.clients import client_of
 from tests.servers import serving
 
 
@@ -85,7 +86,7 @@ def test_content_negotiation(client: httpx.Client, accept: str, kind: str | None
 def test_listing_does_not_ask_the_driver_per_queue(monkeypatch: pytest.MonkeyPatch) -> None:
     with (
         serving("oms:memory:listing", http={"listen": "127.0.0.1:0"}) as node,
-        httpx.Client(base_url=node.http) as client,
+        client_of(node) as client,
     ):
         for name in "cab":
             client.post("/v1/queues", json={"name": name}).raise_for_status()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 import subprocess
 from collections.abc import Iterator
@@ -13,9 +12,10 @@ import httpx
 import pytest
 from wsproto.events import AcceptConnection, Ping, TextMessage
 
-from openmessaging.testing.servers.server import Missing, Server, listens
+from openmessaging.testing.servers.server import Server, listens
+from tests.server.http.clients import client_of
 from tests.server.http.test_websocket import Client
-from tests.servers import Serving, serving
+from tests.servers import Serving, memory, patient, serving
 
 
 class Programs(Server):
@@ -32,13 +32,7 @@ class Programs(Server):
     }
 
 
-def program(name: str) -> str:
-    """Its path. A test without it is skipped; not so in CI."""
-    try:
-        return Programs.program(name)
-    except Missing as missing:
-        refuse = pytest.fail if os.environ.get("CI") else pytest.skip
-        refuse(str(missing))
+program = Programs.program
 
 
 def run(*command: str, data: bytes = b"") -> str:
@@ -51,6 +45,7 @@ def stored(client: httpx.Client, queue: str) -> list[str]:
     return [each["text"] for each in client.get(f"/v1/queues/{queue}/messages").json()["messages"]]
 
 
+@pytest.mark.system("java")
 def test_the_jdks_client(node: Serving, client: httpx.Client, queue: str) -> None:
     """It offers HTTP/2 with every request."""
     program("javac")
@@ -75,6 +70,7 @@ def test_the_jdks_client(node: Serving, client: httpx.Client, queue: str) -> Non
     ],
     ids=" ".join,
 )
+@pytest.mark.system("curl")
 def test_curl(node: Serving, client: httpx.Client, queue: str, options: list[str]) -> None:
     """Two requests on one connection; curl 7.88 cannot do that with HTTP/2 by prior knowledge."""
     url = f"{node.http}/v1/queues/{queue}/messages"
@@ -85,20 +81,22 @@ def test_curl(node: Serving, client: httpx.Client, queue: str, options: list[str
     assert "200" in run(program("curl"), "--silent", "--head", *options, url).splitlines()[0]
 
 
+@pytest.mark.system("ab")
 def test_ab_with_connections_that_stay(node: Serving) -> None:
     told = run(program("ab"), "-k", "-q", "-n", "500", "-c", "5", f"{node.http}/v1/namespaces")
     assert re.search(r"Failed requests: +0\n", told)
     assert re.search(r"Keep-Alive requests: +500\n", told)
 
 
+@pytest.mark.system("h2spec")
 def test_h2spec(node: Serving) -> None:
     """All but one: bytes that are no HTTP/2 are HTTP/1.1 here, and answered as that before the connection ends."""
     port = node.http.rpartition(":")[2]
-    command = [program("h2spec"), "--port", port, "--path", "/v1/namespaces", "--timeout", "2"]
+    command = [program("h2spec"), "--port", port, "--path", "/v1/namespaces", "--timeout", "5"]
     # Some cases race with the response, after which a stream is rightly closed (RFC 9113, 8.1). Each must pass once.
     failed: list[set[str]] = []
     for _ in range(5):
-        output = subprocess.run(command, capture_output=True, timeout=60, text=True).stdout
+        output = subprocess.run(command, capture_output=True, timeout=240, text=True).stdout
         assert int(re.findall(r"(\d+) passed", output)[0]) > 90
         failed.append(set(re.findall("\u00d7 \\d+: (.*)", output.partition("Failures:")[0])))
         if set.intersection(*failed) <= {"Sends invalid connection preface"}:
@@ -126,7 +124,7 @@ http {{
             proxy_http_version 1.1;
             proxy_set_header Upgrade $http_upgrade;
             proxy_set_header Connection $connection_upgrade;
-            proxy_read_timeout 1s;
+            proxy_read_timeout 4s;
         }}
     }}
 }}
@@ -159,27 +157,26 @@ class Nginx(Programs):
 
 
 @pytest.fixture
-def proxy(monkeypatch: pytest.MonkeyPatch) -> Iterator[Nginx]:
-    """A proxy before a server for which everything goes sixty times as fast as usual."""
-    monkeypatch.setattr("openmessaging.server.http.listener._SWEEP", 0.1)
-    monkeypatch.setattr("openmessaging.server.http.websocket._PING", 20 / 60)
-    monkeypatch.setattr("openmessaging.server.http.queue_events.QUIET", 15 / 60)
+def proxy() -> Iterator[Nginx]:
+    """A proxy before a server whose streams speak up well within the proxy's timeout."""
+    timing = patient(sweep=0.1, ping=0.5, keep_alive=0.5)
     with (
-        serving("oms:memory:", http={"listen": "127.0.0.1:0", "max_wait": 50 / 60}) as node,
+        serving(memory(), http={"listen": "127.0.0.1:0", "max_wait": 0.5}, timing=timing) as node,
         Nginx(node.http) as running,
     ):
         yield running
 
 
+@pytest.mark.system("nginx")
 def test_idle_streams_survive_behind_nginx(proxy: Nginx) -> None:
     """Long polls, event streams and WebSockets."""
-    with httpx.Client(base_url=proxy.http) as client:
+    with client_of(proxy) as client:
         assert client.post("/v1/queues", json={"name": "q"}).status_code == 201
         socket = Client(proxy, "/v1/queues/q/events")
         assert isinstance(socket.next(), AcceptConnection)
         with client.stream("GET", "/v1/queues/q/events") as events:
             assert client.post("/v1/queues/q/groups/g/receive", json={"wait": 60}).json() == {"messages": []}
-            assert sum(line == ":" for line, _ in zip(events.iter_lines(), range(14), strict=False)) >= 5
+            assert sum(line == ":" for line, _ in zip(events.iter_lines(), range(24), strict=False)) >= 10
         for _ in range(4):
             ping = socket.next()
             assert isinstance(ping, Ping)

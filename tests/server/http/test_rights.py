@@ -8,8 +8,9 @@ import pytest
 
 from openmessaging.serving.security.passwords import hash_password
 from openmessaging.serving.security.users import Role, changing
+from tests.server.http.clients import CLIENT
 from tests.server.http.test_overview import events
-from tests.servers import Serving, serving
+from tests.servers import Serving, memory, patient, serving
 from tests.serving.security.helpers import add_user
 
 
@@ -32,12 +33,14 @@ def tokens(users: Path) -> dict[str, str]:
 
 @pytest.fixture
 def node(users: Path, tokens: dict[str, str]) -> Iterator[Serving]:
-    with serving("oms:memory:", http={"listen": "127.0.0.1:0"}, security={"users": str(users)}) as running:
+    with serving(
+        memory(), http={"listen": "127.0.0.1:0"}, security={"users": str(users)}, timing=patient(sample=0.05)
+    ) as running:
         yield running
 
 
 def asked(node: Serving, token: str, path: str) -> httpx.Response:
-    return httpx.get(f"{node.http}/v1/{path}", headers={"authorization": f"Bearer {token}"})
+    return CLIENT.get(f"{node.http}/v1/{path}", headers={"authorization": f"Bearer {token}"})
 
 
 def test_read_permissions(node: Serving, tokens: dict[str, str]) -> None:
@@ -57,9 +60,9 @@ def test_read_permissions(node: Serving, tokens: dict[str, str]) -> None:
 def test_sums_are_over_what_one_may_see(node: Serving, tokens: dict[str, str]) -> None:
     for name in ("orders", "menus", "secrets"):
         headers = {"authorization": f"Bearer {tokens['root']}"}
-        assert httpx.post(f"{node.http}/v1/queues", json={"name": name}, headers=headers).status_code == 201
+        assert CLIENT.post(f"{node.http}/v1/queues", json={"name": name}, headers=headers).status_code == 201
     headers = {"authorization": f"Bearer {tokens['guard']}"}
-    with httpx.stream("GET", f"{node.http}/v1/rates?stream=true", headers=headers) as response:
+    with CLIENT.stream("GET", f"{node.http}/v1/rates?stream=true", headers=headers) as response:
         events(response, 4)  # a sample was taken since
     seen = {name: asked(node, token, "overview").json() for name, token in tokens.items()}
     assert {name: (each["user"], each["queues"]) for name, each in seen.items()} == {

@@ -12,7 +12,7 @@ def test_a_route_from_birth_to_death(client: httpx.Client, queue: str) -> None:
     assert made.json()["operators"] == ["filter region = 'EU'"]
     assert client.post("/v1/routes", json=new).json()["code"] == 1406
     client.post(f"/v1/queues/{queue}/messages", json={"text": "a", "properties": {"region": "EU"}})
-    got = client.post(f"/v1/queues/{queue}-eu/groups/g/receive", json={"wait": 10}).json()["messages"]
+    got = client.post(f"/v1/queues/{queue}-eu/groups/g/receive", json={"wait": 50}).json()["messages"]
     assert [each["text"] for each in got] == ["a"]
     told = client.post(f"/v1/queues/{queue}/explain", json={"text": "a", "properties": {"region": "US"}}).json()
     assert told["routes"][0]["steps"][0]["verdict"] == "drops"

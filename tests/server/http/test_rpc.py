@@ -7,7 +7,9 @@ import threading
 import httpx
 
 import openmessaging.blocking as oms
+from tests.server.http.clients import client_of
 from tests.servers import Serving
+from tests.waiting import PATIENCE
 
 
 def test_nobody_answers(client: httpx.Client, queue: str) -> None:
@@ -36,8 +38,8 @@ def test_a_service_over_http_answers(client: httpx.Client, node: Serving, queue:
     assert client.put(f"{group}/service").status_code == 204
 
     def work() -> None:
-        with httpx.Client(base_url=node.http, timeout=30) as worker:
-            got = worker.post(f"{group}/receive", json={"wait": 20}).json()["messages"][0]
+        with client_of(node) as worker:
+            got = worker.post(f"{group}/receive", json={"wait": 50}).json()["messages"][0]
             reply = {
                 "replyTo": got["properties"]["rpc.reply-to"],
                 "correlationId": got["correlationId"],
@@ -49,7 +51,7 @@ def test_a_service_over_http_answers(client: httpx.Client, node: Serving, queue:
     working = threading.Thread(target=work)
     working.start()
     answer = client.post(f"/v1/queues/{queue}/request", json={"text": "ab"}, params={"timeout": 20})
-    working.join(20)
+    working.join(PATIENCE)
     assert answer.json()["text"] == "abab"
     late = {"replyTo": "nobody", "correlationId": "x", "error": "no"}
     assert client.post("/v1/replies", json=late).json() == {"delivered": False}

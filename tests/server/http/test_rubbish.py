@@ -13,7 +13,9 @@ from hypothesis import strategies as st
 
 from openmessaging.server.http.router import Route
 from openmessaging.server.http.routes import all_routes
+from tests.server.http.clients import client_of
 from tests.servers import Serving
+from tests.waiting import PATIENCE
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 QUIET = [HealthCheck.function_scoped_fixture, HealthCheck.too_slow]
@@ -53,7 +55,7 @@ def torn(draw: Callable[..., object]) -> bytes:
 
 def answer_to(node: Serving, data: bytes) -> bytes:
     """All that comes until the server hangs up: soon, for nothing more is sent."""
-    with socket.create_connection(("127.0.0.1", int(node.http.rpartition(":")[2])), 10) as connection:
+    with socket.create_connection(("127.0.0.1", int(node.http.rpartition(":")[2])), PATIENCE) as connection:
         received = b""
         try:
             connection.sendall(data)
@@ -94,17 +96,14 @@ documents = st.dictionaries(names, values, max_size=6) | values
     kind=st.sampled_from(["application/json", "application/msgpack", "text/plain", ""]),
 )
 def test_wrong_documents(
-    node: Serving, route: Route, document: object, segment: str, query: dict[str, str], kind: str
+    client: httpx.Client, route: Route, document: object, segment: str, query: dict[str, str], kind: str
 ) -> None:
     path = route.path
     for part in {part for part in path.split("/") if part.startswith("{")}:
         path = path.replace(part, httpx.QueryParams({"": segment}).__str__()[1:].replace("+", "%20"))
     body = json.dumps(document).encode("utf-8", "replace")
     asked = {"params": query, "content": body, "headers": {"content-type": kind}}
-    with (
-        httpx.Client(base_url=node.http, timeout=20) as client,
-        client.stream(route.method, path, **asked) as answer,  # type: ignore[arg-type]
-    ):
+    with client.stream(route.method, path, **asked) as answer:
         if answer.headers.get("content-type", "").startswith("text/event-stream"):
             return  # it has no end
         answer.read()
@@ -115,5 +114,5 @@ def test_wrong_documents(
 
 @pytest.mark.parametrize("version", ["1.1", "2"])
 def test_the_next_client_is_served(node: Serving, version: str) -> None:
-    with httpx.Client(base_url=node.http, timeout=20, http1=version == "1.1", http2=version == "2") as client:
+    with client_of(node, http1=version == "1.1", http2=version == "2") as client:
         assert client.get("/v1/namespaces").status_code == 200

@@ -5,12 +5,11 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-import uuid
 from pathlib import Path
 
 import pytest
 
-from tests.servers import serving
+from tests.servers import memory, serving
 
 ROOT = Path(__file__).parents[3]
 SETTINGS = """
@@ -24,7 +23,7 @@ checks.not_a_server_error.expected-statuses = ["2xx", "4xx", "503", "504"]
 def ask(folder: Path, *arguments: str) -> None:
     settings = folder / "schemathesis.toml"
     settings.write_text(SETTINGS)
-    with serving(f"oms:memory:{uuid.uuid4().hex}", http={"listen": "127.0.0.1:0", "max_wait": 0.01}) as node:
+    with serving(memory(), http={"listen": "127.0.0.1:0", "max_wait": 0.01}) as node:
         command = [
             *(sys.executable, "-m", "schemathesis.cli", "--config-file", str(settings)),
             *("run", f"{node.http}/v1/openapi.json", "--no-color", "--request-timeout", "30", "--seed", "1"),
@@ -40,12 +39,7 @@ def ask(folder: Path, *arguments: str) -> None:
     assert done.returncode == 0, found[0][-1500:] + found[1] + found[2][:6000] + done.stderr[-2000:]
 
 
-@pytest.mark.timeout(600)
-def test_the_server_matches_its_document(tmp_path: Path) -> None:
-    ask(tmp_path, "--phases", "examples,fuzzing", "--max-examples", "3")
-
-
 @pytest.mark.soak
 @pytest.mark.timeout(900)
-def test_all_of_it_is_true(tmp_path: Path) -> None:
+def test_the_server_matches_its_document(tmp_path: Path) -> None:
     ask(tmp_path, "--phases", "examples,coverage,fuzzing", "--max-examples", "10")

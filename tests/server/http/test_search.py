@@ -8,6 +8,7 @@ import pytest
 from openmessaging.drivers.embedded.aio import EmbeddedDriver
 from openmessaging.model.spi import Delivery
 from openmessaging.server.http import search as module
+from tests.servers import Serving
 
 
 @pytest.fixture
@@ -103,11 +104,11 @@ def test_times_bound_it(client: httpx.Client, filled: str) -> None:
 
 
 def test_a_request_takes_its_time_and_no_more(
-    client: httpx.Client, filled: str, monkeypatch: pytest.MonkeyPatch
+    node: Serving, client: httpx.Client, filled: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = iter(range(1000))
     monkeypatch.setattr(module, "monotonic", lambda: next(clock))
-    monkeypatch.setattr(module, "_SECONDS", 10)
+    monkeypatch.setattr(node.node.timing, "search", 10)
     found = search(client, filled, property="no-such")
     assert found["lookedAt"] == 9
     assert sum(map(int, found["next"].split(","))) == 60 - 9

@@ -18,6 +18,7 @@ from openmessaging.server.http.messages import NewMessage, to_message
 from openmessaging.server.http.request import JSON as JSON_TYPE
 from openmessaging.server.http.sends import BATCH, RECORDS, read_documents
 from tests.servers import Serving
+from tests.waiting import PATIENCE
 
 
 def test_a_raw_body_is_a_message(client: httpx.Client, queue: str) -> None:
@@ -114,7 +115,7 @@ def test_a_body_over_the_limit(client: httpx.Client, queue: str) -> None:
 
 
 def test_a_repeated_length_too_large_is_refused_at_once(node: Serving) -> None:
-    with socket.create_connection(("127.0.0.1", int(node.http.rpartition(":")[2])), 10) as connection:
+    with socket.create_connection(("127.0.0.1", int(node.http.rpartition(":")[2])), PATIENCE) as connection:
         connection.sendall(
             b"POST /v1/queues/q/messages HTTP/1.1\r\nhost: localhost\r\ncontent-length: 99999999999\r\n\r\n"
         )

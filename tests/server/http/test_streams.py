@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
-import httpx
 import pytest
 from wsproto.events import AcceptConnection, CloseConnection, RejectConnection
 
 from openmessaging.serving.security.quotas import Quota
+from tests.server.http.clients import CLIENT
 from tests.server.http.streams import following
 from tests.server.http.test_websocket import Client
-from tests.servers import Serving, serving
+from tests.servers import Serving, memory, serving
 from tests.serving.native.test_signing_in import refresh
 from tests.serving.security.helpers import add_user
+from tests.waiting import until
 
 PATHS = ["/v1/queues/q/events", "/v1/queues/q/groups/g/events"]
 
@@ -33,22 +32,14 @@ def token(users: Path) -> str:
 
 @pytest.fixture
 def node(users: Path, token: str) -> Iterator[Serving]:
-    with serving("oms:memory:", http={"listen": "127.0.0.1:0"}, security={"users": str(users)}) as running:
-        answer = httpx.post(f"{running.http}/v1/queues/q/messages", content=b"x", headers=bearer(token))
+    with serving(memory(), http={"listen": "127.0.0.1:0"}, security={"users": str(users)}) as running:
+        answer = CLIENT.post(f"{running.http}/v1/queues/q/messages", content=b"x", headers=bearer(token))
         assert answer.is_success, answer.text
         yield running
 
 
 def bearer(token: str) -> dict[str, str]:
     return {"authorization": f"Bearer {token}"}
-
-
-def until(condition: Callable[[], bool]) -> None:
-    """Poll a condition: the server's cleanup after a disconnect has no event to wait for."""
-    deadline = time.monotonic() + 10
-    while not condition():
-        assert time.monotonic() < deadline
-        threading.Event().wait(0.01)
 
 
 def opened(node: Serving, path: str, token: str) -> Client:
@@ -82,7 +73,7 @@ def test_streams_count_as_connections(node: Serving, token: str) -> None:
     with following(node, PATHS[1], **bearer(token)):
         assert isinstance(Client(node, PATHS[0], token=token).next(), RejectConnection)
         for path in PATHS:
-            answer = httpx.get(f"{node.http}{path}", headers=bearer(token))
+            answer = CLIENT.get(f"{node.http}{path}", headers=bearer(token))
             assert (answer.status_code, answer.json()["code"]) == (503, 1503)
     first.close()
     until(lambda: not identity.open)
@@ -93,5 +84,5 @@ def test_streams_count_as_connections(node: Serving, token: str) -> None:
 def test_a_stream_whose_head_alone_is_asked_counts_no_more(node: Serving, token: str) -> None:
     (identity,) = (each for each in node.server.security._identities if each.name == "alice")
     for _ in range(3):
-        assert httpx.head(f"{node.http}{PATHS[0]}", headers=bearer(token), timeout=2).status_code in (200, 405)
+        assert CLIENT.head(f"{node.http}{PATHS[0]}", headers=bearer(token)).status_code in (200, 405)
     until(lambda: not identity.open)

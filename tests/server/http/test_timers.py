@@ -14,7 +14,7 @@ def test_cancel_and_reschedule(client: httpx.Client, queue: str) -> None:
     late = client.delete(f"{path}/delayed/{sent[0]['messageId']}")
     assert (late.status_code, late.json()["code"]) == (409, 1400)
     assert client.patch(f"{path}/delayed/{sent[1]['messageId']}", json={"delay": 0}).status_code == 204
-    got = client.post(f"{path}/groups/g/receive", json={"wait": 10}).json()["messages"]
+    got = client.post(f"{path}/groups/g/receive", json={"wait": 50}).json()["messages"]
     assert [each["messageId"] for each in got] == [sent[1]["messageId"]]
     assert client.patch(f"{path}/delayed/x", json={}).json()["code"] == 1418
 

@@ -36,6 +36,6 @@ def test_prepare_and_decide(client: httpx.Client, queue: str) -> None:
         assert client.post(f"{path}/{decision}").status_code == 200
     opposite = client.post(f"/v1/transactions/{made[0]['transactionId']}/rollback")
     assert (opposite.status_code, opposite.json()["class"]) == (400, "OMSTransactionException")
-    got = client.post(f"/v1/queues/{queue}/groups/g/receive", json={"maxMessages": 9, "wait": 5}).json()["messages"]
+    got = client.post(f"/v1/queues/{queue}/groups/g/receive", json={"maxMessages": 9, "wait": 50}).json()["messages"]
     assert [each["text"] for each in got] == ["a"]
     assert client.post("/v1/transactions/check", json={"producer": queue}).json() == {"transactions": []}

@@ -9,6 +9,7 @@ import httpx
 import pytest
 
 from openmessaging.server.http import ui
+from tests.server.http.clients import client_of
 from tests.servers import serving
 from tests.serving.security.helpers import add_user
 
@@ -58,7 +59,7 @@ def test_redirect_to_the_dashboard(client: httpx.Client, built: Path) -> None:
 
 def test_a_browser_finds_it_without_a_path_or_a_key(tmp_path: Path) -> None:
     add_user(tmp_path / "users.json", "alice")
-    with serving(str(tmp_path), http={"listen": "127.0.0.1:0"}) as node, httpx.Client(base_url=node.http) as client:
+    with serving(str(tmp_path), http={"listen": "127.0.0.1:0"}) as node, client_of(node) as client:
         browser = {"accept": "text/html,application/xhtml+xml,*/*;q=0.8"}
         there = client.get("/", headers=browser, follow_redirects=True)
         assert (there.url.path, there.status_code) == ("/ui/", 200)

@@ -23,7 +23,9 @@ from wsproto.events import (
 from openmessaging.server.http import request as http_request
 from openmessaging.server.http.router import SocketRoute
 from openmessaging.server.http.websocket import WebSocket
-from tests.servers import Serving, serving
+from tests.server.http.clients import NO_DEADLINES, enforce_deadlines
+from tests.servers import Serving, memory, patient, serving
+from tests.waiting import PATIENCE
 
 
 async def echo(_: http_request.Request, conversation: WebSocket) -> None:
@@ -51,7 +53,7 @@ class Client:
         host: str = "localhost",
         token: str = "",
     ) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", int(node.http.rpartition(":")[2])), 10)
+        self.socket = socket.create_connection(("127.0.0.1", int(node.http.rpartition(":")[2])), PATIENCE)
         self._frames = WSConnection(ConnectionType.CLIENT)
         headers = [(b"authorization", f"Bearer {token}".encode())] if token else []
         self.send(Request(host, path, subprotocols=subprotocols or [], extra_headers=headers))
@@ -153,7 +155,7 @@ def test_invalid_frames_close_the_socket(node: Serving, frame: bytes) -> None:
 
 def test_no_handshake_of_another_version(node: Serving) -> None:
     with_echo(node)
-    with socket.create_connection(("127.0.0.1", int(node.http.rpartition(":")[2])), 10) as plain:
+    with socket.create_connection(("127.0.0.1", int(node.http.rpartition(":")[2])), PATIENCE) as plain:
         plain.sendall(
             b"GET /test/echo HTTP/1.1\r\nupgrade: websocket\r\nconnection: upgrade\r\nhost: localhost\r\n\r\n"
         )
@@ -186,10 +188,11 @@ def test_a_handler_that_fails_ends_it(node: Serving) -> None:
 
 
 def test_a_silent_client_is_pinged_and_dropped() -> None:
-    with serving("oms:memory:", http={"listen": "127.0.0.1:0", "idle": 0.2}) as node:
+    with serving(memory(), http={"listen": "127.0.0.1:0", "idle": 0.05}, timing=patient(**NO_DEADLINES)) as node:
         with_echo(node)
         client = Client(node, "/test/echo")
         assert isinstance(client.next(), AcceptConnection)
+        enforce_deadlines(node)
         assert isinstance(client.next(), Ping)
         while client.socket.recv(65536):
             pass
@@ -197,11 +200,11 @@ def test_a_silent_client_is_pinged_and_dropped() -> None:
 
 
 def test_a_stopping_server_says_so() -> None:
-    with serving("oms:memory:", http={"listen": "127.0.0.1:0"}) as node:
+    with serving(memory(), http={"listen": "127.0.0.1:0"}) as node:
         with_echo(node)
         client = Client(node, "/test/echo")
         assert isinstance(client.next(), AcceptConnection)
-        asyncio.run_coroutine_threadsafe(node.node.http.close(5), node.loop).result(10)
+        asyncio.run_coroutine_threadsafe(node.node.http.close(5), node.loop).result(PATIENCE)
         ended = client.next()
         assert isinstance(ended, CloseConnection)
         assert ended.code == 1001

@@ -13,7 +13,8 @@ from openmessaging.runtime.positions import messages_of
 from openmessaging.serving.native.batches import fitting, last_fitting
 from openmessaging.serving.native.settings import Limits
 from openmessaging.wire.bodies import delivered_pieces
-from tests.servers import serving
+from tests.servers import memory, serving
+from tests.waiting import PATIENCE
 
 ROOM = 20_000
 SHARED = encode_shared({"bornHost": "here"})
@@ -60,7 +61,7 @@ def test_reading_backwards_returns_the_end() -> None:
 def test_all_of_a_queue_comes_in_small_frames() -> None:
     """Read by position, taken in the order of keys, and sent: each message has its batch around it."""
     with (
-        serving("oms:memory:", {}, Limits(max_frame_bytes=200_000)) as server,
+        serving(memory(), {}, Limits(max_frame_bytes=200_000)) as server,
         blocking.connect(server.url) as access_point,
         access_point.create_producer() as producer,
     ):
@@ -72,7 +73,7 @@ def test_all_of_a_queue_comes_in_small_frames() -> None:
         with access_point.create_pull_consumer("q", group="g", order="key") as consumer:
             found = []
             while len(found) < 180:
-                some = consumer.batch_receive(180, timeout=20)
+                some = consumer.batch_receive(180, timeout=PATIENCE)
                 assert some
                 consumer.ack(some)
                 found += some
@@ -106,7 +107,7 @@ def test_a_server_that_answers_with_more_is_asked_for_less(monkeypatch: pytest.M
             found = [message.offset async for message in access_point.resource_manager().browse("q")]
             assert found == list(range(50))
             async with access_point.create_pull_consumer("q", group="g") as consumer:
-                assert len(await consumer.batch_receive(50, timeout=20)) == 9
+                assert len(await consumer.batch_receive(50, timeout=PATIENCE)) == 9
 
-    with serving("oms:memory:", {}, Limits(max_frame_bytes=100_000)) as server:
+    with serving(memory(), {}, Limits(max_frame_bytes=100_000)) as server:
         asyncio.run(asyncio.wait_for(reading(server.url), 60))

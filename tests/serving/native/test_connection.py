@@ -2,7 +2,6 @@
 
 import contextlib
 import socket
-import threading
 import time
 from collections.abc import Iterator
 
@@ -13,6 +12,7 @@ from openmessaging import blocking
 from openmessaging.model.batch import encode, encode_shared
 from openmessaging.model.message import Record
 from openmessaging.serving.native.settings import Limits
+from openmessaging.transport.connection import SILENT_HEARTBEATS
 from openmessaging.wire import (
     KIND_NAMES,
     Fetch,
@@ -29,7 +29,8 @@ from openmessaging.wire import (
     encode_frame,
 )
 from openmessaging.wire.bodies import Body, Step, decode_body
-from tests.servers import Serving, serving
+from tests.servers import Serving, memory, serving
+from tests.waiting import PATIENCE, until
 
 QUEUE = "default://orders"
 
@@ -38,7 +39,7 @@ class Raw:
     """A raw protocol client."""
 
     def __init__(self, port: int) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", port), 5)
+        self.socket = socket.create_connection(("127.0.0.1", port), PATIENCE)
         self.reader = FrameReader(1 << 30)
         self.frames: list[Frame] = []
 
@@ -91,10 +92,11 @@ def raw(server: Serving) -> Iterator[Raw]:
 
 
 def test_server_information(raw: Raw) -> None:
+    before = int(time.time() * 1000)
     welcome = raw.hello()
     assert (welcome.version, welcome.max_body_bytes) == (1, 4 << 20)
     assert "key-order" in welcome.capabilities
-    assert abs(welcome.now_ms - time.time() * 1000) < 5000
+    assert before <= welcome.now_ms <= time.time() * 1000 + 1
 
 
 @pytest.mark.parametrize(
@@ -217,55 +219,57 @@ def test_silence_before_hello_ends(tmp_path) -> None:
         assert raw.next() is None
 
 
-def test_heartbeats_drop_only_silent_clients(tmp_path) -> None:
-    with serving(f"oms:embedded://{tmp_path}/store", limits=Limits(heartbeat=0.25)) as server:
+def test_heartbeats_drop_a_silent_client() -> None:
+    with serving(memory(), limits=Limits(heartbeat=0.02, handshake=PATIENCE)) as server:
+        silent = Raw(server.port)
+        silent.hello()
+        assert silent.next() is None
+
+
+def test_heartbeats_keep_a_client_that_speaks_between_them() -> None:
+    async def beat() -> None:
+        for each in server.server.state.connections:
+            each._timer.cancel()
+            each._beat()
+
+    with serving(memory(), limits=Limits(heartbeat=1000.0, handshake=PATIENCE)) as server:
         silent, alive = Raw(server.port), Raw(server.port)
         silent.hello()
         alive.hello()
-        until = time.monotonic() + 1.2
-
-        def answer() -> None:
-            while time.monotonic() < until:
-                alive.send_frame(Kind.PONG, 0, b"")
-                time.sleep(0.02)
-
-        answering = threading.Thread(target=answer)
-        answering.start()
+        for _ in range(2 * SILENT_HEARTBEATS):
+            server.run(beat())
+            alive.call(2, "list_namespaces")
+            assert alive.next().kind == Kind.RESULT
         assert silent.next() is None
-        answering.join()
-        alive.call(2, "list_namespaces")
-        frame = alive.next()
-        assert frame is not None
-        assert frame.kind == Kind.RESULT
+        alive.socket.close()
 
 
 def test_connections_are_limited(tmp_path) -> None:
-    with serving(f"oms:embedded://{tmp_path}/store", limits=Limits(max_connections=1)) as server:
-        first, second = Raw(server.port), Raw(server.port)
+    with serving(f"oms:embedded://{tmp_path}/store", limits=Limits(max_connections=1, handshake=PATIENCE)) as server:
+        first = Raw(server.port)
         first.hello()
+        second = Raw(server.port)
         assert second.refused().code == 1503
         assert second.next() is None
 
 
 def test_a_client_that_does_not_read_is_given_no_leases_and_holds_up_nobody(tmp_path) -> None:
-    limits = Limits(unread_bytes=64 << 10, heartbeat=0.2, stuck=0.3)
     with (
-        serving(f"oms:embedded://{tmp_path}/store", {"flush": "never"}, limits) as server,
+        serving(f"oms:embedded://{tmp_path}/store", {"flush": "never"}) as server,
         blocking.connect(server.url) as access_point,
         access_point.create_producer() as producer,
     ):
         for _ in range(20):
             producer.send([producer.create_message("orders", bytes(100_000)) for _ in range(10)])
+        # From now on, so that the producer is not held to them.
+        server.server.state.limits = Limits(unread_bytes=64 << 10, heartbeat=0.5, stuck=0.3, handshake=PATIENCE)
         stuck = Raw(server.port)
         stuck.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         stuck.hello()
         stuck.call(2, "subscribe", {"destination": QUEUE, "group": "g", "config": {}})
         for request in range(20):
             stuck.send_frame(Kind.FETCH, 10 + request, Fetch(1, 10, 1 << 20, 10_000))
-        end = time.monotonic() + 10
-        while server.server.connections == 2 and time.monotonic() < end:
-            producer.send(producer.create_message("other", b"x"))
-        assert server.server.connections == 1, "it is hung up on"
+        until(lambda: producer.send(producer.create_message("other", b"x")) and server.server.connections == 1)
         info = access_point.resource_manager().describe_group("orders", "g")
         assert info.in_flight < 200, "leases are for who reads"
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
-import uuid
 from collections import defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -13,8 +12,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from openmessaging import blocking
-from openmessaging.serving.native import in_flight
-from tests.servers import Serving, serving
+from tests.servers import Serving, memory, patient, serving
+from tests.waiting import PATIENCE
 
 pytestmark = pytest.mark.skipif(not hasattr(signal, "SIGKILL"), reason="Windows ends processes otherwise")
 
@@ -73,9 +72,8 @@ asyncio.run(work()) if how.endswith("loop") else work()
 
 
 @pytest.fixture
-def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[Serving]:
-    monkeypatch.setattr(in_flight, "RECONNECT_GRACE", 0.05)
-    with serving(f"oms:memory:{uuid.uuid4().hex}", http={"listen": "127.0.0.1:0"}) as server:
+def server() -> Iterator[Serving]:
+    with serving(memory(), http={"listen": "127.0.0.1:0"}, timing=patient(reconnect_grace=0.05)) as server:
         yield server
 
 
@@ -99,7 +97,7 @@ def dead_letters(url: str, queue: str) -> list[bytes]:
         blocking.connect(url) as access_point,
         access_point.create_pull_consumer(f"{queue}.g.dead-letter", group="look") as consumer,
     ):
-        return [message.data for message in consumer.batch_receive(timeout=10)]
+        return [message.data for message in consumer.batch_receive(timeout=PATIENCE)]
 
 
 def assert_only_the_poison_dies(server: Serving, url: str, how: str) -> None:
@@ -119,6 +117,7 @@ def assert_only_the_poison_dies(server: Serving, url: str, how: str) -> None:
     assert dead_letters(server.url, how) == [b"poison"]
 
 
+@pytest.mark.slow
 def test_a_message_that_kills_at_once_is_a_dead_letter_in_the_end(server: Serving) -> None:
     ways = ["push", "receive", "push_in_a_loop", "receive_in_a_loop"]
     with ThreadPoolExecutor() as at_once:

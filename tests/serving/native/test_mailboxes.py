@@ -10,7 +10,6 @@ import pytest
 from openmessaging.broker.calls.mailboxes import Mailboxes
 from openmessaging.model.message import Record
 from openmessaging.model.rpc import DirectRequest, RpcKind, RpcMessage
-from openmessaging.serving.native import mailboxes as module
 from openmessaging.serving.native.mailboxes import ConnectionMailboxes
 from openmessaging.wire import Kind
 
@@ -34,6 +33,7 @@ class Connection:
             lambda kind, *_: self.sent.append(kind),
             self.done.append,
             lambda: None,
+            reconnect_grace=0.01,
         )
 
     def call(self, name: str, *arguments: Any) -> None:
@@ -58,7 +58,7 @@ async def test_direct_delivery_respects_capacity() -> None:
 
     assert hand(request(1))
     assert hand(request(2, "gone"))
-    assert not hand(request(3)), "both hands are full"
+    assert not hand(request(3)), "its concurrency is used up"
     mailboxes.close("gone")
     assert hand(request(4)), "nobody waits for one of them any more"
     assert not hand(request(5))
@@ -74,11 +74,7 @@ async def test_direct_delivery_respects_capacity() -> None:
 
 
 @pytest.mark.parametrize("comes_back", [False, True])
-async def test_requesters_are_notified_unless_the_service_reconnects(
-    comes_back: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(module, "_RECONNECT_GRACE", 0.01)
-
+async def test_requesters_are_notified_unless_the_service_reconnects(comes_back: bool) -> None:
     mailboxes = Mailboxes()
     told: asyncio.Queue[RpcMessage] = asyncio.Queue()
     mailboxes.open(REQUESTER, told.put_nowait, None)

@@ -11,6 +11,7 @@ from openmessaging.drivers.embedded import driver as embedded
 from openmessaging.model.access_point import parse
 from openmessaging.server import Server
 from openmessaging.wire import FrameReader, Hello, Kind, encode_frame
+from tests.waiting import PATIENCE
 
 
 async def started(tmp_path: Path) -> tuple[Any, Server]:
@@ -23,25 +24,28 @@ def mode_of(path: Path) -> int | None:
 
 
 async def test_pending_sends_are_answered_before_shutdown(tmp_path: Path) -> None:
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(PATIENCE):
         driver, server = await started(tmp_path)
         port = await server.listen("127.0.0.1", 0)
         url = f"oms:oms://127.0.0.1:{port}/test"
-        late = {"OPERATION_TIMEOUT": 1000}  # for those that come too late
-        async with oms.connect(url, late) as access_point, access_point.create_producer() as producer:
+        async with oms.connect(url) as access_point, access_point.create_producer() as producer:
             await producer.send(producer.create_message("orders", b"x"))
             sending = [producer.send_async(producer.create_message("orders", b"y")) for _ in range(100)]
             await asyncio.sleep(0)
             await asyncio.sleep(0)  # they are on their way
-            await server.close()
+            await server.close(PATIENCE)
             stored = (await driver.describe_queue("default://orders")).messages
             answered = [each for each in sending if each.done() and each.exception() is None]
             assert len(answered) == stored - 1
+            server = Server(driver, server.state.now_ms)  # for those that came too late
+            await server.listen("127.0.0.1", port)
+            await asyncio.gather(*sending)
+        await server.close()
         await driver.close()
 
 
 async def test_a_unix_socket_of_this_user_alone(tmp_path: Path) -> None:
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(PATIENCE):
         driver, server = await started(tmp_path)
         path = str(tmp_path / "oms.sock")
         for _ in range(2):  # what another run left behind is no obstacle

@@ -7,8 +7,8 @@ from typing import cast
 import pytest
 
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.serving.native import sessions as module
 from openmessaging.serving.native.sessions import Session
+from tests.waiting import PATIENCE
 
 
 class Echo(asyncio.Protocol):
@@ -25,7 +25,7 @@ class Echo(asyncio.Protocol):
 
 @pytest.mark.parametrize("seed", range(20))
 async def test_answers_that_are_lost(seed: int) -> None:
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(PATIENCE):
         chance = random.Random(seed)
         ends: list[bool] = []
         session = Session(Echo(), None, lambda: ends.append(True))
@@ -62,7 +62,7 @@ async def test_answers_that_are_lost(seed: int) -> None:
 
 
 async def test_the_last_words_are_heard() -> None:
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(PATIENCE):
         session = Session(Echo(), None, lambda: None)
         await session.put(0, b"bye.")
         assert await session.get(0, 5) == b"bye."
@@ -70,16 +70,14 @@ async def test_the_last_words_are_heard() -> None:
         assert await session.get(4, 5) is None
 
 
-async def test_positions_that_cannot_be(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "MAX_WAIT", 0.01)
-
-    async with asyncio.timeout(20):
+async def test_positions_that_cannot_be() -> None:
+    async with asyncio.timeout(PATIENCE):
         session = Session(Echo(), None, lambda: None)
         with pytest.raises(OMSRuntimeException, match="position 5 where 0 follows"):
             await session.put(5, b"x")
         with pytest.raises(OMSRuntimeException, match="position 3 where 0 follows"):
             await session.get(3, 0)
-        assert await session.get(0, 1_000) == b"", "nobody waits for ever"
+        assert await session.get(0, 1_000, max_wait=0.01) == b"", "nobody waits for ever"
         session.task.cancel()
 
 
@@ -88,7 +86,7 @@ async def test_what_comes_while_nobody_reads_waits_and_the_end_frees_it() -> Non
         def data_received(self, data: bytes) -> None:
             self.transport.pause_reading()
 
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(PATIENCE):
         protocol = Slow()
         session = Session(protocol, None, lambda: None)
         for number in range(3):  # one was handled, one is next, one may wait

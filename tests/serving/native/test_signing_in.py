@@ -9,9 +9,10 @@ import pytest
 from openmessaging.serving.security.passwords import hash_password
 from openmessaging.serving.security.quotas import Quota
 from openmessaging.wire import Hello, Kind
-from tests.servers import Serving, serving
+from tests.servers import Serving, memory, serving
 from tests.serving.native.test_connection import QUEUE, Raw
 from tests.serving.security.helpers import add_user
+from tests.waiting import PATIENCE, until
 
 
 @pytest.fixture
@@ -26,7 +27,7 @@ def token(path: Path) -> str:
 
 @pytest.fixture
 def server(path: Path, token: str) -> Iterator[Serving]:
-    with serving("oms:memory:", security={"users": str(path)}) as running:
+    with serving(memory(), security={"users": str(path)}) as running:
         yield running
 
 
@@ -42,7 +43,7 @@ def kind_of(raw: Raw) -> int | None:
 def refresh(server: Serving) -> None:
     done = threading.Event()
     server.loop.call_soon_threadsafe(lambda: (server.server.security.refresh(), done.set()))
-    assert done.wait(5)
+    assert done.wait(PATIENCE)
 
 
 @pytest.mark.parametrize("account", ["", "alice"])
@@ -79,8 +80,7 @@ def test_disconnect_during_authentication(server: Serving) -> None:
     again = Raw(server.port)
     hello(again, "alice", "correct horse")
     assert kind_of(again) == Kind.WELCOME
-    while server.server.connections > 1:  # the other goes once its password was looked at
-        threading.Event().wait(0.01)
+    until(lambda: server.server.connections == 1)  # the other goes once its password was looked at
 
 
 def test_rubbish_behind_a_password_ends_the_connection(server: Serving) -> None:
@@ -129,8 +129,7 @@ def test_connections_beyond_the_quota_are_refused_until_one_ends(server: Serving
     hello(second, "", token)
     assert second.refused().code == 1503
     first.socket.close()
-    while server.server.connections:
-        threading.Event().wait(0.01)
+    until(lambda: not server.server.connections)
     third = Raw(server.port)
     hello(third, "", token)
     assert kind_of(third) == Kind.WELCOME

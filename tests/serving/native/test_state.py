@@ -2,14 +2,15 @@
 
 import asyncio
 
-import httpx
 import pytest
 
 import openmessaging.blocking as oms
 from openmessaging.model.replay import Delivery
 from openmessaging.serving.native.state import as_address
 from openmessaging.serving.throttle import BATCHES_PER_ITERATION, BYTES_PER_BATCH, ReadThrottle
-from tests.servers import serving
+from tests.server.http.clients import CLIENT
+from tests.servers import memory, serving
+from tests.waiting import PATIENCE
 
 
 def batches(count: int, size: int = 10) -> list[Delivery]:
@@ -55,21 +56,21 @@ async def test_a_cancelled_waiter_blocks_no_others() -> None:
     await asyncio.sleep(0)
     for given_up in waiting[:2]:  # one that was called already, one that was not
         given_up.cancel()
-    found = await asyncio.wait_for(asyncio.gather(*waiting, return_exceptions=True), 5)
+    found = await asyncio.wait_for(asyncio.gather(*waiting, return_exceptions=True), PATIENCE)
     assert [type(each) for each in found] == [asyncio.CancelledError] * 2 + [type(None)] * 2
     await throttle.acquire()
 
 
 def test_listing_connections() -> None:
-    with serving("oms:memory:", http={"listen": "127.0.0.1:0"}) as node:
+    with serving(memory(), http={"listen": "127.0.0.1:0"}) as node:
         url = f"{node.http}/v1/connections"
-        assert httpx.get(url).json() == {"http": 1, "connections": []}
+        assert CLIENT.get(url).json() == {"http": 1, "connections": []}
         with oms.connect(node.url) as access_point:
             access_point.resource_manager().create_queue("orders")
             with access_point.create_pull_consumer("orders", group="kitchen") as consumer:
                 assert consumer.batch_receive(1, timeout=0.01) == []
-                (client,) = httpx.get(url).json()["connections"]
-            (later,) = httpx.get(url).json()["connections"]
+                (client,) = CLIENT.get(url).json()["connections"]
+            (later,) = CLIENT.get(url).json()["connections"]
         assert client["user"] == "local"
         assert client["client"]
         assert client["address"].startswith("127.0.0.1:")

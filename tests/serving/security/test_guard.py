@@ -24,6 +24,7 @@ from openmessaging.serving.security.grants import parse_grant
 from openmessaging.serving.security.guard import REFUSED_AFTER, Guard, OpenResources
 from openmessaging.serving.security.identity import Identity
 from openmessaging.serving.security.quotas import Quota, Usage
+from tests.servers import memory
 
 ORDERS, OTHER = "default://orders", "default://other"
 counter = itertools.count()
@@ -52,7 +53,7 @@ class RequestSink:
 
 @asynccontextmanager
 async def sink(**options: object) -> AsyncIterator[RequestSink]:
-    driver = await embedded.open(parse("oms:memory:"), dict(options))
+    driver = await embedded.open(parse(memory()), dict(options))
     try:
         yield RequestSink(driver)
     finally:

@@ -14,6 +14,7 @@ from openmessaging.serving.security.passwords import hash_password
 from openmessaging.serving.security.quotas import Quota
 from openmessaging.serving.security.users import Role, changing
 from tests.serving.security.helpers import add_user, security_of, users_of
+from tests.waiting import until_async
 
 LOOPBACK, FAR = "127.0.0.1", "192.0.2.7"
 
@@ -234,16 +235,13 @@ def test_the_first_user_closes_a_server_that_was_open(path: Path) -> None:
     assert refused(security).code == 1401
 
 
-def test_it_watches_the_file(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "WATCH_SECONDS", 0.01)
+def test_it_watches_the_file(path: Path) -> None:
     security = security_of(path)
 
     async def work() -> None:
-        watching = asyncio.ensure_future(security.watch())
+        watching = asyncio.ensure_future(security.watch(0.01))
         add_user(path, "alice")
-        async with asyncio.timeout(10):
-            while not security.active:  # noqa: ASYNC110 - it is a file that changes
-                await asyncio.sleep(0.01)
+        await until_async(lambda: security.active)
         watching.cancel()
 
     asyncio.run(work())

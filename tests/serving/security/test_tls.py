@@ -16,9 +16,13 @@ from openmessaging.serving.security import SecurityConfig, TlsConfig
 from openmessaging.serving.security.security import Security
 from openmessaging.serving.security.tls import Tls
 from openmessaging.wire import Hello, Kind
-from tests.servers import Serving, serving
+from tests.servers import Serving, memory, serving
 from tests.serving.native.test_connection import Raw
 from tests.serving.security.helpers import add_user
+from tests.waiting import PATIENCE
+
+ABRUPT = {"grace": 0.05}
+"""Raw clients do not answer the end of TLS, for which the server would wait."""
 
 
 class Files:
@@ -69,7 +73,7 @@ def connect(server: Serving, context: ssl.SSLContext) -> Raw:
 @pytest.fixture
 def server(files: Files, users: Path) -> Iterator[Serving]:
     add_user(users, "alice", "send *")
-    with serving("oms:memory:", tls=files.section, security={"users": str(users)}) as running:
+    with serving(memory(), tls=files.section, shutdown=ABRUPT, security={"users": str(users)}) as running:
         yield running
 
 
@@ -92,7 +96,7 @@ def refresh(server: Serving) -> None:
     async def work() -> None:
         server.node.security.refresh()
 
-    asyncio.run_coroutine_threadsafe(work(), server.loop).result(5)
+    asyncio.run_coroutine_threadsafe(work(), server.loop).result(PATIENCE)
 
 
 def test_a_new_certificate_is_shown_and_connections_go_on(server: Serving, files: Files) -> None:
@@ -138,7 +142,7 @@ def test_a_certificate_is_who_it_was_made_out_to(files: Files, users: Path) -> N
     alice = files.authority.issue_cert(common_name="alice", organization_name="Shop", organization_unit_name="Till")
     add_user(users, "alice", "send *", subjects=["O=Shop,OU=Till,CN=alice"])
     section = {**files.section, "client_authority": str(files.authorities)}
-    with serving("oms:memory:", tls=section, security={"users": str(users)}) as server:
+    with serving(memory(), tls=section, shutdown=ABRUPT, security={"users": str(users)}) as server:
         raw = connect(server, files.client(alice))
         raw.hello()
         raw.call(2, "partition_count", "default://orders")
@@ -156,7 +160,7 @@ def test_an_authority_that_is_taken_away_is_trusted_no_more(files: Files, users:
     add_user(users, "till", "send *", subjects=["O=Shop,OU=Till,CN=till"])
     files.authorities.write_bytes(files.authority.cert_pem.bytes() + other.cert_pem.bytes())
     section = {**files.section, "client_authority": str(files.authorities)}
-    with serving("oms:memory:", tls=section, security={"users": str(users)}) as server:
+    with serving(memory(), tls=section, shutdown=ABRUPT, security={"users": str(users)}) as server:
         connect(server, files.client(other.issue_cert(**subject))).hello()
         files.authority.cert_pem.write_to_path(str(files.authorities))
         refresh(server)
@@ -167,7 +171,7 @@ def test_an_authority_that_is_taken_away_is_trusted_no_more(files: Files, users:
 def test_with_optional_certificates_a_key_will_do(files: Files, users: Path) -> None:
     token = add_user(users, "alice", "send *")
     section = {**files.section, "client_authority": str(files.authorities), "client": "optional"}
-    with serving("oms:memory:", tls=section, security={"users": str(users)}) as server:
+    with serving(memory(), tls=section, shutdown=ABRUPT, security={"users": str(users)}) as server:
         raw = connect(server, files.client())
         raw.send_frame(Kind.HELLO, 1, Hello("OMS", [1], "test", "", "", token))
         assert raw.next().kind == Kind.WELCOME  # type: ignore[union-attr]
@@ -175,8 +179,8 @@ def test_with_optional_certificates_a_key_will_do(files: Files, users: Path) -> 
 
 def test_a_handshake_that_never_ends_is_ended(files: Files) -> None:
     with (
-        serving("oms:memory:", tls=files.section, limits=Limits(handshake=0.2)) as server,
-        socket.create_connection(("127.0.0.1", server.port), 5) as silent,
+        serving(memory(), tls=files.section, limits=Limits(handshake=0.2)) as server,
+        socket.create_connection(("127.0.0.1", server.port), PATIENCE) as silent,
     ):
         assert silent.recv(1) == b""
 

@@ -29,7 +29,7 @@ from openmessaging.server.http.binding.form import (
     part_of,
 )
 from openmessaging.server.http.request import Request, Response
-from openmessaging.server.http.streams import EVENT_STREAM, KEEP_ALIVE, QUIET, event
+from openmessaging.server.http.streams import EVENT_STREAM, KEEP_ALIVE, event
 
 MAX_BYTES = 256 << 10
 """Bytes per fetch of a push stream."""
@@ -175,8 +175,10 @@ async def _stream(
                 messages = await to_messages(subscription, deliveries, acknowledged)
                 yield b"".join(framing.encode(message, acknowledged) for message in messages)
                 left = limit
-            deliveries = await poll(request.app, subscription, MAX_MESSAGES, min(QUIET, left))
-            left -= QUIET
+            deliveries = await poll(
+                request.app, subscription, MAX_MESSAGES, min(request.app.node.timing.keep_alive, left)
+            )
+            left -= request.app.node.timing.keep_alive
             if not deliveries:
                 if left <= 0:
                     break

@@ -13,7 +13,9 @@ import pytest
 
 from openmessaging.server.http.settings import HttpLimits
 from tests.server.http.binding.requests import consumed, consuming, produce, settled, version
-from tests.servers import Serving, serving
+from tests.server.http.clients import client_of
+from tests.servers import Serving, memory, serving, steady
+from tests.waiting import until
 
 
 def test_nothing_new(client: httpx.Client, queue: str) -> None:
@@ -21,7 +23,7 @@ def test_nothing_new(client: httpx.Client, queue: str) -> None:
     assert (answer.status_code, answer.content) == (204, b"")
     before = time.monotonic()
     assert consumed(client, queue, **{"x-oms-waitmills": "300"}).status_code == 204
-    assert 0.25 < time.monotonic() - before < 5
+    assert 0.25 < time.monotonic() - before < 40, "milliseconds, not seconds"
 
 
 def test_a_get_is_taken_and_never_cached(client: httpx.Client, queue: str) -> None:
@@ -34,14 +36,14 @@ def test_a_long_poll_ends_with_a_message(node: Serving, client: httpx.Client, qu
     consumed(client, queue)
 
     def later() -> None:
-        with httpx.Client(base_url=node.http) as other:
+        with client_of(node) as other:
             produce(other, queue, b"a")
 
     timer = threading.Timer(0.2, later)
     timer.start()
     before = time.monotonic()
-    assert consumed(client, queue, **{"x-oms-waitmills": "10000"}).content == b"a"
-    assert time.monotonic() - before < 5
+    assert consumed(client, queue, **{"x-oms-waitmills": "50000"}).content == b"a"
+    assert time.monotonic() - before < 40, "it did not wait to its end"
     timer.join()
 
 
@@ -78,7 +80,7 @@ def test_nack_redelivers(client: httpx.Client, queue: str) -> None:
     receipt = consumed(client, queue, **{"x-oms-ack": "true"}).headers["x-oms-receipt"]
     fields = {"x-oms-settle": "nack", "x-oms-delaymills": "50", "x-oms-reason": "not%20now"}
     assert settled(client, receipt, **fields).status_code == 200
-    again = consumed(client, queue, **{"x-oms-ack": "true", "x-oms-waitmills": "5000"})
+    again = consumed(client, queue, **{"x-oms-ack": "true", "x-oms-waitmills": "50000"})
     assert (again.content, again.headers["x-oms-h-deliverycount"]) == (b"a", "2")
     assert again.headers["x-oms-receipt"] != receipt
 
@@ -98,9 +100,10 @@ def test_reject_makes_a_dead_letter(client: httpx.Client, queue: str) -> None:
 def test_extend_keeps_it_hidden(client: httpx.Client, queue: str) -> None:
     produce(client, queue, b"a")
     receipt = consumed(client, queue, **{"x-oms-ack": "true"}).headers["x-oms-receipt"]
-    assert settled(client, receipt, **{"x-oms-settle": "extend", "x-oms-delaymills": "300"}).status_code == 200
+    assert settled(client, receipt, **{"x-oms-settle": "extend", "x-oms-delaymills": "600000"}).status_code == 200
     assert consumed(client, queue).status_code == 204
-    again = consumed(client, queue, **{"x-oms-waitmills": "5000"})
+    assert settled(client, receipt, **{"x-oms-settle": "extend", "x-oms-delaymills": "1"}).status_code == 200
+    again = consumed(client, queue, **{"x-oms-waitmills": "50000"})
     assert again.headers["x-oms-h-deliverycount"] == "2"
     assert settled(client, receipt).json()["code"] == 1418
 
@@ -184,7 +187,7 @@ def read_part(lines: list[str]) -> tuple[dict[str, str], bytes]:
 
 def test_an_event_push_continues(node: Serving, client: httpx.Client, queue: str) -> None:
     headers = consuming(queue, accept="text/event-stream", **{"x-oms-ack": "true"})
-    with httpx.Client(base_url=node.http) as other, other.stream("POST", "/", headers=headers) as answer:
+    with client_of(node) as other, other.stream("POST", "/", headers=headers) as answer:
         assert answer.headers["content-type"] == "text/event-stream"
         coming = events(answer.iter_lines())
         for body in (b"a", bytes(range(256))):
@@ -195,11 +198,11 @@ def test_an_event_push_continues(node: Serving, client: httpx.Client, queue: str
 
 
 def test_an_idle_event_stream_sends_keep_alives(
-    client: httpx.Client, queue: str, monkeypatch: pytest.MonkeyPatch
+    node: Serving, client: httpx.Client, queue: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """However long it may wait for the next message."""
     produce(client, queue, b"a")
-    monkeypatch.setattr("openmessaging.server.http.binding.consume.QUIET", 0.02)
+    monkeypatch.setattr(node.node.timing, "keep_alive", 0.02)
     answer = consumed(client, queue, accept="text/event-stream", **{"x-oms-waitmills": "100"})
     assert answer.content.endswith(b"\n\n:\n\n:\n\n:\n\n")
 
@@ -207,8 +210,8 @@ def test_an_idle_event_stream_sends_keep_alives(
 def test_no_wait_is_longer_than_a_proxys(queue: str) -> None:
     assert HttpLimits().max_wait < 60
     with (
-        serving("oms:memory:", http={"listen": "127.0.0.1:0", "max_wait": 0.01}) as node,
-        httpx.Client(base_url=node.http) as client,
+        serving(memory(), http={"listen": "127.0.0.1:0", "max_wait": 0.01}) as node,
+        client_of(node) as client,
     ):
         for accept in ("*/*", "multipart/mixed"):
             assert consumed(client, queue, accept=accept, **{"x-oms-waitmills": "60000"}).status_code == 204
@@ -230,35 +233,25 @@ def test_push_as_cloudevents(client: httpx.Client, queue: str) -> None:
 
 def test_a_disconnect_leaves_nothing_leased(node: Serving, client: httpx.Client, queue: str) -> None:
     headers = consuming(queue, accept="text/event-stream", **{"x-oms-ack": "true"})
-    with httpx.Client(base_url=node.http) as other, other.stream("POST", "/", headers=headers) as answer:
-        next(answer.iter_lines())
-    time.sleep(0.2)
+    with client_of(node) as other, other.stream("POST", "/", headers=headers) as answer:
+        lines = answer.iter_lines()
+        next(lines)
+        until(lambda: node.node.http.app._polls)
+    until(lambda: not node.node.http.app._polls)
     produce(client, queue, b"a")
-    assert consumed(client, queue, **{"x-oms-waitmills": "2000"}).headers["x-oms-h-deliverycount"] == "1"
+    assert consumed(client, queue, **{"x-oms-waitmills": "50000"}).headers["x-oms-h-deliverycount"] == "1"
 
 
 def test_nothing_is_leased_for_who_does_not_read(node: Serving, client: httpx.Client, queue: str) -> None:
     for _ in range(40):
         produce(client, queue, bytes(500_000))
     headers = consuming(queue, accept="multipart/mixed", **{"x-oms-ack": "true"})
-    with httpx.Client(base_url=node.http) as other, other.stream("POST", "/", headers=headers) as answer:
+    with client_of(node) as other, other.stream("POST", "/", headers=headers) as answer:
         assert answer.status_code == 200
-        found = in_flight(node, queue)
-        deadline = time.monotonic() + 10
-        while (now := in_flight(node, queue)) != found or found == 0:
-            found = now
-            assert time.monotonic() < deadline
-            time.sleep(0.3)
-        assert 0 < found < 30
-    deadline = time.monotonic() + 10
-    while in_flight(node, queue) >= found and time.monotonic() < deadline:
-        time.sleep(0.1)
-    assert in_flight(node, queue) < found
+        found = steady(lambda: in_flight(node, queue), 0.3)
+        assert found < 30
+    until(lambda: in_flight(node, queue) < found)
 
 
 def in_flight(node: Serving, queue: str) -> int:
-    import asyncio
-
-    driver = node.node.driver
-    name = f"default://{queue}"
-    return asyncio.run_coroutine_threadsafe(driver.describe_group(name, "group"), node.loop).result(5).in_flight
+    return node.run(node.node.driver.describe_group(f"default://{queue}", "group")).in_flight

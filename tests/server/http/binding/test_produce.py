@@ -14,6 +14,7 @@ from openmessaging.model.json_form import from_json, to_json
 from tests.model.vectors import load, same
 from tests.server.http.binding.requests import consumed, produce, version
 from tests.servers import Serving
+from tests.waiting import PATIENCE
 
 
 def test_the_least(client: httpx.Client, queue: str) -> None:
@@ -69,7 +70,7 @@ def test_every_field_that_is_the_senders_to_set(node: Serving, client: httpx.Cli
     answer = produce(client, queue, b"x", **fields)
     assert answer.status_code == 200, answer.text
     with oms.connect(node.url) as access_point, access_point.create_pull_consumer(queue, group="g") as consumer:
-        message = consumer.receive(timeout=5)
+        message = consumer.receive(timeout=PATIENCE)
         assert message is not None
         for name, value in sent.items():
             assert str(message.get_header(name)) == value

@@ -8,6 +8,8 @@ from collections.abc import Callable
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
+from tests.waiting import PATIENCE
+
 
 class Call:
     """A request that the receiver got."""
@@ -58,12 +60,12 @@ class Receiver:
                 pass
 
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        self._thread = threading.Thread(target=self._server.serve_forever, kwargs={"poll_interval": 0.05})
+        self._thread = threading.Thread(target=self._server.serve_forever, kwargs={"poll_interval": 0.01})
         self._thread.start()
         self.port = self._server.server_address[1]
         self.url = f"http://127.0.0.1:{self.port}/hook?x=1"
 
-    def wait(self, count: int, seconds: float = 15.0) -> list[Call]:
+    def wait(self, count: int, seconds: float = PATIENCE) -> list[Call]:
         """Wait for a number of calls and return them."""
         with self.came:
             assert self.came.wait_for(lambda: len(self.calls) >= count, seconds), f"{len(self.calls)} calls"

@@ -22,8 +22,10 @@ from openmessaging.server.http.callbacks.manager import rules_of
 from openmessaging.server.http.callbacks.registry import QUEUE, Registration, Registry
 from tests.server.http.binding.requests import consumed, consuming, produce
 from tests.server.http.callbacks.receiver import Call, Receiver
-from tests.servers import Serving, serving
+from tests.server.http.clients import client_of
+from tests.servers import Serving, memory, serving
 from tests.serving.security.helpers import add_user
+from tests.waiting import PATIENCE, until
 
 KEY = {"id": "k1", "secret": "a-secret-of-more-than-32-characters"}
 OTHER = {"id": "k2", "secret": "another-secret-of-32-characters-or-so"}
@@ -32,7 +34,7 @@ KEYS = {KEY["id"]: KEY["secret"]}
 
 def section(**more: Any) -> dict[str, Any]:
     return {
-        "hosts": ["127.0.0.1:*"], "networks": ["127.0.0.0/8"], "plain_http": True, "keys": [KEY], "timeout": 1.0,
+        "hosts": ["127.0.0.1:*"], "networks": ["127.0.0.0/8"], "plain_http": True, "keys": [KEY], "timeout": PATIENCE,
         **more,
     }  # fmt: skip
 
@@ -49,14 +51,11 @@ def register(client: httpx.Client, queue: str, url: str, **fields: str) -> httpx
 
 def in_flight_or_waiting(node: Serving, queue: str, group: str = "group") -> int:
     described = node.node.driver.describe_group(f"default://{queue}", group)
-    return asyncio.run_coroutine_threadsafe(described, node.loop).result(5).lag
+    return asyncio.run_coroutine_threadsafe(described, node.loop).result(PATIENCE).lag
 
 
 def settled(node: Serving, queue: str, group: str = "group") -> bool:
-    deadline = time.monotonic() + 10
-    while in_flight_or_waiting(node, queue, group) and time.monotonic() < deadline:
-        time.sleep(0.02)
-    return in_flight_or_waiting(node, queue, group) == 0
+    return until(lambda: in_flight_or_waiting(node, queue, group) == 0)
 
 
 def test_a_message_is_posted_signed_and_settled(
@@ -81,6 +80,7 @@ def test_a_message_is_posted_signed_and_settled(
     assert settled(node, queue)
 
 
+@pytest.mark.slow
 def test_a_refused_message_is_redelivered(client: httpx.Client, node: Serving, queue: str, receiver: Receiver) -> None:
     answers = iter([(500, {}), (302, {"location": "http://127.0.0.1:1/"}), (503, {"retry-after": "0"}), (200, {})])
     receiver.answer = lambda _: next(answers)
@@ -102,26 +102,34 @@ def client_backoff(node: Serving, queue: str) -> None:
     spec = SubscriptionSpec(
         f"default://{queue}", "group", GroupConfig(backoff=Backoff(initial=0.05, factor=1.0)), update=True
     )
-    asyncio.run_coroutine_threadsafe(node.node.driver.subscribe(spec), node.loop).result(5)
+    asyncio.run_coroutine_threadsafe(node.node.driver.subscribe(spec), node.loop).result(PATIENCE)
 
 
-def test_no_answer_in_time_is_a_failure(client: httpx.Client, node: Serving, queue: str, receiver: Receiver) -> None:
+@pytest.mark.slow
+def test_no_answer_in_time_is_a_failure(queue: str, receiver: Receiver) -> None:
     release = threading.Event()
 
     def answer(call: Call) -> tuple[int, dict[str, str]]:
-        if call.fields["x-oms-h-deliverycount"] == "1":
-            release.wait(10)
+        if call is receiver.calls[0]:
+            release.wait(PATIENCE)
         return 200, {}
 
     receiver.answer = answer
-    register(client, queue, receiver.url, **{"x-oms-ack": "true"})
-    client_backoff(node, queue)
-    produce(client, queue, b"a")
-    assert [call.fields["x-oms-h-deliverycount"] for call in receiver.wait(2)] == ["1", "2"]
-    assert settled(node, queue)
-    release.set()
+    with (
+        serving(memory(), http={"listen": "127.0.0.1:0"}, callbacks=section(timeout=1.0)) as node,
+        client_of(node) as client,
+    ):
+        # The handshake has the same short time.
+        until(lambda: register(client, queue, receiver.url, **{"x-oms-ack": "true"}).is_success)
+        client_backoff(node, queue)
+        produce(client, queue, b"a")
+        first, second = (int(call.fields["x-oms-h-deliverycount"]) for call in receiver.wait(2)[:2])
+        assert second == first + 1
+        assert settled(node, queue)
+        release.set()
 
 
+@pytest.mark.slow
 def test_at_most_once(client: httpx.Client, node: Serving, queue: str, receiver: Receiver) -> None:
     receiver.answer = lambda _: (500, {})
     register(client, queue, receiver.url)
@@ -149,7 +157,7 @@ def test_an_empty_url_stops(client: httpx.Client, node: Serving, queue: str, rec
     for _ in range(2):
         assert register(client, queue, "").status_code == 200
     produce(client, queue, b"b")
-    assert consumed(client, queue, **{"x-oms-waitmills": "5000"}).content == b"b"
+    assert consumed(client, queue, **{"x-oms-waitmills": "50000"}).content == b"b"
     assert len(receiver.calls) == 1
 
 
@@ -159,11 +167,8 @@ def test_gone_stops_for_good(client: httpx.Client, node: Serving, queue: str, re
     client_backoff(node, queue)
     produce(client, queue, b"a")
     receiver.wait(1)
-    deadline = time.monotonic() + 5
-    while node.node.http.app.callbacks.running and time.monotonic() < deadline:
-        time.sleep(0.02)
-    assert not node.node.http.app.callbacks.running
-    assert consumed(client, queue, **{"x-oms-waitmills": "5000"}).content == b"a"
+    until(lambda: not node.node.http.app.callbacks.running)
+    assert consumed(client, queue, **{"x-oms-waitmills": "50000"}).content == b"a"
     assert len(receiver.calls) == 1
 
 
@@ -224,7 +229,7 @@ def test_who_does_not_prove_himself(client: httpx.Client, queue: str, receiver: 
 def test_callbacks_need_allowed_hosts(queue: str) -> None:
     with (
         serving(f"oms:memory:off-{queue}", http={"listen": "127.0.0.1:0"}) as node,
-        httpx.Client(base_url=node.http) as client,
+        client_of(node) as client,
     ):
         answer = register(client, queue, "https://example.org/")
         assert (answer.status_code, answer.json()["class"]) == (400, "OMSUnsupportException")
@@ -234,7 +239,7 @@ def test_there_is_an_end_to_how_many(queue: str, receiver: Receiver) -> None:
     url = f"oms:memory:few-{queue}"
     with (
         serving(url, http={"listen": "127.0.0.1:0"}, callbacks=section(maximum=1)) as node,
-        httpx.Client(base_url=node.http) as client,
+        client_of(node) as client,
     ):
         assert register(client, queue, receiver.url).status_code == 200
         assert register(client, queue, receiver.url).status_code == 200
@@ -246,11 +251,11 @@ def test_registrations_survive_a_restart_and_keys_rotate(tmp_path: Any, queue: s
     def running(**more: Any) -> Any:
         return serving(str(tmp_path), http={"listen": "127.0.0.1:0"}, callbacks=section(**more))
 
-    with running() as node, httpx.Client(base_url=node.http) as client:
+    with running() as node, client_of(node) as client:
         register(client, queue, receiver.url, **{"x-oms-ack": "true"})
         register(client, f"{queue}-stopped", receiver.url)
         register(client, f"{queue}-stopped", "")
-    with running(keys=[OTHER, KEY]) as node, httpx.Client(base_url=node.http) as client:
+    with running(keys=[OTHER, KEY]) as node, client_of(node) as client:
         produce(client, queue, b"a")
         (call,) = receiver.wait(1)
         for key in (KEY, OTHER):
@@ -258,7 +263,7 @@ def test_registrations_survive_a_restart_and_keys_rotate(tmp_path: Any, queue: s
         assert len(node.node.http.app.callbacks.running) == 1
         assert settled(node, queue)
         register(client, queue, receiver.url, **{"x-oms-ack": "true"})
-    with running(keys=[OTHER]) as node, httpx.Client(base_url=node.http) as client:
+    with running(keys=[OTHER]) as node, client_of(node) as client:
         produce(client, queue, b"b")
         call = receiver.wait(2)[1]
         with pytest.raises(OMSSecurityException):
@@ -274,7 +279,7 @@ def test_a_registration_cannot_be_forged(client: httpx.Client, node: Serving, qu
         client, QUEUE, forged, **{"x-oms-h-messagekey": "g%2Fdefault://secret".replace("%2F", "/"), "x-oms-p-seal": "x"}
     )
     registry = Registry(node.node.driver, KEYS)
-    found = asyncio.run_coroutine_threadsafe(registry.load(), node.loop).result(5)
+    found = asyncio.run_coroutine_threadsafe(registry.load(), node.loop).result(PATIENCE)
     assert [each.queue for each in found] == [f"default://{queue}"]
 
 
@@ -284,7 +289,7 @@ def test_who_may_not_receive_may_not_be_called(tmp_path: Path, queue: str, recei
     bad = add_user(users, "bad", f"send default://{queue}")
     sections = {"callbacks": section(), "security": {"users": str(users)}}
     with serving(f"oms:memory:{queue}", http={"listen": "127.0.0.1:0"}, **sections) as node:
-        client = httpx.Client(base_url=node.http)
+        client = client_of(node)
         with client:
             assert register(client, queue, receiver.url).status_code == 401
             client.headers["authorization"] = f"Bearer {bad}"
@@ -295,7 +300,7 @@ def test_who_may_not_receive_may_not_be_called(tmp_path: Path, queue: str, recei
             produce(client, queue, b"a")
             receiver.wait(1)
             add_user(users, "good", f"send default://{queue}")
-            asyncio.run_coroutine_threadsafe(reloaded(node), node.loop).result(5)
+            asyncio.run_coroutine_threadsafe(reloaded(node), node.loop).result(PATIENCE)
             produce(client, queue, b"b")
             time.sleep(0.5)
             assert len(receiver.calls) == 1

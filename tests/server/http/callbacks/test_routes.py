@@ -13,8 +13,10 @@ import pytest
 from tests.server.http.binding.requests import produce
 from tests.server.http.callbacks.receiver import Receiver
 from tests.server.http.callbacks.test_manager import section, settled
+from tests.server.http.clients import client_of
 from tests.servers import Serving, serving
 from tests.serving.security.helpers import add_user
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -58,8 +60,7 @@ def test_failures_can_be_seen_while_it_is_paused(
     put(client, queue, receiver.url)
     produce(client, queue, b"a")
     receiver.wait(1)
-    while not shown(client, queue)["failures"]:
-        time.sleep(0.01)
+    until(lambda: shown(client, queue)["failures"])
     paused = client.patch(path_of(queue), json={"paused": True}).json()
     assert (paused["paused"], paused["posted"], paused["failing"]) == (True, 0, paused["failed"])
     assert "answered 500" in paused["failures"][0]["reason"]
@@ -85,26 +86,23 @@ def test_a_group_that_is_deleted_does_not_come_back(client: httpx.Client, queue:
     receiver.wait(1)
     group = path_of(queue).removesuffix("/callback")
     assert client.delete(group).status_code == 204
-    deadline = time.monotonic() + 10
-    while client.get("/v1/callbacks").json()["callbacks"] and time.monotonic() < deadline:
-        time.sleep(0.01)
-    assert client.get("/v1/callbacks").json() == {"callbacks": []}
+    until(lambda: client.get("/v1/callbacks").json() == {"callbacks": []})
     assert client.get(group).status_code == 404
 
 
 def test_a_pause_survives_a_restart(tmp_path: Path, receiver: Receiver) -> None:
     url, sections = f"oms:embedded://{tmp_path}/store", {"http": {"listen": "127.0.0.1:0"}, "callbacks": section()}
-    with serving(url, **sections) as node, httpx.Client(base_url=node.http) as client:
+    with serving(url, **sections) as node, client_of(node) as client:
         put(client, "orders", receiver.url)
         client.patch(path_of("orders"), json={"paused": True})
-    with serving(url, **sections) as node, httpx.Client(base_url=node.http) as client:
+    with serving(url, **sections) as node, client_of(node) as client:
         assert shown(client, "orders")["paused"]
 
 
 def test_callbacks_disabled(queue: str) -> None:
     with (
         serving(f"oms:memory:{queue}", http={"listen": "127.0.0.1:0"}) as node,
-        httpx.Client(base_url=node.http) as client,
+        client_of(node) as client,
     ):
         answer = put(client, queue, "https://example.org/")
         assert (answer.status_code, answer.json()["class"]) == (400, "OMSUnsupportException")
@@ -118,7 +116,7 @@ def test_a_callback_needs_the_receive_permission(tmp_path: Path, queue: str, rec
     sections = {"callbacks": section(), "security": {"users": str(users)}}
     with (
         serving(f"oms:memory:{queue}", http={"listen": "127.0.0.1:0"}, **sections) as node,
-        httpx.Client(base_url=node.http) as client,
+        client_of(node) as client,
     ):
         client.headers["authorization"] = f"Bearer {good}"
         assert put(client, queue, receiver.url).json()["user"] == "good"

@@ -12,6 +12,7 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.server.http.callbacks.addresses import Rules
 from openmessaging.server.http.callbacks.transport import MAX_ANSWER, CallbackClient
 from tests.server.http.callbacks.receiver import Receiver
+from tests.waiting import PATIENCE
 
 
 def poster(resolve: Any, networks: tuple[str, ...] = (), timeout: float = 1.0) -> CallbackClient:
@@ -116,16 +117,17 @@ async def test_a_slow_name_a_slow_answer_and_an_endless_one() -> None:
 
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]
-    each = poster(resolve, ("127.0.0.0/8",), 0.4)
-    for url, code in (
-        (f"http://a:{port}/drip", 1410),
-        ("http://slow.example/", 1410),
-        (f"http://a:{port}/x", 1503),
+    hasty, each = poster(resolve, ("127.0.0.0/8",), 0.3), poster(resolve, ("127.0.0.0/8",), PATIENCE)
+    for client, url, code in (
+        (hasty, f"http://a:{port}/drip", 1410),
+        (hasty, "http://slow.example/", 1410),
+        (each, f"http://a:{port}/x", 1503),
     ):
         with pytest.raises(OMSRuntimeException) as caught:
-            await each.post(url, [], b"")
+            await client.post(url, [], b"")
         assert caught.value.code == code
     answer = await each.post(f"http://a:{port}/endless", [], b"")
     assert len(answer.body) == MAX_ANSWER
+    await hasty.close()
     await each.close()
     server.close()

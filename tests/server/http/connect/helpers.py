@@ -1,7 +1,6 @@
 """A worker in a thread, and pipelines for it."""
 
 import asyncio
-import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 
@@ -9,6 +8,7 @@ import openmessaging as oms
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.record import Record
 from openmessaging.connectors.worker import Worker
+from tests.waiting import until
 
 PIPELINES = "/v1/connect/pipelines"
 NUMBERS = {"source": {"type": f"{__name__}:numbers"}, "sink": {"type": "null"}}
@@ -50,10 +50,6 @@ def working(url):
             ended.result()
 
 
-def until(client, path, condition):
-    """Poll a path until its JSON meets a condition, and return that."""
-    deadline = time.monotonic() + 120
-    while not condition(found := client.get(path).raise_for_status().json()):
-        assert time.monotonic() < deadline, found
-        time.sleep(0.1)
-    return found
+def until_answer(client, path, condition):
+    """Wait until the JSON of a path meets a condition, and return that."""
+    return until(lambda: client.get(path).raise_for_status().json(), condition)

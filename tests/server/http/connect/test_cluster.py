@@ -3,13 +3,11 @@
 import socket
 import subprocess
 import sys
-from uuid import uuid4
-
-import httpx
 
 from openmessaging.server.http.connect import aliases, monitoring, pipelines
+from tests.server.http.clients import client_of
 from tests.server.http.connect.helpers import IDLE, PIPELINES
-from tests.servers import serving
+from tests.servers import memory, serving
 from tests.serving.security.helpers import add_user
 
 HTTP = {"listen": "127.0.0.1:0"}
@@ -20,8 +18,8 @@ def test_only_admins_change_pipelines_or_see_their_settings(tmp_path):
     grants = {"admin": "admin *", "viewer": "look *", "sender": "send default://orders"}
     tokens = {name: {"authorization": f"Bearer {add_user(users, name, grant)}"} for name, grant in grants.items()}
     with (
-        serving(f"oms:memory:{uuid4().hex}", http=HTTP, security={"users": str(users)}) as node,
-        httpx.Client(base_url=node.http, timeout=120) as client,
+        serving(memory(), http=HTTP, security={"users": str(users)}) as node,
+        client_of(node) as client,
     ):
         assert client.put(f"{PIPELINES}/one", json=IDLE, headers=tokens["admin"]).status_code == 201
         for route in (*pipelines.ROUTES, *monitoring.ROUTES, *aliases.ROUTES):
@@ -35,7 +33,7 @@ def test_only_admins_change_pipelines_or_see_their_settings(tmp_path):
 
 
 def test_pipelines_of_another_system(node, client):
-    with serving(f"oms:memory:{uuid4().hex}", http={**HTTP, "connect_url": node.url}) as front:
+    with serving(memory(), http={**HTTP, "connect_url": node.url}) as front:
         assert client.put(f"{front.http}{PIPELINES}/one", json=IDLE).status_code == 201
     assert client.get("/connectors").json() == ["one"]
 
@@ -44,7 +42,7 @@ def test_a_system_that_is_down(client):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         url = f"oms://127.0.0.1:{closed.getsockname()[1]}"
-        with serving(f"oms:memory:{uuid4().hex}", http={**HTTP, "connect_state": url}) as front:
+        with serving(memory(), http={**HTTP, "connect_state": url}) as front:
             statuses = [client.get(front.http + path).status_code for path in (PIPELINES, "/ready", "/v1/queues")]
     assert statuses == [503, 503, 200]
 

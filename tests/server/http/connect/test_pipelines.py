@@ -2,7 +2,7 @@
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.server.http.connect.helpers import IDLE, NUMBERS, PIPELINES, failing, until, working
+from tests.server.http.connect.helpers import IDLE, NUMBERS, PIPELINES, failing, until_answer, working
 
 ONE = f"{PIPELINES}/one"
 
@@ -34,23 +34,23 @@ def test_create_replace_delete(client):
 def test_offsets_are_read_set_and_reset(node, client):
     client.put(ONE, json=NUMBERS).raise_for_status()
     with working(node.url):
-        until(client, f"{ONE}/status", lambda status: written(status) == [10, 10])
+        until_answer(client, f"{ONE}/status", lambda status: written(status) == [10, 10])
         assert client.get(f"{ONE}/offsets").json()["source"] == {"n": 10}
         assert client.delete(f"{ONE}/offsets").status_code == 409
         assert client.put(f"{ONE}/pause").status_code == 202
-        until(client, f"{ONE}/status", lambda status: status["state"] == "PAUSED")
+        until_answer(client, f"{ONE}/status", lambda status: status["state"] == "PAUSED")
         before = client.get(f"{ONE}/offsets").json()
         assert client.delete(f"{ONE}/offsets").status_code == 204
         assert client.get(f"{ONE}/offsets").json()["source"] == {}
         assert client.patch(f"{ONE}/offsets", json={**before, "source": {"n": 7}}).status_code == 204
         assert client.put(f"{ONE}/resume").status_code == 202
-        until(client, f"{ONE}/status", lambda status: written(status) == [3, 3])
+        until_answer(client, f"{ONE}/status", lambda status: written(status) == [3, 3])
 
 
 def test_a_failed_task_shows_everywhere_but_its_secret_nowhere(node, client, tmp_path):
     client.put(ONE, json=failing(tmp_path / "password")).raise_for_status()
     with working(node.url):
-        until(client, f"{ONE}/status", lambda status: (status["state"], written(status)) == ("FAILED", [10, 0]))
+        until_answer(client, f"{ONE}/status", lambda status: (status["state"], written(status)) == ("FAILED", [10, 0]))
         for path in ("/v1/connect/ready", "/ready"):
             answer = client.get(path)
             assert (answer.status_code, answer.json()) == (503, {"ready": False})
@@ -68,5 +68,5 @@ def test_a_failed_task_shows_everywhere_but_its_secret_nowhere(node, client, tmp
         (tmp_path / "password").write_text("the-right-one")
         restarted = client.post(f"{ONE}/restart?onlyFailed=true")
         assert (restarted.status_code, restarted.json()) == (202, {"tasks": ["sink-0"]})
-        until(client, f"{ONE}/status", lambda status: written(status)[1] == 10)
+        until_answer(client, f"{ONE}/status", lambda status: written(status)[1] == 10)
         assert client.get("/ready").status_code == 200

@@ -1,8 +1,5 @@
 """OpenSchema's API beyond the conformance kit, and how it shares paths with Confluent's."""
 
-import uuid
-
-import httpx
 import pytest
 
 from openmessaging import blocking as oms
@@ -10,12 +7,13 @@ from openmessaging.model.errors import error
 from openmessaging.schemas import conformance, rules
 from openmessaging.schemas.log import QUEUE, ChangeLog
 from tests.schemas.samples import avro
-from tests.servers import serving
+from tests.server.http.clients import CLIENT, client_of
+from tests.servers import memory, serving
 
 
 @pytest.fixture
 def api(node):
-    with httpx.Client(base_url=node.http, headers={"content-type": conformance.MEDIA_TYPE}, timeout=60) as made:
+    with client_of(node, headers={"content-type": conformance.MEDIA_TYPE}) as made:
         yield made
 
 
@@ -70,11 +68,11 @@ def test_bad_requests(api, client):
 
 
 def test_a_storage_error():
-    with serving(f"oms:memory:{uuid.uuid4().hex}", http={"listen": "127.0.0.1:0"}) as node:
-        httpx.post(f"{node.http}/subjects/s/", json={}, timeout=60).raise_for_status()
+    with serving(memory(), http={"listen": "127.0.0.1:0"}) as node:
+        CLIENT.post(f"{node.http}/subjects/s/", json={}, timeout=60).raise_for_status()
         with oms.connect(node.url) as store:
             store.resource_manager().purge_queue(QUEUE)
-        assert httpx.get(f"{node.http}/subjects/s", timeout=60).json()["errorCode"] == 50001
+        assert CLIENT.get(f"{node.http}/subjects/s", timeout=60).json()["errorCode"] == 50001
 
 
 @pytest.mark.parametrize(("cause", "code"), [(1410, 50002), (1504, 50002), (1501, 50001)])

@@ -1,7 +1,6 @@
 """The registry of a server that has users."""
 
 import re
-import uuid
 from contextlib import suppress
 
 import httpx
@@ -14,7 +13,7 @@ from openmessaging.schemas import conformance, connect
 from openmessaging.schemas.log import QUEUE
 from openmessaging.server.http.schemas.routes import ROUTES
 from tests.schemas.samples import avro, wrapping
-from tests.servers import serving
+from tests.servers import memory, serving
 from tests.serving.security.helpers import add_user
 
 GRANTS = {
@@ -31,7 +30,7 @@ def server(tmp_path):
     users = tmp_path / "users.json"
     tokens = {name: add_user(users, name, grant) for name, grant in GRANTS.items()}
     sections = {"http": {"listen": "127.0.0.1:0"}, "security": {"users": str(users)}}
-    with serving(f"oms:memory:{uuid.uuid4().hex}", **sections) as node:
+    with serving(memory(), **sections) as node:
         yield node.http, tokens
 
 
@@ -96,7 +95,7 @@ async def test_wildcards_do_not_cover_the_queue_of_the_registry(tmp_path):
     users = tmp_path / "users.json"
     grants = ["* *", "browse,send,manage oms.system://*", "send,manage *", "* *://*"]
     keys = [{"ACCOUNT_KEY": add_user(users, f"user{at}", grant)} for at, grant in enumerate(grants)]
-    with serving(f"oms:memory:{uuid.uuid4().hex}", security={"users": str(users)}) as node:
+    with serving(memory(), security={"users": str(users)}) as node:
         for at, key in enumerate(keys[:2]):
             async with connect(node.url, key) as registry:
                 await registry.register(f"s{at}", avro("a"))
