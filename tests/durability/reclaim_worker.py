@@ -10,7 +10,6 @@ import os
 import sys
 import threading
 
-from openmessaging.broker.maintenance import maintenance
 from tests.broker.stores import Client, open_client
 
 BUSY, KEPT = "default://busy", "default://kept"
@@ -30,9 +29,10 @@ def consume(client: Client) -> None:
 
 def main() -> None:
     directory, name = sys.argv[1:]
-    maintenance.ROUND = 0.01
-    maintenance.SNAPSHOT_ENTRIES = 100
-    client = open_client(directory, background=True)
+    client = open_client(directory)
+    maintenance = client.store.maintenance
+    maintenance.round_interval, maintenance.snapshot_entries = 0.01, 100
+    maintenance.start()
     client.join(queue=KEPT)
     threading.Thread(target=consume, args=(client,), daemon=True).start()
     for number in range(1_000_000):

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import os
 import random
+import signal
 import sys
 import threading
 
@@ -71,6 +72,8 @@ def consume(access_point: blocking.AccessPoint, seed: int, *, drain: bool) -> No
 def main() -> None:
     directory, seed, senders, first = sys.argv[1], int(sys.argv[2]), int(sys.argv[3]), int(sys.argv[4])
     drain = len(sys.argv) > 5
+    if drain:
+        signal.alarm(120)  # ends a drain that waits for messages which are never delivered
     with blocking.connect(f"oms:embedded://{directory}", {"segment_bytes": 1 << 20}) as access_point:
         say(["O\n"])
         if not drain:
