@@ -20,7 +20,6 @@ from openmessaging.model.spi import (
     DriverDefaults,
     DriverFactory,
     FactoryDefaults,
-    Subscription,
     SubscriptionDefaults,
 )
 
@@ -34,10 +33,8 @@ def _members(protocol: type) -> frozenset[str]:
 
 CORE_AND_CAPABILITIES = _members(Driver)
 """The attributes and methods of `Driver`."""
-DRIVER_MEMBERS = CORE_AND_CAPABILITIES | _members(Mailboxes) | {"hand_over"}
+DRIVER_MEMBERS = CORE_AND_CAPABILITIES | _members(Mailboxes)
 """The names that a wrapper of a driver forwards. For any other it raises AttributeError."""
-SUBSCRIPTION_MEMBERS = _members(Subscription)
-"""The names that a wrapper of a subscription forwards."""
 
 
 class CompleteFactory(DriverFactory, FactoryDefaults):

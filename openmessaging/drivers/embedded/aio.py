@@ -57,7 +57,7 @@ class EmbeddedDriver(DriverDefaults):
         self._searching = threading.Lock()
         self.capabilities = blocking.capabilities
         self.max_body_bytes = blocking.max_body_bytes
-        self.deliver_direct = self.hand_over = blocking.deliver_direct
+        self.deliver_direct = blocking.deliver_direct
         self.mailboxes = blocking.mailboxes
         self.open_mailbox = blocking.open_mailbox
         self.close_mailbox = blocking.close_mailbox

@@ -67,7 +67,7 @@ class BlockingEmbeddedDriver(Admin, BackupAdmin, DriverDefaults):
         self.mailboxes = mailboxes = store.mailboxes
         self.close_mailbox = mailboxes.close
         self.post = mailboxes.post
-        self.deliver_direct = self.hand_over = store.direct_requests.give
+        self.deliver_direct = store.direct_requests.give
         self.pass_on = store.direct_requests.pass_on
         self.in_flight_tracker = store.in_flight_tracker
         self.signer = store.maintenance.signer

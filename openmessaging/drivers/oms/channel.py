@@ -23,7 +23,7 @@ from openmessaging.model.rpc import RequestSink, RpcMessage
 from openmessaging.model.spi import Done, OutgoingBatch, Placement
 from openmessaging.system.loops import call_all
 from openmessaging.wire import Kind, ReplyFrame, RequestFrame, Result, Stored
-from openmessaging.wire.bodies import NOT_LEADER, LeaseOf, send_pieces, small_send
+from openmessaging.wire.bodies import LeaseOf, send_pieces, small_send
 from openmessaging.wire.operations import OPERATIONS, operation
 
 logger = logging.getLogger("openmessaging.driver")
@@ -181,7 +181,7 @@ class Channel:
                 except (OSError, OMSRuntimeException) as cause:
                     logger.debug("not connected yet: %s", cause)
                     self._problem = cause
-                    if isinstance(cause, OMSRuntimeException) and cause.field == NOT_LEADER:
+                    if isinstance(cause, OMSRuntimeException) and cause.kind == ErrorKind.NOT_LEADER:
                         pause = FIRST_PAUSE  # the search has waited already, and an election may end at any time
                     self.within_outage_limit = self._loop.time() - since <= OUTAGE_LIMIT
                 else:

@@ -13,9 +13,8 @@ from openmessaging.drivers.oms.factory import hosts_of, tcp_dial, unreachable
 from openmessaging.drivers.oms.hosts import PROBE_PAUSE, Address
 from openmessaging.drivers.oms.link import plain_link, settle
 from openmessaging.model.access_point import resolve
-from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, error
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMSSecurityException, error
 from openmessaging.wire import Kind, Result
-from openmessaging.wire.bodies import NOT_LEADER
 from openmessaging.wire.cluster import ClusterStatus
 
 SLOW_NODE = 2.0
@@ -124,7 +123,7 @@ class ClusterAdmin:
             try:
                 return await self._call(await self._hosts.leader(), name, *arguments)
             except OMSRuntimeException as refusal:
-                if refusal.code != Code.SERVICE_NOT_AVAILABLE or refusal.field != NOT_LEADER or clock() > deadline:
+                if refusal.kind != ErrorKind.NOT_LEADER or clock() > deadline:
                     raise
             await asyncio.sleep(PROBE_PAUSE)
 

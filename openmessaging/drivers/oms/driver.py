@@ -39,7 +39,7 @@ MAILBOX_CACHE_MS = 250
 class OmsDriver(DriverDefaults):
     """A driver that talks to a server over a `Channel`."""
 
-    deliver_direct = hand_over = None
+    deliver_direct = None
 
     def __init__(self, channel: Channel) -> None:
         assert channel.link is not None

@@ -15,11 +15,10 @@ from openmessaging.drivers.oms.driver import OmsDriver
 from openmessaging.drivers.oms.hosts import SEARCH_TIMEOUT, Dial, Hosts
 from openmessaging.drivers.oms.link import Link, hello
 from openmessaging.model.access_point import AccessPoint, operation_timeout
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.model.spi import FactoryDefaults
 from openmessaging.transport.credentials import check_cleartext, key_of, tls_of, wants_tls
 from openmessaging.wire import Hello
-from openmessaging.wire.bodies import NOT_LEADER
 
 CONNECT_TIMEOUT = 5.0
 """Seconds for a connection to one host."""
@@ -77,7 +76,7 @@ async def connect(access_point: AccessPoint, attributes: dict[str, Any], dial: D
         try:
             await channel.open()
         except OMSRuntimeException as failure:  # an OMSTimeOutException is also an OSError, but keeps its code
-            if failure.field != NOT_LEADER or clock() > last_search:
+            if failure.kind != ErrorKind.NOT_LEADER or clock() > last_search:
                 raise
         except OSError as cause:
             raise unreachable(access_point, cause) from cause

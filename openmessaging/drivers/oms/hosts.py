@@ -66,12 +66,12 @@ class Hosts:
         """A new leader that was found while the connection to the old one was still open."""
 
     async def __call__(self, make: Callable[[], Link]) -> Link:
-        """Connect. Raises OSError or a server's error; 1503 with the field `leader` if a cluster has no leader."""
+        """Connect. Raises OSError or a server's error; 1503 of the kind `not_leader` if a cluster has no leader."""
         if self._cluster is None:
             try:
                 return await self._first_that_answers(make)
             except OMSRuntimeException as refusal:
-                if refusal.field != NOT_LEADER:
+                if refusal.kind != ErrorKind.NOT_LEADER:
                     raise
         leader, self._successor = self._successor, None
         leader = leader or await self.leader()
@@ -119,7 +119,6 @@ class Hosts:
                 1503,
                 f"the leader is at {leader[0]}:{leader[1]}, which is not in the URL",
                 next_step=step,
-                kind=ErrorKind.NOT_LEADER,
             )
         found = "; ".join(f"{host}:{port}: {failures.get((host, port), 'no answer')}" for host, port in self.addresses)
         step = "A majority of the nodes must run and reach each other; see `oms cluster status`"
@@ -133,7 +132,7 @@ class Hosts:
             except OMSSecurityException:
                 raise  # all hosts have the same users
             except (OSError, OMSRuntimeException) as cause:  # TimeoutError is an OSError
-                if isinstance(cause, OMSRuntimeException) and cause.field == NOT_LEADER:
+                if isinstance(cause, OMSRuntimeException) and cause.kind == ErrorKind.NOT_LEADER:
                     raise
                 failure = cause
                 self.listed.append(self.listed.pop(0))

@@ -24,19 +24,19 @@ def test_delay_filter_and_expiry_over_redis(redis_server: Server, queue: str) ->
         assert access_point.emulated == {"delay", "filter", "expiry"}
         with access_point.create_producer() as producer:
             begin = time.time()
-            for body, headers in ((b"late", {"delay": 2.0}), (b"old", {"ttl": 0.001}), (b"now", {}), (b"other", {})):
+            for body, headers in ((b"late", {"delay": 4.0}), (b"old", {"ttl": 0.001}), (b"now", {}), (b"other", {})):
                 colour = "blue" if body == b"other" else "red"
                 producer.send(producer.create_message(queue, body, properties={"colour": colour}, **headers))
             time.sleep(0.01)
         with access_point.create_pull_consumer(
-            queue, group="g", filter="colour = 'red'", invisible_time=0.3
+            queue, group="g", filter="colour = 'red'", invisible_time=2.0
         ) as consumer:
             for expected in (b"now", b"late"):
                 message = consumer.receive(timeout=30)
                 assert message is not None
                 assert (message.data, message.delivery_count) == (expected, 1)
                 message.ack()
-            assert time.time() - begin >= 2.0
+            assert time.time() - begin >= 4.0
             assert consumer.receive(timeout=0.5) is None
             consumer.flush()
         group = access_point.resource_manager().describe_group(queue, "g")
@@ -49,14 +49,14 @@ def test_another_consumer_gets_what_was_held_when_its_holder_is_gone(redis_serve
         blocking.connect(redis_server.url, emulate=["delay"]) as access_point,
         access_point.create_producer() as producer,
     ):
-        producer.send(producer.create_message(queue, b"held", delay=1.0))
+        producer.send(producer.create_message(queue, b"held", delay=4.0))
         holder = blocking.connect(redis_server.url, emulate=["delay"])
-        held = holder.create_pull_consumer(queue, group="g", invisible_time=1.0)
+        held = holder.create_pull_consumer(queue, group="g", invisible_time=2.0)
         held.startup()
         assert held.receive(timeout=0.3) is None
         held.shutdown()
         holder.close()
-        with access_point.create_pull_consumer(queue, group="g", invisible_time=1.0) as consumer:
+        with access_point.create_pull_consumer(queue, group="g", invisible_time=2.0) as consumer:
             message = consumer.receive(timeout=30)
             assert message is not None
             assert message.data == b"held"

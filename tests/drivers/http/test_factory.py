@@ -123,7 +123,7 @@ class Tunnelling:
         await asyncio.gather(one_way(reader, inner), one_way(inner_reader, writer))
 
 
-@pytest.mark.parametrize("websockets", [True, False])
+@pytest.mark.parametrize("websockets", [pytest.param(True, marks=pytest.mark.slow), False])
 def test_tls_through_a_proxy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, websockets: bool) -> None:
     authority = trustme.CA()
     server_side = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

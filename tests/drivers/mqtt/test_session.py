@@ -19,6 +19,7 @@ from openmessaging.model.spi import OutgoingBatch
 from openmessaging.testing.servers import Server, mosquitto
 from openmessaging.testing.servers.mosquitto import Mosquitto
 from openmessaging.testing.servers.server import free_port, listens
+from tests.drivers.clock import hurried
 from tests.drivers.workload import Workload
 from tests.waiting import until_async
 
@@ -168,7 +169,7 @@ def test_more_sends_than_mqtt_can_number_wait_for_their_turn(queue: str, monkeyp
 
     async def work(server: Server) -> None:
         async with (
-            oms.connect(server.url, {"OPERATION_TIMEOUT": 3000}) as access_point,
+            oms.connect(server.url) as access_point,
             access_point.create_pull_consumer(queue, group="g"),
         ):
             driver = await access_point.get_driver()
@@ -176,7 +177,7 @@ def test_more_sends_than_mqtt_can_number_wait_for_their_turn(queue: str, monkeyp
             server.pause()
             for code in ("1410", "1502"):  # what has no answer keeps its number
                 with pytest.raises(OMSRuntimeException, match=code):
-                    await driver.send([many])
+                    await hurried(driver.send([many]))
             server.resume()
 
     with Mosquitto() as server:
@@ -187,14 +188,14 @@ def test_more_sends_than_mqtt_can_number_wait_for_their_turn(queue: str, monkeyp
 def test_a_send_that_nobody_answers_may_have_been_done(queue: str) -> None:
     async def work(server: Server) -> None:
         async with (
-            oms.connect(server.url, {"OPERATION_TIMEOUT": 3000}) as access_point,
+            oms.connect(server.url) as access_point,
             access_point.create_producer() as producer,
             access_point.create_pull_consumer(queue, group="g"),
         ):
             await producer.send(producer.create_message(queue, b"1"))
             server.pause()
             with pytest.raises(OMSRuntimeException, match="1410"):
-                await producer.send(producer.create_message(queue, b"2"))
+                await hurried(producer.send(producer.create_message(queue, b"2")))
             server.resume()
 
     with Mosquitto() as server:

@@ -1,6 +1,5 @@
 """Receiving and settling on a real MQTT broker."""
 
-import asyncio
 import time
 
 import pytest
@@ -90,8 +89,9 @@ def test_a_named_consumer_that_died_finds_its_messages_again(server: Server, que
             assert lost is not None
             await done.ack()
             await consumer.flush()
-            await asyncio.sleep(0.1)  # the broker has it: nothing says when
-            consumer._buffer._subscriptions[f"default://{queue}"]._source._session._keeper.cancel()
+            session = consumer._buffer._subscriptions[f"default://{queue}"]._source._session
+            await session.subscribe(session._filter)  # its answer shows that the broker has read the acknowledgement
+            session._keeper.cancel()
             proxy.cut()  # and nobody connects again, as if its process had died
             await producer.send(producer.create_message(queue, b"4"))
             successor = oms.connect(server.url, name)
