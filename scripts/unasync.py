@@ -43,7 +43,7 @@ RULES = (
     (r"\b__anext__\b", "__next__"),
     (r"\bAsyncIterator\b", "Iterator"),
     (r"\bStopAsyncIteration\b", "StopIteration"),
-    (r"\bopenmessaging\.runtime\.aio\b", "openmessaging.runtime.threads"),
+    (r"\b(openmessaging|tests)\.runtime\.aio\b", r"\1.runtime.threads"),
     (r"\bfrom openmessaging import connect\b", "from openmessaging.blocking import connect"),
 )
 FIXES = "I,F401,RUF100,SIM117,UP028,C416,D101,D102"  # the last two have no fix, but RUF100 must see them in use

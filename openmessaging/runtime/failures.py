@@ -10,11 +10,10 @@ from openmessaging.model.conversion import (
     as_given,
 )
 from openmessaging.model.dead_letter import REASON_CHARACTERS
+from openmessaging.runtime.intervals import INTERVALS
 
 SHOWN = 10
-"""Failures of one kind that are logged one by one in each `INTERVAL`."""
-INTERVAL = 10.0
-"""Seconds between summaries of suppressed failures."""
+"""Failures of one kind that are logged one by one in each interval."""
 _MAX_KINDS = 100
 """Maximum kinds counted separately."""
 
@@ -50,9 +49,10 @@ def is_interrupt(raised: BaseException) -> bool:
 
 
 class LogLimiter:
-    """A log rate limiter: passes the first `SHOWN` lines of each kind per `INTERVAL` and counts the rest."""
+    """A log rate limiter: passes the first `SHOWN` lines of each kind per `interval` and counts the rest."""
 
-    def __init__(self) -> None:
+    def __init__(self, interval: float = INTERVALS.log_summary) -> None:
+        self.interval = interval
         self._kinds: dict[Hashable, _Kind] = {}
 
     def passes(self, kind: Hashable, now: float) -> bool:
@@ -70,7 +70,7 @@ class LogLimiter:
 
     def suppressed(self, now: float) -> list[tuple[Any, int]]:
         """Return and reset the suppressed counts of finished intervals. The kind None collects any overflow."""
-        over = [(kind, found) for kind, found in list(self._kinds.items()) if now - found.since >= INTERVAL]
+        over = [(kind, found) for kind, found in list(self._kinds.items()) if now - found.since >= self.interval]
         for kind, _ in over:
             self._kinds.pop(kind, None)
         return [(kind, found.suppressed) for kind, found in over if found.suppressed]

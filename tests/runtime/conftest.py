@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.firewall import without_websockets
+from openmessaging.chaos.proxy import Proxy
+from openmessaging.drivers.embedded.threads import BlockingSubscription
+from tests.runtime.frozen_store import FrozenStore
 from tests.runtime.stalling import Still, still_driver, still_server
 from tests.servers import serving
 
@@ -30,8 +32,9 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
             if request.param == "http":
                 yield f"oms:{server.http}/test"
             else:
-                with without_websockets(server.node.http.port) as port:
-                    yield f"oms:http://127.0.0.1:{port}/test"
+                with Proxy("127.0.0.1", server.node.http.port, websockets=False) as firewall:
+                    yield f"oms:http://127.0.0.1:{firewall.port}/test"
+                    assert firewall.websockets_refused
 
 
 @pytest.fixture
@@ -41,13 +44,28 @@ def memory() -> str:
 
 
 @pytest.fixture
+def frozen(monkeypatch: pytest.MonkeyPatch) -> Iterator[FrozenStore]:
+    """A store of this test alone, whose clock stands still."""
+    store, extend = FrozenStore(), BlockingSubscription.extend
+
+    def noted(subscription: BlockingSubscription, lease_id: int, seconds: float) -> int:
+        deadline = extend(subscription, lease_id, seconds)
+        store.renewals.append(lease_id)
+        return deadline
+
+    monkeypatch.setattr(BlockingSubscription, "extend", noted)
+    yield store
+    store.close()
+
+
+@pytest.fixture
 def served(memory: str) -> Iterator[str]:
     """A store of this test alone, behind a server."""
     with serving(memory) as server:
         yield server.url
 
 
-@pytest.fixture(params=["driver", "oms", _SLOW[0]])
+@pytest.fixture(params=["driver", pytest.param("oms", marks=pytest.mark.slow), _SLOW[0]])
 def still(request: pytest.FixtureRequest) -> Iterator[Still]:
     """A system that can be made to stall."""
     with still_driver() if request.param == "driver" else still_server(request.param == "http") as system:

@@ -44,11 +44,15 @@ def still_server(http: bool) -> Iterator[Still]:
 def still_driver() -> Iterator[Still]:
     """A driver whose calls do not end any more."""
     driver.stopped = False
-    yield Still("oms:still://nowhere/test", driver.stop, DRIVER_IMPL=f"{__name__}:driver")
+    try:
+        yield Still("oms:still://nowhere/test", driver.stop, DRIVER_IMPL=f"{__name__}:driver")
+    finally:
+        while driver.opened:  # a stalled `close` never got there
+            asyncio.run(driver.opened.pop().close())
 
 
-class _Standing:
-    """Somebody whose coroutine functions end only while the system goes."""
+class _Stalling:
+    """A proxy whose coroutine functions never end once the system is stopped."""
 
     def __init__(self, inner: Any) -> None:
         self._inner = inner
@@ -62,13 +66,14 @@ class _Standing:
             if driver.stopped:
                 await asyncio.get_running_loop().create_future()
             result = await found(*arguments)
-            return _Standing(result) if name == "subscribe" else result
+            return _Stalling(result) if name == "subscribe" else result
 
         return call
 
 
-class _StandingDriver(_Standing):
-    hand_over = None
+class _StallingDriver(_Stalling):
+    in_process = False
+    deliver_direct = None
 
     def submit(self, batch: Any, done: Any) -> None:
         if not driver.stopped:
@@ -79,7 +84,9 @@ class _StandingDriver(_Standing):
 
 
 class _Factory:
-    stopped = False
+    def __init__(self) -> None:
+        self.stopped = False
+        self.opened: list[Driver] = []
 
     def stop(self) -> None:
         self.stopped = True
@@ -87,7 +94,8 @@ class _Factory:
     async def open(self, _: AccessPoint, __: dict[str, Any]) -> Driver:
         if self.stopped:
             await asyncio.get_running_loop().create_future()
-        return _StandingDriver(await embedded.open(parse(f"oms:memory:{uuid.uuid4().hex}"), {}))  # type: ignore[return-value]
+        self.opened.append(await embedded.open(parse(f"oms:memory:{uuid.uuid4().hex}"), {}))
+        return _StallingDriver(self.opened[-1])  # type: ignore[return-value]
 
 
 driver = _Factory()

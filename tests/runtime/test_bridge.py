@@ -12,6 +12,7 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Driver
 from openmessaging.runtime import bridge
 from openmessaging.runtime.threads import driver as driver_module
+from tests.waiting import PATIENCE
 
 
 class OnlyAsyncio:
@@ -32,17 +33,17 @@ def test_everything_works_over_the_bridge(memory: str) -> None:
         with access_point.create_producer() as producer:
             assert producer.send(producer.create_message("orders", b"0")).offset == 0
             assert producer.send([producer.create_message("orders", b"1", message_key="k")])[0].offset == 1
-            assert producer.send_async(producer.create_message("orders", b"2")).get(5).offset == 2
+            assert producer.send_async(producer.create_message("orders", b"2")).get(PATIENCE).offset == 2
         with access_point.create_pull_consumer("orders", group="g") as consumer:
             messages = []
             while len(messages) < 3:
-                messages += consumer.batch_receive(timeout=5)
+                messages += consumer.batch_receive(timeout=PATIENCE)
             messages[0].ack()
             messages[1].extend(5)
             messages[1].nack(delay=0.0)
             consumer.ack(messages[2])
             consumer.flush()
-            again = consumer.receive(timeout=5)
+            again = consumer.receive(timeout=PATIENCE)
             assert (again.offset, again.delivery_count) == (1, 2)
             with pytest.raises(OMSRuntimeException) as caught:
                 messages[1].ack()
@@ -57,7 +58,7 @@ def test_a_transaction_over_the_bridge(memory: str) -> None:
         producer.send(producer.create_message("orders", b"0"))
         with access_point.create_pull_consumer("orders", group="g") as consumer:
             with producer.transaction() as tx:
-                tx.ack(consumer.receive(timeout=5))
+                tx.ack(consumer.receive(timeout=PATIENCE))
                 tx.send(producer.create_message("invoices", b"1"))
             assert tx.results[0].offset == 0
             assert access_point.resource_manager().describe_group("orders", "g").lag == 0
@@ -74,7 +75,7 @@ def test_many_threads_share_one_loop(memory: str) -> None:
         for thread in threads:
             thread.start()
         for thread in threads:
-            thread.join(20)
+            thread.join(PATIENCE)
         assert sorted(offsets) == list(range(100))
         assert bridge.bridge_loop() is bridge.bridge_loop()
 

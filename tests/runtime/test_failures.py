@@ -1,6 +1,7 @@
 """Formatting and rate limiting of failures."""
 
-from openmessaging.runtime.failures import INTERVAL, SHOWN, LogLimiter, storable, text_of
+from openmessaging.runtime.failures import SHOWN, LogLimiter, storable, text_of
+from openmessaging.runtime.intervals import INTERVALS
 
 
 def test_every_exception_has_a_text() -> None:
@@ -22,15 +23,15 @@ def test_a_reason_can_be_stored_everywhere() -> None:
 def test_a_flood_is_counted_once_its_interval_is_over() -> None:
     flood = LogLimiter()
     assert [flood.passes("a", 0.0) for _ in range(SHOWN + 5)] == [True] * SHOWN + [False] * 5
-    assert flood.passes("b", INTERVAL / 2)
-    assert flood.suppressed(INTERVAL / 2) == []
-    assert flood.suppressed(INTERVAL) == [("a", 5)]
-    assert flood.suppressed(INTERVAL) == []
-    assert flood.passes("a", INTERVAL)
+    assert flood.passes("b", INTERVALS.log_summary / 2)
+    assert flood.suppressed(INTERVALS.log_summary / 2) == []
+    assert flood.suppressed(INTERVALS.log_summary) == [("a", 5)]
+    assert flood.suppressed(INTERVALS.log_summary) == []
+    assert flood.passes("a", INTERVALS.log_summary)
 
 
 def test_endless_kinds_are_one_in_the_end() -> None:
     flood = LogLimiter()
     shown = sum(flood.passes(number, 0.0) for number in range(1_000))
     assert shown == 100 + SHOWN
-    assert flood.suppressed(INTERVAL) == [(None, 900 - SHOWN)]
+    assert flood.suppressed(INTERVALS.log_summary) == [(None, 900 - SHOWN)]

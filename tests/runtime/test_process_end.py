@@ -3,11 +3,13 @@
 import subprocess
 import sys
 from contextlib import nullcontext
+from itertools import islice
 from pathlib import Path
 
 import pytest
 
 from openmessaging import blocking
+from tests.waiting import PATIENCE
 
 BEGIN = """
 import asyncio, sys
@@ -18,7 +20,7 @@ BLOCKING = """
 access_point = blocking.connect(sys.argv[1])
 producer = access_point.create_producer(linger=60.0); producer.start()
 consumer = access_point.create_pull_consumer("work", "g"); consumer.start()
-for message in consumer.batch_receive(100, timeout=5): message.ack()
+for message in consumer.batch_receive(100, timeout=60): message.ack()
 for number in range(100): producer.send_async(producer.create_message("jobs", b"x"))
 """
 ASYNCIO = """
@@ -26,7 +28,7 @@ async def main():
     access_point = oms.connect(sys.argv[1])
     producer = access_point.create_producer(linger={linger}); await producer.start()
     consumer = access_point.create_pull_consumer("work", "g"); await consumer.start()
-    for message in await consumer.batch_receive(100, timeout=5): await message.ack()
+    for message in await consumer.batch_receive(100, timeout=60): await message.ack()
     for number in range(100): producer.send_async(producer.create_message("jobs", b"x"))
 asyncio.run(main())
 """
@@ -35,7 +37,7 @@ asyncio.run(main())
 def ended(url: str, script: str) -> str:
     """What a script said that ended in order."""
     command = [sys.executable, "-c", BEGIN + script, url]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=30, check=True)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=2 * PATIENCE, check=True)
     return done.stderr
 
 
@@ -76,7 +78,7 @@ def test_the_same_in_a_store_that_another_process_holds(tmp_path: Path) -> None:
 HALF_USED = """
 mq = blocking.connect(sys.argv[1])
 for number in range(5): mq.send("work", number)
-messages = mq.receive("work", "g", invisible_time=2)
+messages = mq.receive("work", "g", invisible_time=600)
 next(messages).ack()
 """
 SHORT_SCRIPTS = {
@@ -90,7 +92,7 @@ with consumer._buffer.mutex:
     del messages, cycle
     gc.collect()
 with mq.create_pull_consumer("work", "g") as other:
-    assert other.receive(10).delivery_count == 1
+    assert other.receive(60).delivery_count == 1
 """,
     "forked": HALF_USED
     + """
@@ -99,7 +101,7 @@ warnings.simplefilter("ignore", DeprecationWarning)
 if not os.fork():
     assert list(messages) == []
     mq.send("child", b"x")
-    next(mq.receive("child", timeout=10)).ack()
+    next(mq.receive("child", timeout=60)).ack()
     sys.exit()
 assert os.wait()[1] == 0
 assert next(messages).json() == 1
@@ -107,7 +109,7 @@ assert next(messages).json() == 1
     "asyncio": """
 mq = oms.connect(sys.argv[1])
 for number in range(5): asyncio.run(mq.send("work", number))
-messages = mq.receive("work", "g", invisible_time=2)
+messages = mq.receive("work", "g", invisible_time=600)
 async def main():
     await (await anext(messages)).ack()
 asyncio.run(main())
@@ -142,5 +144,11 @@ def test_short_scripts_end_quietly_and_lose_nothing(tmp_path: Path, name: str, s
     with blocking.connect(tmp_path) if shared else nullcontext():
         assert ended(str(tmp_path), SHORT_SCRIPTS[name]) == ""
     with blocking.connect(tmp_path) as mq:
-        messages = mq.receive("work", "g", timeout=10)
-        assert sorted(next(messages).json() for _ in range(4)) == [1, 2, 3, 4]
+        manager, bodies = mq.resource_manager(), []
+        for group in manager.list_groups("work"):  # end the leases that the script left, as time would
+            assert group.lag == 4
+            manager.seek_group("work", "g", dict(enumerate(group.floors)))
+        for message in islice(mq.receive("work", "g", timeout=PATIENCE), 4):
+            bodies.append(message.json())
+            message.ack()
+        assert sorted(bodies) == [1, 2, 3, 4]

@@ -12,35 +12,35 @@ from openmessaging.runtime.requirements import require, requirements_of
 from tests.drivers.emulation.reduced_driver import ATTRIBUTES
 
 
-def test_what_is_there_may_be_required() -> None:
-    with blocking.connect("oms:memory:", requires={"delay", "filter"}) as access_point:
+def test_what_is_there_may_be_required(memory: str) -> None:
+    with blocking.connect(memory, requires={"delay", "filter"}) as access_point:
         assert access_point.capabilities >= {"delay", "filter"}
 
 
 @pytest.mark.parametrize("emulate", [(), ("filter",)])
-def test_what_lacks_is_named_at_once_with_what_would_do(emulate: tuple[str, ...]) -> None:
-    access_point = blocking.connect("oms:memory:", ATTRIBUTES, requires={"lease", "delay"}, emulate=emulate)
+def test_what_lacks_is_named_at_once_with_what_would_do(memory: str, emulate: tuple[str, ...]) -> None:
+    access_point = blocking.connect(memory, ATTRIBUTES, requires={"lease", "delay"}, emulate=emulate)
     with pytest.raises(OMSUnsupportException) as caught:
         access_point.startup()
     assert caught.value.field == "requires"
     assert "delay: required" in caught.value.reason
     assert "emulate=['delay']" in caught.value.next_step
     with pytest.raises(OMSUnsupportException):
-        asyncio.run(oms.connect("oms:memory:", ATTRIBUTES, requires={"delay"}, emulate=emulate).startup())
+        asyncio.run(oms.connect(memory, ATTRIBUTES, requires={"delay"}, emulate=emulate).startup())
 
 
-def test_an_emulation_is_enough() -> None:
-    with blocking.connect("oms:memory:", ATTRIBUTES, requires={"delay"}, emulate={"delay"}) as access_point:
+def test_an_emulation_is_enough(memory: str) -> None:
+    with blocking.connect(memory, ATTRIBUTES, requires={"delay"}, emulate={"delay"}) as access_point:
         assert access_point.emulated == {"delay"}
 
 
-def test_a_driver_that_is_called_straight_is_asked_too() -> None:
+def test_a_driver_that_is_called_straight_is_asked_too(memory: str) -> None:
     attributes = {"DRIVER_IMPL": "tests.drivers.emulation.reduced_driver:straight"}
     with pytest.raises(OMSUnsupportException, match="delay: required"):
-        blocking.connect("oms:memory:", attributes, requires={"delay"}).startup()
-    with blocking.connect("oms:memory:", attributes) as access_point:
+        blocking.connect(memory, attributes, requires={"delay"}).startup()
+    with blocking.connect(memory, attributes) as access_point:
         assert "delay" not in access_point.capabilities
-    with blocking.connect("oms:memory:", attributes, emulate={"delay"}) as access_point:
+    with blocking.connect(memory, attributes, emulate={"delay"}) as access_point:
         assert access_point.emulated == {"delay"}
 
 

@@ -49,7 +49,7 @@ def test_a_request_is_read_as_it_was_written():
     assert request.extension_header.correlation_id == "id"
     assert request.extension_header.trace_id == "t"
     assert request.time_left == 0.0
-    assert dict(message.properties) == {"a": 1}, "the sender's message is his own"
+    assert dict(message.properties) == {"a": 1}, "the sender's message is unchanged"
     plain = opened(Record(b"y"))
     assert (plain.call_id, plain.reply_to, plain.idempotent, plain.window) == ("", None, False, 0)
     assert plain.time_left == float("inf")

@@ -29,6 +29,7 @@ from openmessaging.model.timing import Seconds, seconds, wait_seconds
 from openmessaging.model.transaction import TransactionCheck
 from openmessaging.runtime.arguments import count_of, queue_of
 from openmessaging.runtime.drivers import Options
+from openmessaging.runtime.intervals import INTERVALS
 from openmessaging.runtime.membership import Membership
 from openmessaging.runtime.requirements import Requirements, requirements_of
 from openmessaging.runtime.result import SendResult
@@ -95,6 +96,8 @@ class AccessPoint(Entered):
 
     `send` and `receive` are enough for most programs; producers and consumers offer more.
     """
+
+    intervals = INTERVALS
 
     def __init__(
         self, url: str | PathLike, attributes: Mapping[str, Any] | None, namespace: str, requirements: Requirements
@@ -355,6 +358,7 @@ class AccessPoint(Entered):
             auto_ack=ack == "after success",
             max_processing=seconds(max_processing, "max_processing"),
             grace=wait_seconds(grace, "grace"),
+            intervals=self.intervals,
         )
 
     @converting

@@ -6,6 +6,7 @@ from openmessaging import connect
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.state import ServiceState
+from tests.waiting import PATIENCE
 
 
 async def test_it_opens_on_first_use_and_closes_what_it_made(url: str) -> None:
@@ -43,7 +44,7 @@ async def test_what_was_sent_is_there_after_reopening(tmp_path) -> None:
         message = producer.create_message("orders", b"kept", message_key="k", properties={"a": 1.5})
         sent = await producer.send(message)
     async with connect(url) as access_point, access_point.create_pull_consumer("orders") as consumer:
-        received = await consumer.receive(timeout=5)
+        received = await consumer.receive(timeout=PATIENCE)
         assert (received.message_id, received.data, received.properties) == (sent.message_id, b"kept", {"a": 1.5})
 
 
@@ -52,7 +53,7 @@ async def test_two_access_points_of_one_store_see_each_other(url: str) -> None:
         async with one.create_producer() as producer:
             await producer.send(producer.create_message("orders", b"x"))
         async with other.create_pull_consumer("orders") as consumer:
-            assert (await consumer.receive(timeout=5)).data == b"x"
+            assert (await consumer.receive(timeout=PATIENCE)).data == b"x"
 
 
 @pytest.mark.parametrize(

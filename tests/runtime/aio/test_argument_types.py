@@ -10,13 +10,14 @@ from functools import partial
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.model.settings import Backoff
 from openmessaging.model.transaction import TransactionCheck
 from openmessaging.routing import Deduplicate, Sample
 from openmessaging.runtime.aio.primitives import Event, call
 from tests.model.odd_values import Text, member, numpy_scalar
+from tests.runtime.aio.quick import connect
+from tests.waiting import PATIENCE
 
 MINUTE = timedelta(minutes=1)
 
@@ -82,7 +83,7 @@ async def test_a_limit_is_any_number(memory: str, limit) -> None:
     ):
         await push.bind_queue("q", lambda *_: came.set(), batch=1)
         await producer.send("q", b"x")
-        assert await came.wait_within(60)
+        assert await came.wait_within(PATIENCE)
         assert len(await pull.batch_receive(limit, 60)) == len(await pull.receive_from("q", 0, 0, max_messages=limit))
         assert (await producer.request(producer.create_message("ask", b""), 60, idempotent=1)).body == b"a"
 
@@ -107,7 +108,7 @@ async def test_any_reason_is_stored_as_text(url: str) -> None:
         for reason in reasons:
             for by_receipt in (False, True):
                 await mq.send("q", b"")
-                message = await consumer.receive(60)
+                message = await consumer.receive(PATIENCE)
                 await consumer.reject(message.receipt if by_receipt else message, reason)
         await consumer.flush()
         stored = [each.properties["dead-letter.reason"] for each in await mq.resource_manager().dead_letters("q", "g")]

@@ -6,9 +6,10 @@ import random
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.spi import Delivery
 from openmessaging.runtime.aio.primitives import Fetcher
+from tests.runtime.aio.quick import connect
+from tests.waiting import PATIENCE
 
 
 async def fill(access_point, queue: str, count: int) -> None:
@@ -16,7 +17,7 @@ async def fill(access_point, queue: str, count: int) -> None:
         await producer.send([producer.create_message(queue, b"%d" % number) for number in range(count)])
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 6))])
 async def test_receivers_cancelled_at_random_moments(url: str, seed: int) -> None:
     chance = random.Random(seed)
     total = 200
@@ -68,7 +69,9 @@ async def test_senders_cancelled_at_random_moments(memory: str, seed: int) -> No
                 await asyncio.sleep(0)
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        assert (await asyncio.wait_for(producer.send(producer.create_message("orders", b"last")), 5)).offset >= 120
+        assert (
+            await asyncio.wait_for(producer.send(producer.create_message("orders", b"last")), PATIENCE)
+        ).offset >= 120
         async with access_point.create_pull_consumer("orders") as consumer:
             stored = [message.message_id for message in await consumer.batch_receive(10_000)]
             while more := await consumer.batch_receive(10_000, timeout=0):
@@ -119,24 +122,27 @@ async def test_an_interrupted_fetch_goes_on_in_a_task_that_has_survived_a_cancel
     task = asyncio.ensure_future(work())
     await asyncio.sleep(0)
     task.cancel()
-    await asyncio.wait_for(waits.wait(), 5)
+    await asyncio.wait_for(waits.wait(), PATIENCE)
     fetching.interrupt()
     fetching.interrupt()
-    assert await asyncio.wait_for(task, 5) == 1
+    assert await asyncio.wait_for(task, PATIENCE) == 1
 
 
 async def test_a_cancelled_consumer_block_gives_everything_back(memory: str) -> None:
     async with connect(memory) as access_point:
         await fill(access_point, "orders", 10)
 
+        acknowledged = asyncio.Event()
+
         async def work() -> None:
             async with access_point.create_pull_consumer("orders", group="g") as consumer:
                 async for message in consumer:
                     await message.ack()
+                    acknowledged.set()
                     await asyncio.sleep(60)
 
         task = asyncio.ensure_future(work())
-        await asyncio.sleep(0.05)
+        await acknowledged.wait()
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task

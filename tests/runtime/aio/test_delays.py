@@ -6,24 +6,26 @@ from typing import Any
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
+from tests.runtime.aio.quick import connect
+from tests.waiting import PATIENCE
 
 
 async def test_delayed_messages_come_in_the_order_of_their_times(url: str) -> None:
     async with connect(url) as access_point, access_point.create_producer() as producer:
         create = producer.create_message
         began = time.time()
+        single = await producer.send(create("q", b"single", delay_time=50))
         late = create("q", b"late", deliver_at=datetime.now(UTC) + timedelta(seconds=0.6))
         results = await producer.send([late, create("q", b"soon", delay=0.06, message_key="k"), create("q", b"now")])
-        single = await producer.send(create("q", b"single", delay_time=90))
         async with access_point.create_pull_consumer("q", group="g") as consumer:
             found: dict[bytes, tuple[float, Any]] = {}
             for _ in range(4):
-                message = await consumer.receive(timeout=5)
+                message = await consumer.receive(timeout=PATIENCE)
                 found[message.data] = time.time() - began, message.message_id
                 await message.ack()
-        assert list(found) == [b"now", b"soon", b"single", b"late"]
+        assert list(found)[2:] == [b"soon", b"late"]  # "single" may be due before "now" is sent
+        assert found[b"single"][0] >= 0.049
         assert found[b"soon"][0] >= 0.06
         assert found[b"late"][0] >= 0.599
         ids = [found[body][1] for body in (b"late", b"soon", b"now", b"single")]
@@ -41,7 +43,7 @@ async def test_cancelled_in_time_and_too_late(url: str) -> None:
         assert not await producer.cancel("q", first.message_id)
         assert await producer.reschedule("q", second.message_id, delay=0)
         async with access_point.create_pull_consumer("q", group="g") as consumer:
-            message = await consumer.receive(timeout=5)
+            message = await consumer.receive(timeout=PATIENCE)
             assert (message.data, message.message_id) == (b"y", second.message_id)
         assert not await producer.reschedule("q", second.message_id, deliver_at=time.time() + 5)
         assert await manager.list_delayed("q") == []

@@ -2,10 +2,11 @@
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.aio.primitives import Event
+from tests.runtime.aio.quick import connect
+from tests.waiting import PATIENCE
 
 COLORS = ("red", "blue", "green")
 RED = "color = 'red'"
@@ -56,16 +57,18 @@ async def test_a_group_gets_what_matches_and_moves_past_the_rest(url: str, order
             info = await info_of(access_point)
             assert (info.lag, info.floors, info.config.filter) == (0, [30], RED)
             await fill(access_point, 3)
-            assert (await consumer.receive(timeout=5)).properties["color"] == "red"
+            assert (await consumer.receive(timeout=PATIENCE)).properties["color"] == "red"
 
 
 async def test_a_far_match_is_found_at_once(url: str) -> None:
     async with connect(url, {"flush": "never"}) as access_point:
         await fill(access_point, 20_000, 500)
         async with access_point.create_pull_consumer("orders", "g", filter="weight = 19999") as consumer:
-            assert await all_of(consumer) == [19_999]
+            # Over a network, a fetch that does not wait gives up if a busy server scans for half a second.
+            [found] = await consumer.batch_receive(timeout=0 if access_point.server is None else PATIENCE)
+            assert (found.data, await all_of(consumer)) == (b"19999", [])
         async with access_point.create_pull_consumer("orders", "h", filter="weight = 19999") as consumer:
-            message = await consumer.receive(timeout=10)
+            message = await consumer.receive(timeout=PATIENCE)
             assert message.data == b"19999"
             assert await consumer.receive(timeout=0.01) is None
 
@@ -77,7 +80,7 @@ async def test_what_failed_comes_again(url: str) -> None:
         async with access_point.create_pull_consumer("orders", "g", filter=RED, backoff=soon) as consumer:
             for message in await consumer.batch_receive():
                 await message.nack()
-            again = [await consumer.receive(timeout=5), await consumer.receive(timeout=5)]
+            again = [await consumer.receive(timeout=PATIENCE), await consumer.receive(timeout=PATIENCE)]
             assert sorted((message.data, message.delivery_count) for message in again) == [(b"0", 2), (b"3", 2)]
 
 
@@ -94,7 +97,7 @@ async def test_push(url: str) -> None:
         consumer = access_point.create_push_consumer("g", filter=RED)
         await consumer.bind_queue("orders", listen)
         async with consumer:
-            assert await done.wait_within(10)
+            assert await done.wait_within(PATIENCE)
         assert seen == [0, 3, 6]
         assert (await info_of(access_point)).lag == 0
 

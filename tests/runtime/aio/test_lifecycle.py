@@ -8,6 +8,7 @@ from openmessaging.runtime.aio import lifecycle
 from openmessaging.runtime.aio.lifecycle import Service, end
 from openmessaging.runtime.aio.primitives import Event, Task
 from openmessaging.runtime.state import ServiceState
+from tests.waiting import PATIENCE
 
 
 class Probe(Service):
@@ -68,7 +69,7 @@ async def test_what_does_not_end_is_given_up_together() -> None:
 
     async def hang() -> None:
         begun.set()
-        await go.wait_within(30)
+        await go.wait_within(PATIENCE)
 
     async def stubborn() -> None:
         while not go.is_set():
@@ -78,10 +79,10 @@ async def test_what_does_not_end_is_given_up_together() -> None:
                 continue
 
     work = [Task(stubborn) for _ in range(20)]
-    await begun.wait_within(10)
+    await begun.wait_within(PATIENCE)
     since = monotonic()
     await end(work, since)
     assert monotonic() - since < 10 * lifecycle.CANCELLED
     go.set()
     for each in work:
-        assert await each.join(10)
+        assert await each.join(PATIENCE)

@@ -8,6 +8,7 @@ import pytest
 from openmessaging import AccessPoint, connect
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.runtime.state import ServiceState
+from tests.waiting import PATIENCE
 
 
 async def work(access_point: AccessPoint, name: str, stored: list[str]) -> None:
@@ -15,7 +16,7 @@ async def work(access_point: AccessPoint, name: str, stored: list[str]) -> None:
         results = await asyncio.gather(*[producer.send(producer.create_message(name, b"x")) for _ in range(20)])
         stored.extend(result.message_id for result in results)
         async with access_point.create_pull_consumer(name) as consumer:
-            messages = await consumer.batch_receive(20, timeout=5)
+            messages = await consumer.batch_receive(20, timeout=PATIENCE)
             await consumer.ack(messages)
             assert len(messages) == 20
 
@@ -35,7 +36,7 @@ def test_each_loop_opens_and_closes_its_own(url: str) -> None:
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(30)
+        thread.join(PATIENCE)
     assert failures == []
     assert len(set(stored)) == 80
     assert access_point.current_state is ServiceState.STOPPED
@@ -67,14 +68,16 @@ def test_what_was_never_stopped_is_started_again_in_the_next_loop(memory: str) -
         for each in (producer, puller, pusher):
             await each.start()
         await producer.send(producer.create_message("jobs", b"%d" % number))
-        message = await puller.receive(5)
+        message = await puller.receive(PATIENCE)
         assert message is not None
         await message.ack()
         assert message.data == b"%d" % number
-        handled.append(await asyncio.wait_for(came.get(), 5))
+        handled.append(await asyncio.wait_for(came.get(), PATIENCE))
 
     for number in range(3):
         asyncio.run(task(number))
     asyncio.run(producer.stop())
     assert producer.current_state is ServiceState.STOPPED
     assert handled == [b"0", b"1", b"2"]
+    for scope in access_point._scopes.values():  # those of the ended loops, which otherwise last until the exit
+        asyncio.run(scope.driver.close())

@@ -2,11 +2,12 @@
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.spi import Backoff
 from openmessaging.model.transaction import TransactionCheck
 from openmessaging.runtime.aio.primitives import Event
 from openmessaging.runtime.rpc import OMSRemoteException
+from tests.runtime.aio.quick import connect
+from tests.waiting import PATIENCE
 
 
 @pytest.mark.parametrize("kind", [SystemExit, GeneratorExit, BaseException])
@@ -23,8 +24,8 @@ async def test_a_service_answers_with_whatever_its_handler_raises(memory: str, k
     ):
         for _ in range(3):
             with pytest.raises(OMSRemoteException, match=f"{kind.__name__}: burnt"):
-                await producer.request(producer.create_message("q", b"bad"), timeout=10)
-        answer = await producer.request(producer.create_message("q", b"good"), timeout=10)
+                await producer.request(producer.create_message("q", b"bad"), timeout=PATIENCE)
+        answer = await producer.request(producer.create_message("q", b"good"), timeout=PATIENCE)
         assert answer.data == b"good"
         assert service.problems() == []
 
@@ -45,7 +46,7 @@ async def test_a_plain_message_that_a_service_fails_on_comes_again(memory: str) 
         access_point.create_service("q", handler, concurrency=1, backoff=Backoff(initial=0.01)),
     ):
         await producer.send(producer.create_message("q", b"1"))
-        assert await done.wait_within(10)
+        assert await done.wait_within(PATIENCE)
 
 
 async def test_a_check_that_exits_is_asked_again(memory: str) -> None:
@@ -65,4 +66,4 @@ async def test_a_check_that_exits_is_asked_again(memory: str) -> None:
             producer_id="shop", transaction_state_check_listener=check, transaction_check=times
         ) as producer:
             await producer.prepare(producer.create_message("q", b"1"))
-            assert await done.wait_within(10)
+            assert await done.wait_within(PATIENCE)

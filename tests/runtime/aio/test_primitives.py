@@ -16,6 +16,7 @@ from openmessaging.runtime.aio.primitives import (
     call_within,
     current_scope,
 )
+from tests.waiting import PATIENCE
 
 DELIVERY = Delivery("q", 0, 0, 0, b"", 0, 1)
 
@@ -59,7 +60,7 @@ async def test_tasks_timers_and_calls() -> None:
 
     periodic, timer, never = Periodic(0.001, tick), Timer(0.001, tick), Timer(0.001, lambda: ticks.append(100))
     never.stop()
-    await asyncio.wait_for(enough.wait(), 5)
+    await asyncio.wait_for(enough.wait(), PATIENCE)
     periodic.stop()
     timer.stop()
     assert 100 not in ticks
@@ -67,7 +68,7 @@ async def test_tasks_timers_and_calls() -> None:
     assert not await task.join(0.001)
     assert not task.is_done()
     task.cancel()
-    assert await task.join(5)
+    assert await task.join(PATIENCE)
     assert task.is_done()
     assert await call(lambda value: value, 3) == 3 == await call(asyncio.sleep, 0, 3)
     assert await call_within(1, asyncio.sleep, 0, 3) == 3
@@ -97,4 +98,4 @@ async def test_fetching_from_several_sources_takes_the_first_answer() -> None:
     waiting = asyncio.ensure_future(fetching.run([("slow", slow)], 60))
     await asyncio.sleep(0)
     fetching.interrupt()
-    await asyncio.wait_for(waiting, 5)
+    await asyncio.wait_for(waiting, PATIENCE)

@@ -8,8 +8,9 @@ import msgspec
 import pytest
 
 import openmessaging as oms
-from openmessaging import connect
-from openmessaging.runtime.aio.primitives import Task, sleep
+from openmessaging.runtime.aio.primitives import Task
+from tests.runtime.aio.quick import connect
+from tests.waiting import PATIENCE, until_async
 
 
 @dataclass
@@ -44,7 +45,7 @@ async def test_leaving_the_loop_returns_prefetched_messages_to_the_group(tmp_pat
         async for message in mq.receive("jobs"):
             await message.ack()
             break
-        message = await other.receive(timeout=10)
+        message = await other.receive(timeout=PATIENCE)
         assert (message.json(), message.delivery_count) == (1, 1)
 
 
@@ -54,7 +55,7 @@ async def test_loop_after_loop_gets_each_message_once_and_in_order(tmp_path: Pat
             await mq.send("jobs", number, key="a")
         seen = []
         for _ in range(50):
-            async for message in mq.receive("jobs", timeout=10):
+            async for message in mq.receive("jobs", timeout=PATIENCE):
                 seen.append(message.json())
                 await message.ack()
                 await mq.send("done", b"")
@@ -97,8 +98,8 @@ async def test_values_travel_as_json_by_every_kind_of_send(tmp_path: Path) -> No
     ],
     ids=range(6),
 )
-async def test_wrong_sends_say_what_to_write(arguments: list, fields: dict, said: str) -> None:
-    async with connect("memory://") as mq, mq.create_producer() as producer:
+async def test_wrong_sends_say_what_to_write(arguments: list, fields: dict, said: str, memory: str) -> None:
+    async with connect(memory) as mq, mq.create_producer() as producer:
         with pytest.raises(oms.errors.OMSMessageFormatException, match=said):
             await producer.send(*arguments, **fields)
         assert await producer.send(queue="q", body=b"")
@@ -109,8 +110,8 @@ async def test_a_misspelt_driver_is_corrected() -> None:
         await connect("rediss://localhost").startup()
 
 
-async def test_a_timeout_is_a_timeout_error() -> None:
-    async with connect("memory://") as mq, mq.create_producer() as producer:
+async def test_a_timeout_is_a_timeout_error(memory: str) -> None:
+    async with connect(memory) as mq, mq.create_producer() as producer:
         await mq.resource_manager().create_queue("nobody", deduplication_window=60)
         with pytest.raises(TimeoutError) as caught:
             await producer.request(producer.create_message("nobody", b""), timeout=0.05, call_id="once")
@@ -118,8 +119,8 @@ async def test_a_timeout_is_a_timeout_error() -> None:
     assert caught.value.code == 1410
 
 
-def test_a_large_message_has_a_short_repr() -> None:
-    message = connect("memory://").message_factory().create_message("q", b"x" * 5000)
+def test_a_large_message_has_a_short_repr(memory: str) -> None:
+    message = connect(memory).message_factory().create_message("q", b"x" * 5000)
     assert repr(message) == f"<Message queue='q' body={b'x' * 40!r}... (5,000 bytes)>"
 
 
@@ -129,13 +130,13 @@ async def test_concurrent_first_use_shares_one_producer_and_one_consumer(tmp_pat
 
     async def work(number: int) -> None:
         await mq.send("jobs", number)
-        async for message in mq.receive("jobs", timeout=20):
+        async for message in mq.receive("jobs", timeout=PATIENCE):
             seen.append(message.json())
             await message.ack()
             break
 
     for task in [Task(work, number) for number in range(24)]:
-        assert await task.join(30)
+        assert await task.join(PATIENCE)
     assert (sorted(seen), len(mq._scope().services)) == (list(range(24)), 2)
     await mq.close()
 
@@ -147,11 +148,7 @@ async def test_each_broadcast_loop_gets_every_message_and_leaves_no_group(memory
             assert [each.body async for each in mq.receive("news", broadcast=True, timeout=0)] == [outer.body]
             break
         assert outer.body == b"1"
-        for _ in range(500):
-            if not (groups := await mq.resource_manager().list_groups("news")):
-                break
-            await sleep(0.01)
-        assert groups == []
+        await until_async(lambda: mq.resource_manager().list_groups("news"), lambda groups: groups == [])
 
 
 async def test_wrong_options_of_receive_are_named(memory: str) -> None:
@@ -171,5 +168,5 @@ async def test_services_and_route_functions_return_bodies(memory: str, value: ob
         await mq.resource_manager().create_routing("r", "in", "out", ["call f"])
         await mq.send("in", b"", key="k")
         async with mq.create_router({"f": lambda _: value}), mq.create_pull_consumer("out") as consumer:
-            message = await consumer.receive(10)
+            message = await consumer.receive(PATIENCE)
         assert (message.body, message.key) == (body, "k")

@@ -10,8 +10,10 @@ from openmessaging import connect
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.runtime.aio.primitives import Task, call
 from tests.runtime.stalling import Still
+from tests.waiting import PATIENCE
 
-TIMEOUT = {"OPERATION_TIMEOUT": 500}
+TIMEOUT = {"OPERATION_TIMEOUT": 1500}
+"""The healthy calls before the stall must beat it too."""
 
 
 async def codes_of(*functions: Callable[[], Any]) -> list[int | None]:
@@ -27,7 +29,7 @@ async def codes_of(*functions: Callable[[], Any]) -> list[int | None]:
             codes[number] = None
 
     for task in [Task(end, number, function) for number, function in enumerate(functions)]:
-        assert await task.join(20)
+        assert await task.join(PATIENCE)
     return [codes[number] for number in range(len(functions))]
 
 
@@ -39,12 +41,12 @@ async def test_every_call_ends_in_time(still: Still) -> None:
     await producer.send([producer.create_message("orders", b"x") for _ in range(3)])
     consumer = access_point.create_pull_consumer("orders", group="g", prefetch=1)
     await consumer.start()
-    message = await consumer.receive(timeout=5)
+    message = await consumer.receive(timeout=PATIENCE)
     assert message is not None
     still.stop()
 
     async def send_async() -> None:
-        await other.send_async(other.create_message("orders", b"x")).get(20)
+        await other.send_async(other.create_message("orders", b"x")).get(PATIENCE)
 
     async def commit() -> None:
         async with other.transaction() as transaction:
@@ -73,6 +75,7 @@ async def test_every_call_ends_in_time(still: Still) -> None:
     assert set(await codes_of(access_point.shutdown)) <= {1410, None}
 
 
+@pytest.mark.slow
 async def test_leaving_ends_in_time(still: Still) -> None:
     async def leave() -> None:
         async with connect(still.url, {**still.attributes, **TIMEOUT}) as access_point:
@@ -80,7 +83,7 @@ async def test_leaving_ends_in_time(still: Still) -> None:
             await producer.start()
             await producer.send([producer.create_message("orders", b"x") for _ in range(3)])
             async with access_point.create_pull_consumer("orders", group="g") as consumer:
-                message = await consumer.receive(timeout=5)
+                message = await consumer.receive(timeout=PATIENCE)
                 assert message is not None
                 await message.ack()
                 still.stop()

@@ -10,26 +10,31 @@ import openmessaging as oms
 from openmessaging.runtime.aio import waits
 from openmessaging.runtime.aio.primitives import Interrupted, Interruptible
 from openmessaging.runtime.aio.waits import YIELD_EVERY, Slot, Slots, Worker, as_stream, end_stream, in_scope
+from tests.runtime.aio.quick import connect
+from tests.waiting import PATIENCE, until_async
 
 
 async def test_a_slot_takes_one_value() -> None:
     slot = Slot(Slots())
     assert slot.take("first")
     assert not slot.take("second")
-    assert await slot.wait(5) == "first"
+    assert await slot.wait(PATIENCE) == "first"
 
 
 async def test_slots_of_one_loop_end_each_in_its_time() -> None:
     slots = Slots()
-    late, early = Slot(slots), Slot(slots)
+    last, late, early = Slot(slots), Slot(slots), Slot(slots)
     ended: list[str] = []
 
     async def wait(name: str, slot: Slot, timeout: float) -> None:
         assert await slot.wait(timeout) is None
         ended.append(name)
 
-    await asyncio.gather(wait("late", late, 0.04), wait("early", early, 0.01))
+    longest = asyncio.ensure_future(wait("last", last, 2 * PATIENCE))
+    await asyncio.wait_for(asyncio.gather(wait("early", early, 0.01), wait("late", late, 0.04)), PATIENCE)
     assert ended == ["early", "late"]
+    assert last.take(None)
+    await longest
     assert not slots.waiting
     assert not early.take("too late")
 
@@ -57,7 +62,7 @@ class RecordingWorker:
         if job == "cancelled":
             raise asyncio.CancelledError
         if job == "waits":
-            async with asyncio.timeout(5):
+            async with asyncio.timeout(PATIENCE):
                 try:
                     await self.go.wait()
                 except asyncio.CancelledError:
@@ -87,7 +92,7 @@ async def test_a_job_that_waits_for_nothing_is_done_within_the_call_as_if_by_its
     recorder.worker.give("cancelled")
     assert recorder.rested == 2
     recorder.worker.give(None)
-    assert await recorder.worker.join(5)
+    assert await recorder.worker.join(PATIENCE)
     assert recorder.worker.is_done()
 
 
@@ -107,7 +112,7 @@ async def test_it_goes_on_with_a_job_that_waits() -> None:
     recorder.worker.give("job")
     assert recorder.steps[2:] == ["job begun", "job done with job"]
     recorder.worker.cancel()
-    assert await recorder.worker.join(5)
+    assert await recorder.worker.join(PATIENCE)
 
 
 @pytest.mark.parametrize("turns", [0, 3])
@@ -118,7 +123,7 @@ async def test_a_job_is_cancelled_with_it_also_before_it_has_noticed_it(turns: i
     for _ in range(turns):
         await asyncio.sleep(0)
     recorder.worker.cancel()
-    assert await recorder.worker.join(5)
+    assert await recorder.worker.join(PATIENCE)
     assert recorder.steps == ["waits begun", "ended"]
 
 
@@ -130,7 +135,7 @@ async def test_a_job_from_another_thread_is_done_in_its_loop() -> None:
     assert recorder.rested == 0
     assert set(recorder.tasks) == {recorder.worker._task}
     recorder.worker.cancel()
-    await recorder.worker.join(5)
+    await recorder.worker.join(PATIENCE)
 
 
 async def test_values_that_are_there_let_others_in_now_and_then() -> None:
@@ -203,20 +208,23 @@ async def test_where_no_task_may_stand_in_a_worker_begins_in_its_own_turn(monkey
     await asyncio.sleep(0)
     recorder.worker.give("plain")
     assert recorder.steps == []
-    await asyncio.wait_for(recorder.done.wait(), 5)
+    await asyncio.wait_for(recorder.done.wait(), PATIENCE)
     assert recorder.steps == ["plain begun", "plain done with plain"]
     assert recorder.rested == 0
     recorder.worker.give(None)
-    assert await recorder.worker.join(5)
+    assert await recorder.worker.join(PATIENCE)
     assert recorder.tasks == [recorder.worker._task] * 2
 
 
-async def test_requests_are_answered_cancelled_and_timed_out_there_too(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_requests_are_answered_cancelled_and_timed_out_there_too(
+    memory: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(waits, "_enter", None)
-    ended = asyncio.Event()
+    begun, ended = asyncio.Event(), asyncio.Event()
 
     async def answer(request: oms.Request) -> bytes:
         if request.data == b"slow":
+            begun.set()
             try:
                 await asyncio.sleep(60)
             finally:
@@ -224,13 +232,19 @@ async def test_requests_are_answered_cancelled_and_timed_out_there_too(monkeypat
         return request.data.upper()
 
     async with (
-        oms.connect("oms:memory:") as access_point,
+        connect(memory) as access_point,
         access_point.create_service("q", answer, concurrency=2),
         access_point.create_producer() as producer,
     ):
         asked = [producer.request(producer.create_message("q", b"%d" % number)) for number in range(5)]
         assert [each.data for each in await asyncio.gather(*asked)] == [b"%d" % number for number in range(5)]
-        with pytest.raises(oms.OMSTimeOutException):
-            await producer.request(producer.create_message("q", b"slow"), 0.05)
-        await asyncio.wait_for(ended.wait(), 5)
+
+        async def times_out_in_the_handler() -> bool:
+            """On a busy machine a request may expire before it gets there."""
+            with pytest.raises(oms.OMSTimeOutException):
+                await producer.request(producer.create_message("q", b"slow"), 0.05)
+            return begun.is_set()
+
+        await until_async(times_out_in_the_handler)
+        await asyncio.wait_for(ended.wait(), PATIENCE)
         assert (await producer.request(producer.create_message("q", b"again"))).data == b"AGAIN"

@@ -11,13 +11,14 @@ from functools import partial
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.model.settings import Backoff
 from openmessaging.model.transaction import TransactionCheck
 from openmessaging.routing import Deduplicate, Sample
 from openmessaging.runtime.threads.primitives import Event, call
 from tests.model.odd_values import Text, member, numpy_scalar
+from tests.runtime.threads.quick import connect
+from tests.waiting import PATIENCE
 
 MINUTE = timedelta(minutes=1)
 
@@ -83,7 +84,7 @@ def test_a_limit_is_any_number(memory: str, limit) -> None:
     ):
         push.bind_queue("q", lambda *_: came.set(), batch=1)
         producer.send("q", b"x")
-        assert came.wait_within(60)
+        assert came.wait_within(PATIENCE)
         assert len(pull.batch_receive(limit, 60)) == len(pull.receive_from("q", 0, 0, max_messages=limit))
         assert (producer.request(producer.create_message("ask", b""), 60, idempotent=1)).body == b"a"
 
@@ -108,7 +109,7 @@ def test_any_reason_is_stored_as_text(url: str) -> None:
         for reason in reasons:
             for by_receipt in (False, True):
                 mq.send("q", b"")
-                message = consumer.receive(60)
+                message = consumer.receive(PATIENCE)
                 consumer.reject(message.receipt if by_receipt else message, reason)
         consumer.flush()
         stored = [each.properties["dead-letter.reason"] for each in mq.resource_manager().dead_letters("q", "g")]

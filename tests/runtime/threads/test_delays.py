@@ -7,24 +7,26 @@ from typing import Any
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
+from tests.runtime.threads.quick import connect
+from tests.waiting import PATIENCE
 
 
 def test_delayed_messages_come_in_the_order_of_their_times(url: str) -> None:
     with connect(url) as access_point, access_point.create_producer() as producer:
         create = producer.create_message
         began = time.time()
+        single = producer.send(create("q", b"single", delay_time=50))
         late = create("q", b"late", deliver_at=datetime.now(UTC) + timedelta(seconds=0.6))
         results = producer.send([late, create("q", b"soon", delay=0.06, message_key="k"), create("q", b"now")])
-        single = producer.send(create("q", b"single", delay_time=90))
         with access_point.create_pull_consumer("q", group="g") as consumer:
             found: dict[bytes, tuple[float, Any]] = {}
             for _ in range(4):
-                message = consumer.receive(timeout=5)
+                message = consumer.receive(timeout=PATIENCE)
                 found[message.data] = time.time() - began, message.message_id
                 message.ack()
-        assert list(found) == [b"now", b"soon", b"single", b"late"]
+        assert list(found)[2:] == [b"soon", b"late"]  # "single" may be due before "now" is sent
+        assert found[b"single"][0] >= 0.049
         assert found[b"soon"][0] >= 0.06
         assert found[b"late"][0] >= 0.599
         ids = [found[body][1] for body in (b"late", b"soon", b"now", b"single")]
@@ -42,7 +44,7 @@ def test_cancelled_in_time_and_too_late(url: str) -> None:
         assert not producer.cancel("q", first.message_id)
         assert producer.reschedule("q", second.message_id, delay=0)
         with access_point.create_pull_consumer("q", group="g") as consumer:
-            message = consumer.receive(timeout=5)
+            message = consumer.receive(timeout=PATIENCE)
             assert (message.data, message.message_id) == (b"y", second.message_id)
         assert not producer.reschedule("q", second.message_id, deliver_at=time.time() + 5)
         assert manager.list_delayed("q") == []

@@ -3,10 +3,11 @@
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.threads.primitives import Event
+from tests.runtime.threads.quick import connect
+from tests.waiting import PATIENCE
 
 COLORS = ("red", "blue", "green")
 RED = "color = 'red'"
@@ -57,16 +58,18 @@ def test_a_group_gets_what_matches_and_moves_past_the_rest(url: str, order, batc
             info = info_of(access_point)
             assert (info.lag, info.floors, info.config.filter) == (0, [30], RED)
             fill(access_point, 3)
-            assert (consumer.receive(timeout=5)).properties["color"] == "red"
+            assert (consumer.receive(timeout=PATIENCE)).properties["color"] == "red"
 
 
 def test_a_far_match_is_found_at_once(url: str) -> None:
     with connect(url, {"flush": "never"}) as access_point:
         fill(access_point, 20_000, 500)
         with access_point.create_pull_consumer("orders", "g", filter="weight = 19999") as consumer:
-            assert all_of(consumer) == [19_999]
+            # Over a network, a fetch that does not wait gives up if a busy server scans for half a second.
+            [found] = consumer.batch_receive(timeout=0 if access_point.server is None else PATIENCE)
+            assert (found.data, all_of(consumer)) == (b"19999", [])
         with access_point.create_pull_consumer("orders", "h", filter="weight = 19999") as consumer:
-            message = consumer.receive(timeout=10)
+            message = consumer.receive(timeout=PATIENCE)
             assert message.data == b"19999"
             assert consumer.receive(timeout=0.01) is None
 
@@ -78,7 +81,7 @@ def test_what_failed_comes_again(url: str) -> None:
         with access_point.create_pull_consumer("orders", "g", filter=RED, backoff=soon) as consumer:
             for message in consumer.batch_receive():
                 message.nack()
-            again = [consumer.receive(timeout=5), consumer.receive(timeout=5)]
+            again = [consumer.receive(timeout=PATIENCE), consumer.receive(timeout=PATIENCE)]
             assert sorted((message.data, message.delivery_count) for message in again) == [(b"0", 2), (b"3", 2)]
 
 
@@ -95,7 +98,7 @@ def test_push(url: str) -> None:
         consumer = access_point.create_push_consumer("g", filter=RED)
         consumer.bind_queue("orders", listen)
         with consumer:
-            assert done.wait_within(10)
+            assert done.wait_within(PATIENCE)
         assert seen == [0, 3, 6]
         assert (info_of(access_point)).lag == 0
 

@@ -9,6 +9,7 @@ from openmessaging.runtime.state import ServiceState
 from openmessaging.runtime.threads import lifecycle
 from openmessaging.runtime.threads.lifecycle import Service, end
 from openmessaging.runtime.threads.primitives import Event, Task
+from tests.waiting import PATIENCE
 
 
 class Probe(Service):
@@ -69,7 +70,7 @@ def test_what_does_not_end_is_given_up_together() -> None:
 
     def hang() -> None:
         begun.set()
-        go.wait_within(30)
+        go.wait_within(PATIENCE)
 
     def stubborn() -> None:
         while not go.is_set():
@@ -79,10 +80,10 @@ def test_what_does_not_end_is_given_up_together() -> None:
                 continue
 
     work = [Task(stubborn) for _ in range(20)]
-    begun.wait_within(10)
+    begun.wait_within(PATIENCE)
     since = monotonic()
     end(work, since)
     assert monotonic() - since < 10 * lifecycle.CANCELLED
     go.set()
     for each in work:
-        assert each.join(10)
+        assert each.join(PATIENCE)

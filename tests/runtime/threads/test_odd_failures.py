@@ -3,11 +3,12 @@
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.spi import Backoff
 from openmessaging.model.transaction import TransactionCheck
 from openmessaging.runtime.rpc import OMSRemoteException
 from openmessaging.runtime.threads.primitives import Event
+from tests.runtime.threads.quick import connect
+from tests.waiting import PATIENCE
 
 
 @pytest.mark.parametrize("kind", [SystemExit, GeneratorExit, BaseException])
@@ -24,8 +25,8 @@ def test_a_service_answers_with_whatever_its_handler_raises(memory: str, kind: t
     ):
         for _ in range(3):
             with pytest.raises(OMSRemoteException, match=f"{kind.__name__}: burnt"):
-                producer.request(producer.create_message("q", b"bad"), timeout=10)
-        answer = producer.request(producer.create_message("q", b"good"), timeout=10)
+                producer.request(producer.create_message("q", b"bad"), timeout=PATIENCE)
+        answer = producer.request(producer.create_message("q", b"good"), timeout=PATIENCE)
         assert answer.data == b"good"
         assert service.problems() == []
 
@@ -46,7 +47,7 @@ def test_a_plain_message_that_a_service_fails_on_comes_again(memory: str) -> Non
         access_point.create_service("q", handler, concurrency=1, backoff=Backoff(initial=0.01)),
     ):
         producer.send(producer.create_message("q", b"1"))
-        assert done.wait_within(10)
+        assert done.wait_within(PATIENCE)
 
 
 def test_a_check_that_exits_is_asked_again(memory: str) -> None:
@@ -66,4 +67,4 @@ def test_a_check_that_exits_is_asked_again(memory: str) -> None:
             producer_id="shop", transaction_state_check_listener=check, transaction_check=times
         ) as producer:
             producer.prepare(producer.create_message("q", b"1"))
-            assert done.wait_within(10)
+            assert done.wait_within(PATIENCE)

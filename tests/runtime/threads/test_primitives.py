@@ -19,6 +19,7 @@ from openmessaging.runtime.threads.primitives import (
     call_within,
     current_scope,
 )
+from tests.waiting import PATIENCE, until
 
 DELIVERY = Delivery("q", 0, 0, 0, b"", 0, 1)
 
@@ -67,12 +68,13 @@ def test_tasks_timers_and_calls() -> None:
 
     def tick() -> None:
         ticks.append(1)
-        if len(ticks) == 3:
+        if len(ticks) >= 3:
             enough.set()
 
-    periodic, timer, never = Periodic(0.001, tick), Timer(0.001, tick), Timer(0.05, lambda: ticks.append(100))
+    periodic, timer, never = Periodic(0.001, tick), Timer(0.001, tick), Timer(2 * PATIENCE, lambda: ticks.append(100))
     never.stop()
-    assert enough.wait(5)
+    until(lambda: not never._timer.is_alive())
+    assert enough.wait(PATIENCE)
     periodic.stop()
     timer.stop()
     assert 100 not in ticks
@@ -80,7 +82,7 @@ def test_tasks_timers_and_calls() -> None:
     itself: list[bool] = []
 
     def wait() -> None:
-        go.wait(5)
+        go.wait(PATIENCE)
         itself.append(task.join(1))
 
     task = Task(wait)
@@ -88,7 +90,7 @@ def test_tasks_timers_and_calls() -> None:
     task.cancel()
     assert not task.is_done()
     go.set()
-    assert task.join(5)
+    assert task.join(PATIENCE)
     assert task.is_done()
     assert itself == [False]
     assert call(int, "3") == 3 == call_within(1, int, "3")
@@ -129,6 +131,6 @@ def test_a_callback_that_exits_ends_no_thread_that_others_need(memory: str) -> N
             future = producer.send_async(producer.create_message("q", b"x"))
             future.add_done_callback(exits)
             future.add_listener(exits)
-            assert future.get(10).message_id
+            assert future.get(PATIENCE).message_id
         future.add_done_callback(exits)
         assert producer.send(producer.create_message("q", b"x")).message_id

@@ -1,9 +1,10 @@
 # Generated from tests/runtime/aio/test_reject_and_retry.py by scripts/unasync.py: change that file instead.
 """What a listener may raise, both APIs."""
 
-from openmessaging.blocking import connect
 from openmessaging.runtime.listener import Reject, Retry
 from openmessaging.runtime.threads.primitives import Event
+from tests.runtime.threads.quick import connect
+from tests.waiting import PATIENCE
 
 
 def test_a_listener_may_reject_or_put_off(memory: str) -> None:
@@ -24,9 +25,9 @@ def test_a_listener_may_reject_or_put_off(memory: str) -> None:
 
         with access_point.create_push_consumer(group="g") as consumer:
             consumer.bind_queue("orders", listener)
-            assert done.wait_within(10)
+            assert done.wait_within(PATIENCE)
         assert seen == [(b"0", 1), (b"1", 1), (b"2", 1), (b"1", 2)]
         name = (access_point.resource_manager().describe_group("orders", "g")).dead_letter_queue
         with access_point.create_pull_consumer(name, group="u") as consumer:
-            [dead] = consumer.batch_receive(timeout=5)
+            [dead] = consumer.batch_receive(timeout=PATIENCE)
             assert (dead.data, dead.properties["dead-letter.reason"]) == (b"0", "never")

@@ -9,8 +9,9 @@ import msgspec
 import pytest
 
 import openmessaging as oms
-from openmessaging.blocking import connect
-from openmessaging.runtime.threads.primitives import Task, sleep
+from openmessaging.runtime.threads.primitives import Task
+from tests.runtime.threads.quick import connect
+from tests.waiting import PATIENCE, until
 
 
 @dataclass
@@ -45,7 +46,7 @@ def test_leaving_the_loop_returns_prefetched_messages_to_the_group(tmp_path: Pat
         for message in mq.receive("jobs"):
             message.ack()
             break
-        message = other.receive(timeout=10)
+        message = other.receive(timeout=PATIENCE)
         assert (message.json(), message.delivery_count) == (1, 1)
 
 
@@ -55,7 +56,7 @@ def test_loop_after_loop_gets_each_message_once_and_in_order(tmp_path: Path) -> 
             mq.send("jobs", number, key="a")
         seen = []
         for _ in range(50):
-            for message in mq.receive("jobs", timeout=10):
+            for message in mq.receive("jobs", timeout=PATIENCE):
                 seen.append(message.json())
                 message.ack()
                 mq.send("done", b"")
@@ -98,8 +99,8 @@ def test_values_travel_as_json_by_every_kind_of_send(tmp_path: Path) -> None:
     ],
     ids=range(6),
 )
-def test_wrong_sends_say_what_to_write(arguments: list, fields: dict, said: str) -> None:
-    with connect("memory://") as mq, mq.create_producer() as producer:
+def test_wrong_sends_say_what_to_write(arguments: list, fields: dict, said: str, memory: str) -> None:
+    with connect(memory) as mq, mq.create_producer() as producer:
         with pytest.raises(oms.errors.OMSMessageFormatException, match=said):
             producer.send(*arguments, **fields)
         assert producer.send(queue="q", body=b"")
@@ -110,8 +111,8 @@ def test_a_misspelt_driver_is_corrected() -> None:
         connect("rediss://localhost").startup()
 
 
-def test_a_timeout_is_a_timeout_error() -> None:
-    with connect("memory://") as mq, mq.create_producer() as producer:
+def test_a_timeout_is_a_timeout_error(memory: str) -> None:
+    with connect(memory) as mq, mq.create_producer() as producer:
         mq.resource_manager().create_queue("nobody", deduplication_window=60)
         with pytest.raises(TimeoutError) as caught:
             producer.request(producer.create_message("nobody", b""), timeout=0.05, call_id="once")
@@ -119,8 +120,8 @@ def test_a_timeout_is_a_timeout_error() -> None:
     assert caught.value.code == 1410
 
 
-def test_a_large_message_has_a_short_repr() -> None:
-    message = connect("memory://").message_factory().create_message("q", b"x" * 5000)
+def test_a_large_message_has_a_short_repr(memory: str) -> None:
+    message = connect(memory).message_factory().create_message("q", b"x" * 5000)
     assert repr(message) == f"<Message queue='q' body={b'x' * 40!r}... (5,000 bytes)>"
 
 
@@ -130,13 +131,13 @@ def test_concurrent_first_use_shares_one_producer_and_one_consumer(tmp_path: Pat
 
     def work(number: int) -> None:
         mq.send("jobs", number)
-        for message in mq.receive("jobs", timeout=20):
+        for message in mq.receive("jobs", timeout=PATIENCE):
             seen.append(message.json())
             message.ack()
             break
 
     for task in [Task(work, number) for number in range(24)]:
-        assert task.join(30)
+        assert task.join(PATIENCE)
     assert (sorted(seen), len(mq._scope().services)) == (list(range(24)), 2)
     mq.close()
 
@@ -148,11 +149,7 @@ def test_each_broadcast_loop_gets_every_message_and_leaves_no_group(memory: str)
             assert [each.body for each in mq.receive("news", broadcast=True, timeout=0)] == [outer.body]
             break
         assert outer.body == b"1"
-        for _ in range(500):
-            if not (groups := mq.resource_manager().list_groups("news")):
-                break
-            sleep(0.01)
-        assert groups == []
+        until(lambda: mq.resource_manager().list_groups("news"), lambda groups: groups == [])
 
 
 def test_wrong_options_of_receive_are_named(memory: str) -> None:
@@ -172,5 +169,5 @@ def test_services_and_route_functions_return_bodies(memory: str, value: object, 
         mq.resource_manager().create_routing("r", "in", "out", ["call f"])
         mq.send("in", b"", key="k")
         with mq.create_router({"f": lambda _: value}), mq.create_pull_consumer("out") as consumer:
-            message = consumer.receive(10)
+            message = consumer.receive(PATIENCE)
         assert (message.body, message.key) == (body, "k")

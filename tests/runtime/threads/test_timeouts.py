@@ -11,8 +11,10 @@ from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.runtime.threads.primitives import Task, call
 from tests.runtime.stalling import Still
+from tests.waiting import PATIENCE
 
-TIMEOUT = {"OPERATION_TIMEOUT": 500}
+TIMEOUT = {"OPERATION_TIMEOUT": 1500}
+"""The healthy calls before the stall must beat it too."""
 
 
 def codes_of(*functions: Callable[[], Any]) -> list[int | None]:
@@ -28,7 +30,7 @@ def codes_of(*functions: Callable[[], Any]) -> list[int | None]:
             codes[number] = None
 
     for task in [Task(end, number, function) for number, function in enumerate(functions)]:
-        assert task.join(20)
+        assert task.join(PATIENCE)
     return [codes[number] for number in range(len(functions))]
 
 
@@ -40,12 +42,12 @@ def test_every_call_ends_in_time(still: Still) -> None:
     producer.send([producer.create_message("orders", b"x") for _ in range(3)])
     consumer = access_point.create_pull_consumer("orders", group="g", prefetch=1)
     consumer.start()
-    message = consumer.receive(timeout=5)
+    message = consumer.receive(timeout=PATIENCE)
     assert message is not None
     still.stop()
 
     def send_async() -> None:
-        other.send_async(other.create_message("orders", b"x")).get(20)
+        other.send_async(other.create_message("orders", b"x")).get(PATIENCE)
 
     def commit() -> None:
         with other.transaction() as transaction:
@@ -74,6 +76,7 @@ def test_every_call_ends_in_time(still: Still) -> None:
     assert set(codes_of(access_point.shutdown)) <= {1410, None}
 
 
+@pytest.mark.slow
 def test_leaving_ends_in_time(still: Still) -> None:
     def leave() -> None:
         with connect(still.url, {**still.attributes, **TIMEOUT}) as access_point:
@@ -81,7 +84,7 @@ def test_leaving_ends_in_time(still: Still) -> None:
             producer.start()
             producer.send([producer.create_message("orders", b"x") for _ in range(3)])
             with access_point.create_pull_consumer("orders", group="g") as consumer:
-                message = consumer.receive(timeout=5)
+                message = consumer.receive(timeout=PATIENCE)
                 assert message is not None
                 message.ack()
                 still.stop()

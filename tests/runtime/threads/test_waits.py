@@ -4,13 +4,14 @@ import threading
 
 from openmessaging.runtime.threads.primitives import Interruptible
 from openmessaging.runtime.threads.waits import Slot, Slots, Worker, as_stream, end_stream, in_scope
+from tests.waiting import PATIENCE
 
 
 def test_a_slot_takes_one_value() -> None:
     slot = Slot(Slots())
     assert slot.take("first")
     assert not slot.take("second")
-    assert slot.wait(5) == "first"
+    assert slot.wait(PATIENCE) == "first"
 
 
 def test_a_slot_that_was_waited_for_in_vain_takes_nothing_more() -> None:
@@ -19,7 +20,7 @@ def test_a_slot_that_was_waited_for_in_vain_takes_nothing_more() -> None:
     assert not slot.take("too late")
 
 
-def test_a_worker_does_what_he_is_given_one_after_the_other() -> None:
+def test_a_worker_does_what_it_is_given_one_after_the_other() -> None:
     done: list[tuple[str, threading.Thread]] = []
     ready = threading.Semaphore(0)
 
@@ -32,9 +33,9 @@ def test_a_worker_does_what_he_is_given_one_after_the_other() -> None:
 
     worker = Worker(work, lambda job, _: done.append((job, threading.current_thread())), lambda _: None)
     for job in ("a", "b", None):
-        assert ready.acquire(timeout=5)
+        assert ready.acquire(timeout=PATIENCE)
         worker.give(job)
-    assert worker.join(5)
+    assert worker.join(PATIENCE)
     assert worker.is_done()
     assert [job for job, _ in done] == ["a", "b"]
     assert threading.current_thread() not in {thread for _, thread in done}

@@ -25,8 +25,6 @@ from openmessaging.runtime.rpc import answers_of
 
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
-REFRESH_INTERVAL = 2.0
-"""Seconds between checks for new queues."""
 _AUXILIARY_SUFFIXES = (".dead-letter", answers_of(""))
 """Suffixes of auxiliary queues. A pattern matches these only if it ends with the same suffix."""
 Bind = Callable[[str], Any]
@@ -76,10 +74,10 @@ class Consumer(Service):
             raise missing_capability(Capability.FILTER, "filter")
         subscription = complete_subscription(await driver.subscribe(self._membership.spec(queue)))
         if self._membership.asks and self._access_point.is_own:
-            await self._compare(driver, queue)
+            await self._warn_of_other_settings(driver, queue)
         return subscription
 
-    async def _compare(self, driver: Driver, queue: str) -> None:
+    async def _warn_of_other_settings(self, driver: Driver, queue: str) -> None:
         """Warn if the group already exists with different settings, which it keeps."""
         try:
             theirs = (await driver.describe_group(queue, self.group)).config
@@ -163,7 +161,7 @@ class PatternBinder:
             await watcher.join()
 
     async def _watch(self) -> None:
-        while not await self._stopping.wait_within(REFRESH_INTERVAL):
+        while not await self._stopping.wait_within(self._access_point.intervals.queues):
             try:
                 await self.refresh()
             except OMSRuntimeException as failure:

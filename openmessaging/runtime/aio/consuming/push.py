@@ -19,6 +19,7 @@ from openmessaging.runtime.aio.consuming.consumer import Consumer, PatternBinder
 from openmessaging.runtime.aio.consuming.dispatcher import Dispatcher, FailureHandler
 from openmessaging.runtime.aio.primitives import Event, Timer
 from openmessaging.runtime.interceptor import ConsumerInterceptor
+from openmessaging.runtime.intervals import INTERVALS, Intervals
 from openmessaging.runtime.membership import Membership
 
 if TYPE_CHECKING:
@@ -43,6 +44,7 @@ class PushConsumer(Consumer):
         auto_ack: bool,
         max_processing: float,
         grace: float,
+        intervals: Intervals = INTERVALS,
     ) -> None:
         super().__init__(access_point, membership)
         self.concurrency = concurrency
@@ -62,6 +64,7 @@ class PushConsumer(Consumer):
         self.resumed = Event()
         """Set unless the consumer is suspended."""
         self.resumed.set()
+        self.intervals = intervals
         self._grace = grace
         self._max_delivery = membership.config.backoff.max_delivery
         self._listeners: dict[str, tuple[Callable[..., Any], bool]] = {}
@@ -163,7 +166,7 @@ class PushConsumer(Consumer):
     async def _serve(self, queue: str) -> None:
         subscription = await self._subscribe(queue)
         driver = await self._access_point.get_driver()
-        failure_handler = FailureHandler(driver.describe_group, queue, self.group, self._max_delivery)
+        failure_handler = FailureHandler(driver.describe_group, queue, self.group, self._max_delivery, self.intervals)
         self._dispatchers[queue] = Dispatcher(self, subscription, failure_handler, *self._listeners[queue])
 
     async def _open(self) -> None:

@@ -30,8 +30,6 @@ from openmessaging.runtime.route_functions import Memory, Outgoing, passes, retu
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
 
-REFRESH_INTERVAL = 1.0
-"""Seconds between checks for new and deleted routes."""
 Function = Callable[[Message], Any]
 
 
@@ -87,7 +85,7 @@ class Router(Service):
             await self._leave(name)
 
     async def _watch(self) -> None:
-        while not await self._stopping.wait_within(REFRESH_INTERVAL):
+        while not await self._stopping.wait_within(self._access_point.intervals.routes):
             try:
                 await self._refresh()
             except OMSRuntimeException as failure:
@@ -117,6 +115,7 @@ class Router(Service):
             auto_ack=False,
             max_processing=900.0,
             grace=30.0,
+            intervals=self._access_point.intervals,
         )
         consumer.transacts = True
         await consumer.bind_queue(route.source, Serving(self._driver, route, self._functions, counts).serve, batch=True)

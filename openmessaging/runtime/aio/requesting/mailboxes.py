@@ -53,7 +53,8 @@ class QueueMailboxes:
 
     deliver_direct = None
 
-    def __init__(self, driver: Driver) -> None:
+    def __init__(self, driver: Driver, pause: float = _PAUSE) -> None:
+        self._pause = pause
         self._driver = driver
         self._packer = Packer(DEFAULT_NAMESPACE, "none")
         self._open: set[str] = set()
@@ -149,7 +150,7 @@ class QueueMailboxes:
                 ):
                     return
                 logger.warning("reading the mailbox %s failed, trying again: %s", address, failure)
-                await sleep(_PAUSE)
+                await sleep(self._pause)
                 continue
             for delivery in deliveries:
                 for record in DeliveryOrigin(delivery).members:

@@ -137,9 +137,9 @@ class ServiceEndpoint(Service):
         )
         self._running: dict[str, tuple[Request, ActiveRequest]] = {}
         self._cancelled = Cancelled()
-        self._workers = WorkerPool(self._subscription, self.concurrency, self._serve)
+        self._workers = WorkerPool(self._subscription, self.concurrency, self._serve, self._access_point.intervals)
         serves = (self.queue, self.group)
-        self.address = await call(self._mailboxes.open_mailbox, in_scope(self._take), serves, self._workers)
+        self.address = await call(self._mailboxes.open_mailbox, in_scope(self._on_rpc_message), serves, self._workers)
         anywhere = self._subscription.extends_anywhere
         self._keeper = Heartbeat(self._invisible_time / 3, self._renew, self._renew if anywhere else _nothing)
         self._workers.start()
@@ -170,9 +170,9 @@ class ServiceEndpoint(Service):
                 if posted is True:
                     pass
                 elif running.arrived is None:
-                    when_ready(posted, self._posted)  # nothing to settle, so no need to wait
+                    when_ready(posted, self._count_if_orphaned)  # nothing to settle, so no need to wait
                 else:
-                    self._posted(await settled(posted))
+                    self._count_if_orphaned(await settled(posted))
             elif refused:
                 await self._refuse(request, running, refused)
             self._ack(running)
@@ -189,7 +189,7 @@ class ServiceEndpoint(Service):
         """Whether an exception is a failure of the handler or a hook, rather than the worker shutting down."""
         return is_failure(raised, ending=self._workers.is_ending())
 
-    def _posted(self, found: bool) -> None:
+    def _count_if_orphaned(self, found: bool) -> None:
         """Count a reply whose requester was gone."""
         self.statistics.orphaned += found is False
 
@@ -343,7 +343,7 @@ class ServiceEndpoint(Service):
             except OMSRuntimeException as failure:
                 logger.debug("releasing a request failed: %s", failure)
 
-    def _take(self, rpc_message: RpcMessage) -> None:
+    def _on_rpc_message(self, rpc_message: RpcMessage) -> None:
         """Handle a ping, cancellation or credit from a requester."""
         if rpc_message.kind == RpcKind.PING:
             Task(self._pong, rpc_message)

@@ -18,13 +18,12 @@ from openmessaging.runtime.aio.lifecycle import end
 from openmessaging.runtime.aio.primitives import IDLE_WAIT, Event, Interrupted, Interruptible, Subscription, Task, sleep
 from openmessaging.runtime.aio.waits import YIELD_EVERY, Worker
 from openmessaging.runtime.interceptor import logger
+from openmessaging.runtime.intervals import INTERVALS, Intervals
 from openmessaging.runtime.lease import DeliveryOrigin
 from openmessaging.runtime.rpc import Arrived
 
 MAX_BYTES = 8 << 20
 """Maximum bytes per fetch."""
-RETRY_DELAY = 1.0
-"""Seconds between fetches after one failed."""
 RECENT = 5.0
 """Seconds for which a failed fetch is reported as a problem. A lasting fault fails again within this time."""
 Job = Arrived | DirectRequest
@@ -34,13 +33,18 @@ class WorkerPool:
     """Fetches requests from a subscription and runs `serve` for each, in up to `concurrency` workers."""
 
     def __init__(
-        self, subscription: Subscription, concurrency: int, serve: Callable[[Job, Interruptible], Any]
+        self,
+        subscription: Subscription,
+        concurrency: int,
+        serve: Callable[[Job, Interruptible], Any],
+        intervals: Intervals = INTERVALS,
     ) -> None:
         self.ready: deque[Job] = deque()
         """Fetched requests that wait for a worker."""
         self._subscription = subscription
         self.capacity = self.hands = concurrency  # drivers written against 0.1.0 read `hands`
         self._serve = serve
+        self._intervals = intervals
         self._idle: list[Worker] = []
         self._workers: list[Worker] = []
         self._mutex = threading.Lock()
@@ -92,33 +96,33 @@ class WorkerPool:
         for worker in idle:
             worker.give(None)
 
-    def _all(self) -> list[Task | Worker]:
+    def _tasks(self) -> list[Task | Worker]:
         return [self._fetcher, *self._workers]
 
     async def join(self, remaining: Callable[[], float]) -> None:
         """Wait until all tasks have ended or `remaining()` seconds reach zero."""
-        for task in self._all():
+        for task in self._tasks():
             await task.join(max(remaining(), 0.0))
 
     async def cancel(self) -> None:
         """Cancel the tasks that are still running."""
-        await end(self._all(), 0.0)
+        await end(self._tasks(), 0.0)
 
     def _spawn(self) -> None:
         """Start another worker if none is idle and the limit allows."""
         with self._mutex:
             if not self._idle and len(self._workers) < self.capacity and not self._stopping:
-                self._workers.append(Worker(self._work, self._do, self._rested))
+                self._workers.append(Worker(self._work, self._run_job, self._on_idle))
 
     async def _work(self, worker: Worker) -> None:
         try:
-            await self._live(worker)
+            await self._take_jobs(worker)
         finally:
             with self._mutex:
                 self._workers.remove(worker)
             self._room.set()
 
-    async def _live(self, worker: Worker) -> None:
+    async def _take_jobs(self, worker: Worker) -> None:
         running = True
         while running:
             with self._mutex:
@@ -133,17 +137,17 @@ class WorkerPool:
             if job is None:
                 running = await worker.job()
                 continue
-            await self._do(job, worker)
+            await self._run_job(job, worker)
             self._jobs_run += 1
             if not self._jobs_run % YIELD_EVERY:
                 await sleep(0)
 
-    async def _do(self, job: Job, worker: Worker) -> None:
+    async def _run_job(self, job: Job, worker: Worker) -> None:
         if not self._idle and len(self._workers) < self.capacity:
             self._spawn()
         await self._serve(job, worker.waits)
 
-    def _rested(self, worker: Worker) -> None:
+    def _on_idle(self, worker: Worker) -> None:
         with self._mutex:
             if not self._stopping:
                 self._idle.append(worker)
@@ -152,13 +156,14 @@ class WorkerPool:
 
     async def _receive(self) -> None:
         waits = self._fetching = Interruptible()
+        wait = min(IDLE_WAIT, self._intervals.fetch)
         while not self._stopping:
-            room = self._free()
+            room = self._free_places()
             if room < 1:
                 await self._wait_for_room()
                 continue
             try:
-                for delivery in await waits.run(self._subscription.fetch(room, MAX_BYTES, IDLE_WAIT)):
+                for delivery in await waits.run(self._subscription.fetch(room, MAX_BYTES, wait)):
                     self._assign(delivery)
             except Interrupted:
                 return
@@ -166,16 +171,16 @@ class WorkerPool:
                 if not self._stopping:
                     self._last_failure = monotonic(), failure
                     logger.warning("receiving requests failed, trying again: %s", failure, exc_info=failure)
-                    await sleep(RETRY_DELAY)
+                    await sleep(self._intervals.retry)
 
-    def _free(self) -> int:
+    def _free_places(self) -> int:
         with self._mutex:
             return self.capacity - (len(self._workers) - len(self._idle)) - len(self.ready)
 
     async def _wait_for_room(self) -> None:
         self._room.clear()
         self._parked = True
-        if self._free() < 1 and not self._stopping:  # a worker may have finished before the flag was set
+        if self._free_places() < 1 and not self._stopping:  # a worker may have finished before the flag was set
             await self._room.wait()
         self._parked = False
 

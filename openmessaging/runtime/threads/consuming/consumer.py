@@ -26,8 +26,6 @@ from openmessaging.runtime.threads.requesting.mailboxes import OF_REQUESTER, OF_
 
 if TYPE_CHECKING:
     from openmessaging.runtime.threads.access_point import AccessPoint
-REFRESH_INTERVAL = 2.0
-"""Seconds between checks for new queues."""
 _AUXILIARY_SUFFIXES = (".dead-letter", answers_of(""))
 """Suffixes of auxiliary queues. A pattern matches these only if it ends with the same suffix."""
 Bind = Callable[[str], Any]
@@ -77,10 +75,10 @@ class Consumer(Service):
             raise missing_capability(Capability.FILTER, "filter")
         subscription = complete_subscription(driver.subscribe(self._membership.spec(queue)))
         if self._membership.asks and self._access_point.is_own:
-            self._compare(driver, queue)
+            self._warn_of_other_settings(driver, queue)
         return subscription
 
-    def _compare(self, driver: Driver, queue: str) -> None:
+    def _warn_of_other_settings(self, driver: Driver, queue: str) -> None:
         """Warn if the group already exists with different settings, which it keeps."""
         try:
             theirs = (driver.describe_group(queue, self.group)).config
@@ -164,7 +162,7 @@ class PatternBinder:
             watcher.join()
 
     def _watch(self) -> None:
-        while not self._stopping.wait_within(REFRESH_INTERVAL):
+        while not self._stopping.wait_within(self._access_point.intervals.queues):
             try:
                 self.refresh()
             except OMSRuntimeException as failure:

@@ -19,8 +19,7 @@ from openmessaging.model.batch import is_at_most_once
 from openmessaging.model.dead_letter import queue_of
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Delivery, GroupInfo
-from openmessaging.model.timing import FOREVER
-from openmessaging.runtime.failures import INTERVAL, LogLimiter, is_interrupt, text_of
+from openmessaging.runtime.failures import LogLimiter, is_interrupt, text_of
 from openmessaging.runtime.interceptor import (
     ON_ERROR,
     POST_RECEIVE,
@@ -31,6 +30,7 @@ from openmessaging.runtime.interceptor import (
     run_post,
     run_pre,
 )
+from openmessaging.runtime.intervals import INTERVALS, Intervals
 from openmessaging.runtime.lease import DeliveryOrigin, Lease, leased, offsets_of
 from openmessaging.runtime.listener import ListenerContext, Reject, Retry
 from openmessaging.runtime.threads.consuming.message import (
@@ -58,8 +58,6 @@ if TYPE_CHECKING:
 
 MAX_BYTES = 8 << 20
 """Maximum bytes per fetch."""
-RETRY_DELAY = 1.0
-"""Seconds between fetches after one failed."""
 RECENT = 5.0
 """Seconds for which a failed fetch is reported as a problem. A lasting fault fails again within this time."""
 
@@ -124,7 +122,9 @@ class Dispatcher:
                     self._room.wait_within(None)
                 continue
             try:
-                self._fetch.run([(None, partial(self._subscription.fetch, room, MAX_BYTES))], FOREVER)
+                self._fetch.run(
+                    [(None, partial(self._subscription.fetch, room, MAX_BYTES))], self._consumer.intervals.fetch
+                )
             except BaseException as failure:
                 if self._stopping and isinstance(failure, Exception):
                     return
@@ -132,7 +132,7 @@ class Dispatcher:
                     raise
                 logger.warning("receiving failed, trying again: %s", failure, exc_info=failure)
                 self._last_failure = (monotonic(), failure)
-                sleep(RETRY_DELAY)
+                sleep(self._consumer.intervals.retry)
 
     def _on_fetched(self, _source: None, deliveries: list[Delivery]) -> None:
         before = None
@@ -394,16 +394,24 @@ class FailureHandler:
     Args:
         describe: the driver's `describe_group`.
         max_delivery: the consumer's setting, used until the group's is known.
+        intervals: says how often suppressed failures are summed up.
     """
 
-    def __init__(self, describe: Callable[[str, str], Any], queue: str, group: str, max_delivery: int) -> None:
+    def __init__(
+        self,
+        describe: Callable[[str, str], Any],
+        queue: str,
+        group: str,
+        max_delivery: int,
+        intervals: Intervals = INTERVALS,
+    ) -> None:
         self._describe = describe
         self._queue = queue
         self._group = group
         self._max_delivery = max_delivery
         self._is_known = False
         """Whether `_max_delivery` was read from the group."""
-        self._limiter = LogLimiter()
+        self._limiter = LogLimiter(intervals.log_summary)
 
     def fail(self, messages: Sequence[ReceivedMessage], failure: BaseException) -> None:
         """Settle the messages of a failed listener call and log the exception."""
@@ -440,7 +448,7 @@ class FailureHandler:
                 f"dead letters are in {queue_of(self._queue, self._group)}" if kind and kind[1] else "they come again"
             )
             text = "the listener of %s (group %s) failed %d more times within %g s with %s; %s"
-            logger.error(text, self._queue, self._group, count, INTERVAL, what, then)
+            logger.error(text, self._queue, self._group, count, self._limiter.interval, what, then)
 
     def _log(self, messages: Sequence[ReceivedMessage], failure: BaseException, returned: bool) -> None:
         """Log one failure, with its traceback unless it is a deliberate `Retry` or `Reject`."""

@@ -17,6 +17,7 @@ from openmessaging.model.conversion import (
 from openmessaging.model.errors import error
 from openmessaging.model.timing import Seconds, wait_seconds
 from openmessaging.runtime.interceptor import ConsumerInterceptor
+from openmessaging.runtime.intervals import INTERVALS, Intervals
 from openmessaging.runtime.membership import Membership
 from openmessaging.runtime.threads.consuming.consumer import Consumer, PatternBinder, is_pattern
 from openmessaging.runtime.threads.consuming.dispatcher import Dispatcher, FailureHandler
@@ -44,6 +45,7 @@ class PushConsumer(Consumer):
         auto_ack: bool,
         max_processing: float,
         grace: float,
+        intervals: Intervals = INTERVALS,
     ) -> None:
         super().__init__(access_point, membership)
         self.concurrency = concurrency
@@ -63,6 +65,7 @@ class PushConsumer(Consumer):
         self.resumed = Event()
         """Set unless the consumer is suspended."""
         self.resumed.set()
+        self.intervals = intervals
         self._grace = grace
         self._max_delivery = membership.config.backoff.max_delivery
         self._listeners: dict[str, tuple[Callable[..., Any], bool]] = {}
@@ -162,7 +165,7 @@ class PushConsumer(Consumer):
     def _serve(self, queue: str) -> None:
         subscription = self._subscribe(queue)
         driver = self._access_point.get_driver()
-        failure_handler = FailureHandler(driver.describe_group, queue, self.group, self._max_delivery)
+        failure_handler = FailureHandler(driver.describe_group, queue, self.group, self._max_delivery, self.intervals)
         self._dispatchers[queue] = Dispatcher(self, subscription, failure_handler, *self._listeners[queue])
 
     def _open(self) -> None:

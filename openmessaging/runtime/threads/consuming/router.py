@@ -31,8 +31,6 @@ from openmessaging.runtime.threads.primitives import Driver, Event, Task, call, 
 if TYPE_CHECKING:
     from openmessaging.runtime.threads.access_point import AccessPoint
 
-REFRESH_INTERVAL = 1.0
-"""Seconds between checks for new and deleted routes."""
 Function = Callable[[Message], Any]
 
 
@@ -88,7 +86,7 @@ class Router(Service):
             self._leave(name)
 
     def _watch(self) -> None:
-        while not self._stopping.wait_within(REFRESH_INTERVAL):
+        while not self._stopping.wait_within(self._access_point.intervals.routes):
             try:
                 self._refresh()
             except OMSRuntimeException as failure:
@@ -118,6 +116,7 @@ class Router(Service):
             auto_ack=False,
             max_processing=900.0,
             grace=30.0,
+            intervals=self._access_point.intervals,
         )
         consumer.transacts = True
         consumer.bind_queue(route.source, Serving(self._driver, route, self._functions, counts).serve, batch=True)

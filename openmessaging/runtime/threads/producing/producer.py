@@ -235,9 +235,9 @@ class Producer(Service):
             if body is not NO_BODY or fields:
                 message = self._message(message, body, fields)
             for each in messages_of(message):
-                self.send_async(each).add_listener(_forget)
+                self.send_async(each).add_listener(_log_if_dropped)
         except Exception as failure:
-            _dropped(failure)
+            _log_dropped(failure)
 
     def send_once(self, message: Message, *, key: Key | None = None, sequence: int | None = None) -> SendResult:
         """Send a message unless it is a duplicate; then the result describes the original and has `duplicate` set.
@@ -294,7 +294,7 @@ class Producer(Service):
         with SendHooks(self._interceptors, (message,)):
             return self._preparer.prepare(message)
 
-    def _delaying(self) -> Driver:
+    def _driver_with_recall(self) -> Driver:
         self._require_started()
         self._require(Capability.RECALL)
         return self._access_point.get_driver()
@@ -311,7 +311,7 @@ class Producer(Service):
         Raises OMSDestinationException 1404 for a missing queue, OMSRuntimeException 1418 for an invalid message id,
         1503 unless started; OMSUnsupportException.
         """
-        driver = self._delaying()
+        driver = self._driver_with_recall()
         return driver.cancel_delayed(self._access_point.full(queue), message_id)
 
     @converting
@@ -323,7 +323,7 @@ class Producer(Service):
         Returns and raises as `cancel`; OMSRuntimeException 1418 unless exactly one of the two is given.
         """
         due_ms = due_from_now(delay, deliver_at)
-        driver = self._delaying()
+        driver = self._driver_with_recall()
         return driver.reschedule_delayed(self._access_point.full(queue), message_id, due_ms)
 
     def request(
@@ -515,12 +515,12 @@ class Producer(Service):
         self._outbox.close()
 
 
-def _forget(future: Future[Any]) -> None:
+def _log_if_dropped(future: Future[Any]) -> None:
     failure = future.get_throwable()
     if failure is not None:
-        _dropped(failure)
+        _log_dropped(failure)
 
 
-def _dropped(failure: BaseException) -> None:
+def _log_dropped(failure: BaseException) -> None:
     is_wrong = isinstance(failure, OMSRuntimeException) and failure.code not in _TRANSIENT
     logger.log(logging.WARNING if is_wrong else logging.DEBUG, "one-way message dropped: %s", failure)

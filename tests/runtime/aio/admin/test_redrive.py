@@ -2,10 +2,10 @@
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Backoff
-from openmessaging.runtime.aio.primitives import sleep
+from tests.runtime.aio.quick import connect
+from tests.waiting import PATIENCE
 
 
 async def bury(access_point: object, keys: str) -> None:
@@ -14,7 +14,7 @@ async def bury(access_point: object, keys: str) -> None:
         for number, key in enumerate(keys):
             message = producer.create_message("q", b"%d" % number, message_key=key, properties={"n": number})
             await producer.send(message)
-    await die(access_point)
+    await die(access_point, PATIENCE)
 
 
 async def die(access_point: object, timeout: float = 0) -> int:
@@ -42,7 +42,7 @@ async def test_chosen_ones_in_order_and_the_others_stay(url: str) -> None:
         assert (report.found, report.redriven) == (2, 2)
         assert await manager.dead_letters("q", "g") == []
         async with access_point.create_pull_consumer("q", "g") as consumer:
-            back = await consumer.batch_receive(10, timeout=0)
+            back = await consumer.batch_receive(10, timeout=PATIENCE)
         assert [message.data for message in back] == [b"2", b"1", b"0", b"3"]
         assert back[0].properties["dead-letter.redrives"] == 1
 
@@ -54,7 +54,9 @@ async def test_large_ones_are_all_found(url: str) -> None:
             for _ in range(4):
                 await producer.send(producer.create_message("q", bytes(3 << 20)))
         left = 4
-        while left and (count := await die(access_point, timeout=20)):  # the transfer takes time on a busy machine
+        while left and (
+            count := await die(access_point, timeout=PATIENCE)
+        ):  # the transfer takes time on a busy machine
             left -= count
         manager = access_point.resource_manager()
         assert len(await manager.dead_letters("q", "g")) == 4
@@ -69,7 +71,7 @@ async def test_what_dies_again_and_again_stays(url: str) -> None:
         for times in (1, 1, 0):
             report = await manager.redrive("q", "g", max_redrives=2)
             assert report.redriven == times
-            await die(access_point)
+            await die(access_point, PATIENCE * times)
         assert [(each.offset, "2 times" in each.reason) for each in report.refused] == [(2, True)]
         assert len(await manager.dead_letters("q", "g")) == 1
         assert (await manager.redrive("q", "g", max_redrives=3, to="other")).redriven == 1
@@ -77,4 +79,3 @@ async def test_what_dies_again_and_again_stays(url: str) -> None:
         with pytest.raises(OMSRuntimeException) as caught:
             await manager.redrive("q", "nobody")
         assert caught.value.code == 1404
-        await sleep(0)

@@ -4,12 +4,12 @@ from datetime import UTC, datetime
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Message
 from openmessaging.runtime.aio.admin import replay
 from openmessaging.runtime.aio.admin.replay import before, between
 from openmessaging.runtime.result import SendResult
+from tests.runtime.aio.quick import connect
 
 
 async def sent(access_point: object, keys: str, partitions: int = 1) -> list[SendResult]:

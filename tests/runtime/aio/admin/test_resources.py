@@ -2,8 +2,8 @@
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, error
+from tests.runtime.aio.quick import connect
 
 
 async def code_of(call, *arguments: object, **settings: object) -> int:

@@ -4,10 +4,11 @@ from datetime import UTC, datetime
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.spi import Backoff
 from openmessaging.routing import Deduplicate, Filter, Sample
+from tests.runtime.aio.quick import connect
+from tests.waiting import PATIENCE
 
 
 async def got(access_point, queue: str, count: int) -> list:
@@ -15,7 +16,7 @@ async def got(access_point, queue: str, count: int) -> list:
     found = []
     async with access_point.create_pull_consumer(queue, "reader") as consumer:
         while len(found) < count:
-            messages = await consumer.batch_receive(count, timeout=10)
+            messages = await consumer.batch_receive(count, timeout=PATIENCE)
             assert messages, f"{len(found)} of {count} came"
             await consumer.ack(messages)
             found += messages

@@ -4,9 +4,10 @@ import time
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.spi import Capability
+from tests.runtime.aio.quick import connect
+from tests.waiting import PATIENCE
 
 
 async def test_messages_come_by_themselves(url: str) -> None:
@@ -18,7 +19,7 @@ async def test_messages_come_by_themselves(url: str) -> None:
         )
         assert (info.name, info.queue, info.every, info.count, info.sent) == ("tick", "default://ticks", 0.1, 3, 0)
         async with access_point.create_pull_consumer("ticks", group="g") as consumer:
-            received = [await consumer.receive(timeout=10) for _ in range(3)]
+            received = [await consumer.receive(timeout=PATIENCE) for _ in range(3)]
         assert [(each.data, each.message_key) for each in received] == [(b"now", "k")] * 3
         assert len({each.message_id for each in received}) == 3
         times = [each.properties["schedule.time"] for each in received]

@@ -4,12 +4,13 @@ import logging
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.aio.consuming import message as message_module
 from openmessaging.runtime.aio.primitives import Event
 from openmessaging.runtime.interceptor import ConsumerInterceptor
+from tests.runtime.aio.quick import connect
+from tests.waiting import PATIENCE
 
 SOON = Backoff(initial=0.0, maximum=0.0, jitter=0.0, max_delivery=5)
 
@@ -24,7 +25,7 @@ async def test_what_was_received_never_comes_again_and_the_rest_does(url: str) -
     async with connect(url) as access_point:
         await fill(access_point, "q", 0, 1, 0, 1)
         async with access_point.create_pull_consumer("q", group="g") as consumer:
-            first = [await consumer.receive(timeout=5) for _ in range(2)]
+            first = [await consumer.receive(timeout=PATIENCE) for _ in range(2)]
             assert [(each.data, each.header.qos) for each in first] == [(b"0", 0), (b"1", 1)]
             await first[1].ack()  # no error: it is settled
             with pytest.raises(OMSRuntimeException) as caught:
@@ -32,7 +33,7 @@ async def test_what_was_received_never_comes_again_and_the_rest_does(url: str) -
             assert caught.value.code == 1418
             await first[0].nack(delay=0)
         async with access_point.create_pull_consumer("q", group="g") as consumer:
-            again = await consumer.batch_receive(timeout=5)
+            again = await consumer.batch_receive(timeout=PATIENCE)
             again += await consumer.batch_receive(timeout=0.1)
         assert sorted(each.data for each in again) == [
             b"0",
@@ -55,7 +56,7 @@ async def test_each_kind_of_sending_says_it(url: str) -> None:
         async with access_point.create_pull_consumer("q", group="g", invisible_time=30) as consumer:
             found = []
             while len(found) < 7:
-                found += await consumer.batch_receive(timeout=5)
+                found += await consumer.batch_receive(timeout=PATIENCE)
             assert {each.header.qos for each in found} == {1}
         assert (await access_point.resource_manager().describe_group("q", "g")).lag == 0
 
@@ -65,7 +66,7 @@ async def test_a_delayed_one_and_a_dead_letter_stay_what_they_are(url: str) -> N
         async with access_point.create_producer() as producer:
             await producer.send(producer.create_message("q", b"soon", qos=1, delay=0.05))
         async with access_point.create_pull_consumer("q", group="g") as consumer:
-            message = await consumer.receive(timeout=5)
+            message = await consumer.receive(timeout=PATIENCE)
             assert (message.data, message.header.qos) == (b"soon", 1)
         assert (await access_point.resource_manager().describe_group("q", "g")).lag == 0
 
@@ -93,7 +94,7 @@ async def test_a_listener_that_fails_does_not_get_it_again(url: str, caplog: pyt
         with caplog.at_level(logging.WARNING):
             async with consumer:
                 await consumer.bind_queue("q", listener)
-                assert await done.wait_within(10)
+                assert await done.wait_within(PATIENCE)
         assert sorted(seen) == [b"0", b"1", b"1", b"2"]
         assert sorted(told) == [b"0", b"1", b"2"]
         assert "of qos 1: it is lost" in caplog.text
@@ -114,7 +115,7 @@ async def test_a_batch_listener_that_fails_gets_the_others_again(url: str) -> No
 
         async with access_point.create_push_consumer("g", backoff=SOON, batch_size=10) as consumer:
             await consumer.bind_queue("q", listener, batch=True)
-            assert await done.wait_within(10)
+            assert await done.wait_within(PATIENCE)
         assert seen[0] == [b"0", b"1", b"2", b"3"]
         assert sorted(body for each in seen[1:] for body in each) == [b"1", b"3"]
 
@@ -134,10 +135,10 @@ async def test_what_cannot_be_settled_is_handed_to_nobody(memory: str) -> None:
 
             subscription.flush = flush
             with pytest.raises(OMSRuntimeException) as caught:
-                await consumer.batch_receive(timeout=5)
+                await consumer.batch_receive(timeout=PATIENCE)
             assert caught.value.code == 1501
             failing.append(False)
-            found = await consumer.batch_receive(timeout=5)
+            found = await consumer.batch_receive(timeout=PATIENCE)
             assert [each.data for each in found] == [b"0", b"2"]  # 1 is settled, and may be lost
 
 
@@ -151,7 +152,7 @@ async def test_one_whose_lease_is_over_is_left_to_the_next(memory: str) -> None:
             kept = await message_module.settle_first(held)
             assert [each.data for each in kept] == [b"1"]
             consumer._buffer.ready.clear()
-            assert [each.data for each in await consumer.batch_receive(timeout=5)] == [b"0", b"1"]
+            assert [each.data for each in await consumer.batch_receive(timeout=PATIENCE)] == [b"0", b"1"]
 
 
 async def test_a_transaction_takes_one_that_is_settled(url: str) -> None:
@@ -161,7 +162,7 @@ async def test_a_transaction_takes_one_that_is_settled(url: str) -> None:
             access_point.create_producer() as producer,
             access_point.create_pull_consumer("q", group="g") as consumer,
         ):
-            messages = [await consumer.receive(timeout=5), await consumer.receive(timeout=5)]
+            messages = [await consumer.receive(timeout=PATIENCE), await consumer.receive(timeout=PATIENCE)]
             async with producer.transaction() as transaction:
                 await transaction.ack(messages)
                 await transaction.send(producer.create_message("r", b"both"))
@@ -178,7 +179,7 @@ async def test_an_interceptor_that_refuses_one_does_not_bring_it_back(memory: st
         async with access_point.create_pull_consumer("q", group="g") as consumer:
             consumer.add_interceptor(Hook())
             with pytest.raises(ValueError, match="no"):
-                await consumer.receive(timeout=5)
+                await consumer.receive(timeout=PATIENCE)
             assert await consumer.receive(timeout=0.05) is None
 
 
@@ -188,7 +189,7 @@ async def test_a_stream_shows_it_as_often_as_one_looks(url: str) -> None:
         async with access_point.create_pull_consumer("q", group="g") as consumer:
             for _ in range(2):
                 assert [each.data for each in await consumer.receive_from("q", 0, 0)] == [b"0"]
-            assert (await consumer.receive(timeout=5)).data == b"0"
+            assert (await consumer.receive(timeout=PATIENCE)).data == b"0"
 
 
 async def test_a_service_settles_a_plain_message_first_and_refuses_a_contradiction(memory: str) -> None:
@@ -213,7 +214,7 @@ async def test_a_service_settles_a_plain_message_first_and_refuses_a_contradicti
                 await producer.request(producer.create_message("q", b"", qos=1), idempotent=True)
             assert (caught.value.code, caught.value.field) == (1418, "qos")
             await producer.send(producer.create_message("q", b"end"))
-            assert await done.wait_within(10)
+            assert await done.wait_within(PATIENCE)
         assert sorted(seen) == [b"asked", b"end", b"lost"]
 
 

@@ -2,10 +2,11 @@ from contextlib import AbstractContextManager
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.aio.primitives import Event
 from openmessaging.runtime.interceptor import ConsumerInterceptor, ReceiveInfo
+from tests.runtime.aio.quick import connect
+from tests.waiting import PATIENCE
 
 
 async def test_binding_by_name_before_the_start(memory: str) -> None:
@@ -47,8 +48,8 @@ async def test_what_is_around_may_refuse_and_the_messages_come_again(memory: str
         consumer.add_interceptor(pulling)
         async with consumer:
             with pytest.raises(ValueError, match="not now"):
-                await consumer.batch_receive(timeout=5)
-            found = [await consumer.receive(timeout=5) for _ in range(2)]
+                await consumer.batch_receive(timeout=PATIENCE)
+            found = [await consumer.receive(timeout=PATIENCE) for _ in range(2)]
             assert sorted(message.data for message in found) == [b"x", b"y"]
         pushing = Refusing()
         done = Event()
@@ -61,7 +62,7 @@ async def test_what_is_around_may_refuse_and_the_messages_come_again(memory: str
 
         await consumer.bind_queue("orders", listener)
         async with consumer:
-            assert await done.wait_within(10)
+            assert await done.wait_within(PATIENCE)
         assert (pulling.seen, pushing.seen) == (["receive pull"] * 3, ["process push"] * 3)
 
 

@@ -6,13 +6,14 @@ import time
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime import failures
 from openmessaging.runtime.aio.consuming.dispatcher import halves, release
-from openmessaging.runtime.aio.primitives import Event, sleep
+from openmessaging.runtime.aio.primitives import Event
 from openmessaging.runtime.interceptor import ConsumerInterceptor
 from openmessaging.runtime.listener import Reject, Retry
+from tests.runtime.aio.quick import QUICK, connect
+from tests.waiting import PATIENCE, until_async
 
 
 def test_halves_are_never_empty() -> None:
@@ -39,7 +40,7 @@ async def test_an_acknowledgement_that_comes_too_late_is_logged(memory: str, cap
         caplog.set_level(logging.WARNING, "openmessaging")
         async with access_point.create_push_consumer(group="g") as consumer:
             await consumer.bind_queue("q", listener)
-            assert await done.wait_within(10)
+            assert await done.wait_within(PATIENCE)
         assert len([record for record in caplog.records if "delivered again" in record.message]) == 2
 
 
@@ -75,7 +76,7 @@ async def send(access_point, *bodies: bytes) -> None:
 
 async def dead_letters(access_point) -> list[tuple[bytes, str]]:
     async with access_point.create_pull_consumer(DEAD, group="look") as consumer:
-        found = await consumer.batch_receive(timeout=10)
+        found = await consumer.batch_receive(timeout=PATIENCE)
     return [(message.data, message.properties["dead-letter.reason"]) for message in found]
 
 
@@ -97,7 +98,7 @@ async def test_whatever_a_listener_raises_costs_its_message_alone(memory: str, k
         await send(access_point, b"bad", b"1", b"2", b"3")
         async with access_point.create_push_consumer(group="g", backoff=TWICE) as consumer:
             await consumer.bind_queue("q", listener)
-            assert await done.wait_within(10)
+            assert await done.wait_within(PATIENCE)
             [(body, reason)] = await dead_letters(access_point)
             assert consumer.problems() == []
         assert handled == [b"1", b"2", b"3"]
@@ -142,7 +143,7 @@ async def test_a_callback_that_raises_what_is_no_exception_stops_nothing(memory:
         async with access_point.create_push_consumer(group="g", backoff=Backoff(initial=0.01)) as consumer:
             consumer.add_interceptor(broken)
             await consumer.bind_queue("q", listener)
-            assert await done.wait_within(10)
+            assert await done.wait_within(PATIENCE)
         assert sorted(handled) == [b"1", b"2", b"bad"]
         assert broken.left == 0
 
@@ -164,7 +165,7 @@ async def test_failures_and_dead_letters_are_errors_in_the_log(memory: str, capl
         caplog.set_level(logging.INFO, "openmessaging")
         async with access_point.create_push_consumer(group="g", backoff=TWICE) as consumer:
             await consumer.bind_queue("q", listener)
-            assert await done.wait_within(10)
+            assert await done.wait_within(PATIENCE)
             dead = await dead_letters(access_point)
             if len(dead) == 1:  # the second delivery of the other one may not have failed yet
                 dead += await dead_letters(access_point)
@@ -196,16 +197,13 @@ async def test_the_group_says_after_how_many_deliveries_a_message_is_dead(
             await send(access_point, b"bad")
         async with access_point.create_push_consumer(group="g") as consumer:
             await consumer.bind_queue("q", listener)
-            assert await failed.wait_within(10)
+            assert await failed.wait_within(PATIENCE)
             assert len(await dead_letters(access_point)) == 1
     [record] = [record for record in caplog.records if record.levelno == logging.ERROR]
     assert record.getMessage().endswith(f"it is in the dead-letter queue {DEAD}")
 
 
-async def test_many_failures_do_not_drown_the_log(
-    memory: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(failures, "INTERVAL", 0.3)
+async def test_many_failures_do_not_drown_the_log(memory: str, caplog: pytest.LogCaptureFixture) -> None:
     begun = time.monotonic()
     seen: list[int] = []
     done = Event()
@@ -222,10 +220,9 @@ async def test_many_failures_do_not_drown_the_log(
             group="g", backoff=Backoff(initial=60.0), invisible_time=0.3
         ) as consumer:
             await consumer.bind_queue("q", listener)
-            assert await done.wait_within(60)
-            while not [record for record in caplog.records if "more times" in record.getMessage()]:
-                await sleep(0.01)
-    intervals = (time.monotonic() - begun) / 0.3 + 2
+            assert await done.wait_within(PATIENCE)
+            await until_async(lambda: [record for record in caplog.records if "more times" in record.getMessage()])
+    intervals = (time.monotonic() - begun) / QUICK.log_summary + 2
     told = [record for record in caplog.records if record.levelno == logging.ERROR]
     assert len(told) <= intervals * (failures.SHOWN + 1)
     assert "secret" not in caplog.text

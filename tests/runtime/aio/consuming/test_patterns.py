@@ -2,17 +2,12 @@
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSUnsupportException
 from openmessaging.model.spi import Capability
-from openmessaging.runtime.aio.consuming import consumer as consumer_module
 from openmessaging.runtime.aio.consuming.consumer import matches
 from openmessaging.runtime.aio.primitives import Event
-
-
-@pytest.fixture(autouse=True)
-def _often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(consumer_module, "REFRESH_INTERVAL", 0.05)
+from tests.runtime.aio.quick import connect
+from tests.waiting import PATIENCE, until_async
 
 
 @pytest.mark.parametrize(
@@ -44,15 +39,19 @@ async def test_a_pull_consumer_gets_what_comes_to_queues_that_are_made_later(url
                 await producer.send(producer.create_message(queue, queue.encode()))
             found = []
             for _ in range(2):
-                message = await consumer.receive(10)
+                message = await consumer.receive(PATIENCE)
                 found.append(message.data)
                 await message.ack()
             assert sorted(found) == [b"orders.books.eu", b"orders.food.eu"]
             assert consumer.is_bind_queue("orders.books.eu")
             await consumer.flush()
             await manager.delete_queue("orders.books.eu")
-            while consumer.is_bind_queue("orders.books.eu"):
-                assert await consumer.receive(0.05) is None
+
+            async def is_unbound() -> bool:
+                assert await consumer.receive(0.01) is None
+                return not consumer.is_bind_queue("orders.books.eu")
+
+            await until_async(is_unbound)
         async with consumer:  # it does not make anew what is gone
             assert consumer.get_bind_queues() == {"default://orders.food.eu"}
         assert await manager.list_queues() == {"default://orders.food.eu", "default://orders.food.us"}
@@ -70,7 +69,7 @@ async def test_a_push_consumer_is_bound_and_unbound_by_pattern(memory: str) -> N
         async def send(queue: str) -> None:
             came.clear()
             await producer.send(producer.create_message(queue, b""))
-            assert await came.wait_within(10)
+            assert await came.wait_within(PATIENCE)
 
         await access_point.resource_manager().create_queue("a.1")
         consumer = access_point.create_push_consumer("g")

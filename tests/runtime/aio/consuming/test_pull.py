@@ -4,14 +4,15 @@ from time import monotonic
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
 from openmessaging.model.spi import Backoff, GroupConfig, SubscriptionSpec
 from openmessaging.runtime.aio.consuming.pull import PrefetchBuffer
-from openmessaging.runtime.aio.primitives import Event, Task, sleep
+from openmessaging.runtime.aio.primitives import Task, sleep
 from openmessaging.runtime.interceptor import ConsumerInterceptor
 from openmessaging.runtime.lease import MessageReceipt
 from openmessaging.runtime.state import ServiceState
+from tests.runtime.aio.quick import connect, outlast
+from tests.waiting import PATIENCE, until_async
 
 
 async def fill(access_point, queue: str, count: int, **headers: object) -> None:
@@ -24,7 +25,7 @@ async def test_receive_and_ack_one_by_one(url: str) -> None:
         await fill(access_point, "orders", 5, message_key="k", correlation_id="c")
         async with access_point.create_pull_consumer("orders", group="billing") as consumer:
             for number in range(5):
-                message = await consumer.receive(timeout=5)
+                message = await consumer.receive(timeout=PATIENCE)
                 assert message is not None
                 assert (message.data, message.offset, message.delivery_count) == (b"%d" % number, number, 1)
                 assert (message.message_key, message.extension_header.correlation_id) == ("k", "c")
@@ -65,21 +66,21 @@ async def test_a_nacked_message_comes_back_and_dies_at_last(memory: str) -> None
         await fill(access_point, "orders", 1)
         backoff = Backoff(initial=0.01, jitter=0.0, max_delivery=2)
         async with access_point.create_pull_consumer("orders", group="g", backoff=backoff) as consumer:
-            first = await consumer.receive(timeout=5)
+            first = await consumer.receive(timeout=PATIENCE)
             await first.nack(delay=0.0, reason="bad day")
             with pytest.raises(OMSRuntimeException, match="nacked, rejected or released") as caught:
                 await first.ack()
             assert caught.value.code == 1418
             with pytest.raises(OMSRuntimeException, match="nacked, rejected or released"):
                 await consumer.ack([first])
-            second = await consumer.receive(timeout=5)
+            second = await consumer.receive(timeout=PATIENCE)
             assert second.delivery_count == 2
             assert second.message_id == first.message_id
             await consumer.nack(second.receipt, reason="worse")
             assert await consumer.receive(timeout=0.05) is None
         info = await access_point.resource_manager().describe_group("orders", "g")
         async with access_point.create_pull_consumer(info.dead_letter_queue, group="undertaker") as consumer:
-            dead = await consumer.receive(timeout=5)
+            dead = await consumer.receive(timeout=PATIENCE)
             assert dead.data == b"0"
             assert dead.message_id == first.message_id
             await consumer.ack(dead)
@@ -93,7 +94,7 @@ async def test_a_rejected_message_is_dead_at_once(memory: str) -> None:
     async with connect(memory) as access_point:
         await fill(access_point, "orders", 3)
         async with access_point.create_pull_consumer("orders", group="g") as consumer:
-            first, second, third = await consumer.batch_receive(3, timeout=5)
+            first, second, third = await consumer.batch_receive(3, timeout=PATIENCE)
             await first.reject("no order")
             await consumer.reject(second)
             await consumer.reject(str(third.receipt), "nor this")
@@ -102,7 +103,7 @@ async def test_a_rejected_message_is_dead_at_once(memory: str) -> None:
         info = await access_point.resource_manager().describe_group("orders", "g")
         assert info.lag == 0
         async with access_point.create_pull_consumer(info.dead_letter_queue, group="undertaker") as consumer:
-            dead = await consumer.batch_receive(3, timeout=5)
+            dead = await consumer.batch_receive(3, timeout=PATIENCE)
             assert [each.properties["dead-letter.reason"] for each in dead] == ["no order", "", "nor this"]
             assert dead[0].properties["dead-letter.delivery-count"] == 1
 
@@ -118,31 +119,34 @@ async def test_stopping_gives_back_uncounted_what_was_held_ready(url: str) -> No
         async with access_point.create_pull_consumer("orders", group="g") as consumer:
             messages = await consumer.batch_receive(100)
             while len(messages) < 18:
-                messages += await consumer.batch_receive(100, timeout=5)
+                messages += await consumer.batch_receive(100, timeout=PATIENCE)
             assert sorted(message.offset for message in messages) == list(range(2, 20))
             assert {message.delivery_count for message in messages} == {1}
 
 
-async def test_leases_of_what_is_held_ready_are_renewed(memory: str) -> None:
-    async with connect(memory) as access_point:
+async def test_leases_of_what_is_held_ready_are_renewed(frozen) -> None:
+    async with connect(frozen.url) as access_point:
         await fill(access_point, "orders", 3)
-        async with access_point.create_pull_consumer("orders", group="g", invisible_time=0.15) as consumer:
+        async with access_point.create_pull_consumer("orders", group="g", invisible_time=0.06) as consumer:
             await (await consumer.receive()).ack()
-            await sleep(0.4)
+            await outlast(frozen, 0.06)
             second = await consumer.receive(timeout=0)
             assert (second.offset, second.delivery_count) == (1, 1)
             await second.ack()
             third = await consumer.receive(timeout=0)
-            await sleep(0.3)
+            assert consumer._buffer._leases() == set(), "what was handed out is not renewed"
+            frozen.advance(0.1)
             with pytest.raises(OMSRuntimeException) as caught:
                 await third.ack()
             assert caught.value.code == 1418
-            again = await consumer.receive(timeout=5)
+        frozen.advance(5)
+        async with access_point.create_pull_consumer("orders", group="g") as consumer:
+            again = await consumer.receive(timeout=0)
             assert (again.offset, again.delivery_count) == (2, 2)
             await again.extend(30)
             await consumer.extend(again.receipt, 30)
             await consumer.extend(again, 30)
-            await sleep(0.2)
+            frozen.advance(20)
             await again.ack()
 
 
@@ -154,7 +158,7 @@ async def test_an_idle_consumer_gets_its_share_without_prefetch(memory: str) -> 
             access_point.create_pull_consumer("orders", group="g", prefetch=1) as other,
         ):
             assert (await one.receive()).offset == 0
-            assert (await other.receive(timeout=5)).offset == 1
+            assert (await other.receive(timeout=PATIENCE)).offset == 1
 
 
 async def test_several_queues_bound_and_unbound_while_running(memory: str) -> None:
@@ -173,7 +177,7 @@ async def test_several_queues_bound_and_unbound_while_running(memory: str) -> No
             assert consumer.is_bind_queue("a")
             seen = []
             while len(seen) < 4:
-                seen += await consumer.batch_receive(1, timeout=5)
+                seen += await consumer.batch_receive(1, timeout=PATIENCE)
             assert sorted((message.destination[-1], message.offset) for message in seen) == [
                 ("a", 0),
                 ("a", 1),
@@ -181,7 +185,7 @@ async def test_several_queues_bound_and_unbound_while_running(memory: str) -> No
                 ("b", 1),
             ]
             await fill(access_point, "b", 1)
-            assert (await consumer.receive(timeout=5)).destination == "default://b"
+            assert (await consumer.receive(timeout=PATIENCE)).destination == "default://b"
             receipt = seen[0].receipt
             await consumer.unbind_queue(["a", "b", "never"])
             assert consumer.get_bind_queues() is None
@@ -205,21 +209,21 @@ async def test_a_waiting_receiver_is_woken_by_a_message_and_by_the_stop(url: str
         consumer = access_point.create_pull_consumer("orders", group="g")
         await consumer.start()
         got: list[object] = []
-        arrived = Event()
+        take, calls = consumer._buffer.take, []
+        consumer._buffer.take = lambda timeout: calls.append(timeout) or take(timeout)
 
         async def wait() -> None:
             async for message in consumer:
                 got.append(message.data)
                 await message.ack()
-                arrived.set()
             got.append("end")
 
         task = Task(wait)
-        await sleep(0.02)
+        await until_async(lambda: calls)
         await fill(access_point, "orders", 1)
-        assert await arrived.wait_within(5)
+        await until_async(lambda: len(calls) == 2)
         await consumer.stop()
-        assert await task.join(5)
+        assert await task.join(PATIENCE)
         assert got == [b"0", "end"]
         assert consumer.current_state is ServiceState.STOPPED
 
@@ -238,7 +242,7 @@ async def test_many_receivers_share_one_consumer(memory: str) -> None:
 
             tasks = [Task(work) for _ in range(8)]
             for task in tasks:
-                assert await task.join(20)
+                assert await task.join(PATIENCE)
         assert sorted(got) == list(range(300))
 
 
@@ -281,7 +285,7 @@ async def test_key_order_keeps_one_message_of_a_key_in_flight(memory: str) -> No
             first = await consumer.batch_receive(10)
             assert sorted(message.message_key for message in first) == ["a", "b"]
             await consumer.ack(first)
-            second = await consumer.batch_receive(10, timeout=5)
+            second = await consumer.batch_receive(10, timeout=PATIENCE)
             assert [message.offset for message in second] == [1]
 
 
@@ -308,7 +312,7 @@ async def test_interceptors_see_pull_receives(memory: str) -> None:
             assert (await consumer.receive()).offset == 0
             with pytest.raises(ValueError, match="not this one"):
                 await consumer.batch_receive()
-            rest = await consumer.batch_receive(timeout=5)
+            rest = await consumer.batch_receive(timeout=PATIENCE)
             assert [message.offset for message in rest] == [2, 3]
             assert recorder.seen == ["0", "2", "3"]
             consumer.remove_interceptor(recorder)
@@ -355,7 +359,7 @@ async def test_a_large_batch_in_pieces(memory: str) -> None:
         async with access_point.create_pull_consumer("orders", group="g", prefetch=100) as consumer:
             got = []
             while len(got) < 1000:
-                messages = await consumer.batch_receive(64, timeout=5)
+                messages = await consumer.batch_receive(64, timeout=PATIENCE)
                 await consumer.ack(messages)
                 got += messages
             assert [message.offset for message in got] == list(range(1000))

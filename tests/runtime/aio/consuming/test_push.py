@@ -1,14 +1,16 @@
 """The push consumer on the embedded store, both APIs."""
 
+from functools import partial
 from time import monotonic
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.aio.primitives import Event, sleep
 from openmessaging.runtime.interceptor import ConsumerInterceptor
+from tests.runtime.aio.quick import connect, outlast
+from tests.waiting import PATIENCE, until_async
 
 SOON = Backoff(initial=0.01, jitter=0.0)
 
@@ -44,7 +46,7 @@ async def test_a_listener_gets_all_in_order_and_its_return_acknowledges(url: str
         async with consumer:
             await fill(access_point, "orders", 10)
             await fill(access_point, "orders", 10)
-            assert await collector.done.wait_within(10)
+            assert await collector.done.wait_within(PATIENCE)
         assert collector.seen == [b"%d" % number for number in range(10)] * 2
         assert await lag(access_point) == 0
 
@@ -63,7 +65,7 @@ async def test_a_refused_message_comes_back_and_the_others_go_on(memory: str) ->
 
         async with access_point.create_push_consumer(group="g", backoff=SOON) as consumer:
             await consumer.bind_queue("orders", listener)
-            assert await collector.done.wait_within(10)
+            assert await collector.done.wait_within(PATIENCE)
         assert refused == [1, 2]
         assert collector.seen == [b"0", b"2", b"3", b"4", b"1"]
         assert await lag(access_point) == 0
@@ -85,12 +87,12 @@ async def test_the_bad_message_of_a_batch_is_found_by_halving(memory: str) -> No
         backoff = Backoff(max_delivery=1)
         async with access_point.create_push_consumer(group="g", backoff=backoff, batch_size=16) as consumer:
             await consumer.bind_queue("orders", listener, batch=True)
-            assert await done.wait_within(10)
+            assert await done.wait_within(PATIENCE)
         assert calls[:3] == [16, 8, 4]
         assert await lag(access_point) == 0
         name = (await access_point.resource_manager().describe_group("orders", "g")).dead_letter_queue
         async with access_point.create_pull_consumer(name, group="u") as consumer:
-            assert [message.data for message in await consumer.batch_receive(timeout=5)] == [b"5"]
+            assert [message.data for message in await consumer.batch_receive(timeout=PATIENCE)] == [b"5"]
 
 
 async def test_manual_acknowledgement_by_context(memory: str) -> None:
@@ -109,7 +111,7 @@ async def test_manual_acknowledgement_by_context(memory: str) -> None:
 
         async with access_point.create_push_consumer(group="g", ack="manual", batch_size=4) as consumer:
             await consumer.bind_queue("orders", listener, batch=True)
-            assert await done.wait_within(10)
+            assert await done.wait_within(PATIENCE)
             await consumer.flush()
         assert errors[0].code == 1418
         assert await lag(access_point) == 2
@@ -123,7 +125,7 @@ async def test_manual_acknowledgement_by_context(memory: str) -> None:
 
         async with access_point.create_push_consumer(group="h", ack="manual") as consumer:
             await consumer.bind_queue("orders", single)
-            assert await seen.wait_within(10)
+            assert await seen.wait_within(PATIENCE)
         assert await lag(access_point, group="h") < 4
 
 
@@ -140,7 +142,7 @@ async def test_a_plain_function_may_listen_and_be_replaced(memory: str) -> None:
         async with access_point.create_push_consumer(group="g") as consumer:
             await consumer.bind_queue("orders", listener)
             await fill(access_point, "orders", 1)
-            assert await arrived.wait_within(10)
+            assert await arrived.wait_within(PATIENCE)
             await consumer.bind_queue("orders", second)
             await fill(access_point, "orders", 1)
             batches = Collector(3)
@@ -149,11 +151,10 @@ async def test_a_plain_function_may_listen_and_be_replaced(memory: str) -> None:
                 for message in messages:
                     await batches(message, context)
 
-            while len(second.seen) < 1:
-                await sleep(0.001)
+            await until_async(lambda: second.seen)
             await consumer.bind_queue("orders", by_batch, batch=True)
             await fill(access_point, "orders", 3)
-            assert await batches.done.wait_within(10)
+            assert await batches.done.wait_within(PATIENCE)
             await consumer.unbind_queue("orders")
             assert consumer.get_bind_queues() is None
             await fill(access_point, "orders", 1)
@@ -169,13 +170,16 @@ async def test_partitions_one_at_a_time_and_in_parallel(memory: str) -> None:
             await fill(access_point, "wide", 4, partition=partition)
         working: dict[int, int] = {}
         most_at_once: list[int] = []
-        done = Event()
+        done, overlapped = Event(), Event()
         seen: list[tuple[int, int]] = []
 
         async def listener(message, context) -> None:
             working[message.partition] = working.get(message.partition, 0) + 1
             assert working[message.partition] == 1
             most_at_once.append(sum(working.values()))
+            if max(most_at_once) > 1:
+                overlapped.set()
+            await overlapped.wait_within(PATIENCE)
             await sleep(0.01)
             working[message.partition] -= 1
             seen.append((message.partition, message.offset))
@@ -184,7 +188,7 @@ async def test_partitions_one_at_a_time_and_in_parallel(memory: str) -> None:
 
         async with access_point.create_push_consumer(group="g") as consumer:
             await consumer.bind_queue("wide", listener)
-            assert await done.wait_within(10)
+            assert await done.wait_within(PATIENCE)
         assert max(most_at_once) > 1
         for partition in range(3):
             assert [offset for where, offset in seen if where == partition] == [0, 1, 2, 3]
@@ -196,12 +200,15 @@ async def test_concurrency_is_bounded_and_keys_keep_their_order(memory: str) -> 
         at_once = 0
         most = 0
         seen: dict[str, list[int]] = {}
-        done = Event()
+        done, overlapped = Event(), Event()
 
         async def listener(message, context) -> None:
             nonlocal at_once, most
             at_once += 1
             most = max(most, at_once)
+            if most > 1:
+                overlapped.set()
+            await overlapped.wait_within(PATIENCE)
             await sleep(0.002)
             at_once -= 1
             seen.setdefault(message.message_key, []).append(int(message.data))
@@ -210,7 +217,7 @@ async def test_concurrency_is_bounded_and_keys_keep_their_order(memory: str) -> 
 
         async with access_point.create_push_consumer(group="g", order="key", concurrency=3) as consumer:
             await consumer.bind_queue("orders", listener)
-            assert await done.wait_within(10)
+            assert await done.wait_within(PATIENCE)
         assert 1 < most <= 3
         assert all(numbers == sorted(numbers) for numbers in seen.values())
         assert await lag(access_point) == 0
@@ -233,46 +240,46 @@ async def test_suspend_and_resume(memory: str) -> None:
             await sleep(0.05)
             assert collector.seen == []
             consumer.resume()
-            assert await collector.done.wait_within(10)
-            consumer.suspend(0.05)
-            began = monotonic()
+            assert await collector.done.wait_within(PATIENCE)
             later = Collector(1)
             await consumer.bind_queue("orders", later)
+            began = monotonic()
+            consumer.suspend(0.05)
             await fill(access_point, "orders", 1)
-            assert await later.done.wait_within(10)
+            assert await later.done.wait_within(PATIENCE)
             assert monotonic() - began >= 0.04
             consumer.suspend(60)
             consumer.suspend()
 
 
-async def test_a_slow_listener_keeps_its_message_hidden_until_max_processing(memory: str) -> None:
-    async with connect(memory) as access_point:
+async def test_a_slow_listener_keeps_its_message_hidden_until_max_processing(frozen) -> None:
+    async with connect(frozen.url) as access_point:
         await fill(access_point, "orders", 1)
         seen: list[int] = []
         done = Event()
 
         async def listener(message, context) -> None:
             seen.append(message.delivery_count)
-            await sleep(0.4)
+            await outlast(frozen, 0.06)
             done.set()
 
-        async with access_point.create_push_consumer(group="g", invisible_time=0.12) as consumer:
+        async with access_point.create_push_consumer(group="g", invisible_time=0.06) as consumer:
             await consumer.bind_queue("orders", listener)
-            assert await done.wait_within(10)
+            assert await done.wait_within(PATIENCE)
         assert seen == [1]
         assert await lag(access_point) == 0
 
 
-async def test_a_listener_over_its_time_loses_its_message(memory: str) -> None:
-    async with connect(memory) as access_point:
+async def test_a_listener_over_its_time_loses_its_message(frozen) -> None:
+    async with connect(frozen.url) as access_point:
         await fill(access_point, "orders", 1)
         seen: list[int] = []
         again = Event()
 
         async def listener(message, context) -> None:
             seen.append(message.delivery_count)
-            if len(seen) == 1:
-                await again.wait_within(5)
+            if message.delivery_count == 1:
+                await again.wait_within(PATIENCE)
             else:
                 again.set()
 
@@ -280,7 +287,11 @@ async def test_a_listener_over_its_time_loses_its_message(memory: str) -> None:
             group="g", invisible_time=0.09, max_processing=0.05, concurrency=2
         ) as consumer:
             await consumer.bind_queue("orders", listener)
-            assert await again.wait_within(10)
+            describe = partial(access_point.resource_manager().describe_group, "orders", "g")
+            await until_async(describe, lambda info: info.retrying and seen)
+            consumer.max_processing = PATIENCE  # the second call is in no hurry
+            frozen.advance(2)
+            assert await again.wait_within(PATIENCE)
         assert seen == [1, 2]
         assert await lag(access_point) == 0
 
@@ -295,7 +306,7 @@ async def test_one_call_over_its_time_costs_its_own_message_alone(memory: str) -
             seen.append((message.data, message.delivery_count))
             if len(seen) == 1:
                 begun.set()
-                assert await late.wait_within(10)
+                assert await late.wait_within(PATIENCE)
             if len(seen) == 5:
                 done.set()
 
@@ -303,23 +314,23 @@ async def test_one_call_over_its_time_costs_its_own_message_alone(memory: str) -
             await producer.send([producer.create_message("orders", b"%d" % number) for number in range(4)])
         async with access_point.create_push_consumer(group="g", backoff=Backoff(initial=0.01)) as consumer:
             await consumer.bind_queue("orders", listener)
-            assert await begun.wait_within(10)
+            assert await begun.wait_within(PATIENCE)
             [dispatcher] = consumer._dispatchers.values()
             dispatcher._working = {key: (unit, since - 1_000) for key, (unit, since) in dispatcher._working.items()}
             dispatcher._renew()
             late.set()
-            assert await done.wait_within(10)
+            assert await done.wait_within(PATIENCE)
         assert seen == [(b"0", 1), (b"1", 1), (b"2", 1), (b"3", 1), (b"0", 2)]
 
 
-async def test_without_prefetch_the_idle_get_what_the_busy_have_no_hand_for(memory: str) -> None:
+async def test_without_prefetch_the_idle_get_what_the_busy_have_no_room_for(memory: str) -> None:
     async with connect(memory) as access_point:
         begun, done = Event(), Event()
         others: list[bytes] = []
 
         async def busy(message, context) -> None:
             begun.set()
-            assert await done.wait_within(10)
+            assert await done.wait_within(PATIENCE)
 
         async def idle(message, context) -> None:
             others.append(message.data)
@@ -329,27 +340,30 @@ async def test_without_prefetch_the_idle_get_what_the_busy_have_no_hand_for(memo
         async with access_point.create_push_consumer(group="g", prefetch=0) as one:
             await one.bind_queue("orders", busy)
             await fill(access_point, "orders", 10)
-            assert await begun.wait_within(10)
+            assert await begun.wait_within(PATIENCE)
             async with access_point.create_push_consumer(group="g", prefetch=0) as other:
                 await other.bind_queue("orders", idle)
-                assert await done.wait_within(10)
+                assert await done.wait_within(PATIENCE)
         assert len(set(others)) == 9
 
 
 async def test_stopping_waits_for_the_listener_and_gives_back_the_rest(url: str) -> None:
     async with connect(url) as access_point:
         await fill(access_point, "orders", 10)
-        began = Event()
+        bound, began = Event(), Event()
         finished: list[bytes] = []
 
         async def listener(message, context) -> None:
             began.set()
-            await sleep(0.1)
+            await bound.wait_within(PATIENCE)
+            await until_async(lambda: all(each._stopping for each in list(consumer._dispatchers.values())))
+            await sleep(0.02)
             finished.append(message.data)
 
         async with access_point.create_push_consumer(group="g") as consumer:
             await consumer.bind_queue("orders", listener)
-            assert await began.wait_within(10)
+            bound.set()
+            assert await began.wait_within(PATIENCE)
         assert finished == [b"0"]
         info = await access_point.resource_manager().describe_group("orders", "g")
         assert (info.lag, info.in_flight) == (9, 0)
@@ -362,15 +376,15 @@ async def test_after_the_grace_the_message_goes_back(memory: str) -> None:
 
         async def listener(message, context) -> None:
             began.set()
-            await release.wait_within(5)
+            await release.wait_within(PATIENCE)
 
         async with access_point.create_push_consumer(group="g", grace=0.02) as consumer:
             await consumer.bind_queue("orders", listener)
-            assert await began.wait_within(10)
+            assert await began.wait_within(PATIENCE)
         info = await access_point.resource_manager().describe_group("orders", "g")
         assert (info.lag, info.in_flight) == (1, 0)
         async with access_point.create_pull_consumer("orders", group="g") as consumer:
-            assert (await consumer.receive(timeout=5)).delivery_count == 1
+            assert (await consumer.receive(timeout=PATIENCE)).delivery_count == 1
         release.set()
 
 
@@ -406,7 +420,7 @@ async def test_interceptors_surround_the_listener(memory: str) -> None:
         consumer.add_interceptor(around)
         await consumer.bind_queue("orders", listener)
         async with consumer:
-            assert await collector.done.wait_within(10)
+            assert await collector.done.wait_within(PATIENCE)
         assert sorted(around.seen) == ["error 1 refused within", "post 0", "post 1", "post 2"]
 
 
@@ -428,5 +442,5 @@ async def test_the_pump_goes_on_after_a_failed_fetch(memory: str) -> None:
         async with access_point.create_push_consumer(group="g") as consumer:
             await consumer.bind_queue("orders", collector)
             await access_point.resource_manager().delete_group("orders", "g")
-            await sleep(0.05)
+            await until_async(consumer.problems)
         assert collector.seen == []

@@ -4,21 +4,15 @@ from functools import partial
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.spi import Backoff, Capability
-from openmessaging.runtime.aio.consuming import router as routers
 from openmessaging.runtime.aio.consuming.router import Serving
 from openmessaging.runtime.aio.primitives import Event
 from openmessaging.runtime.listener import Reject
-from tests.waiting import until_async
+from tests.runtime.aio.quick import connect
+from tests.waiting import PATIENCE, until_async
 
 QUICK = Backoff(initial=0.01, maximum=0.02, max_delivery=2)
-
-
-@pytest.fixture(autouse=True)
-def watchful(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(routers, "REFRESH_INTERVAL", 0.02)
 
 
 async def got(access_point, queue: str, count: int) -> list:
@@ -26,7 +20,7 @@ async def got(access_point, queue: str, count: int) -> list:
     found = []
     async with access_point.create_pull_consumer(queue, "reader") as consumer:
         while len(found) < count:
-            messages = await consumer.batch_receive(count, timeout=10)
+            messages = await consumer.batch_receive(count, timeout=PATIENCE)
             assert messages, f"{len(found)} of {count} came"
             await consumer.ack(messages)
             found += messages
@@ -302,7 +296,7 @@ async def test_looking_for_routes_goes_on_after_a_failure(memory: str, monkeypat
             return await whole(namespace)
 
         monkeypatch.setattr(driver, "list_routes", failing)
-        assert await failed.wait_within(5)
+        assert await failed.wait_within(PATIENCE)
         await access_point.resource_manager().create_routing("r", "orders", "out", ["call double"])
         await send(access_point, "orders", b"a")
         assert [message.data for message in await got(access_point, "out", 1)] == [b"aa"]

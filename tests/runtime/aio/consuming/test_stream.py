@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
 from openmessaging.runtime.aio.access_point import AccessPoint
 from openmessaging.runtime.aio.consuming.stream import StreamingIterator
+from tests.runtime.aio.quick import connect
 from tests.runtime.running import run
 
 

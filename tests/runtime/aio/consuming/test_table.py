@@ -2,9 +2,10 @@
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.runtime.aio.consuming import table as module
+from tests.runtime.aio.quick import connect
+from tests.waiting import PATIENCE
 
 
 async def put(access_point: object, *rows: tuple[str, str], queue: str = "prices") -> None:
@@ -56,7 +57,7 @@ async def test_follow(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
         assert await table.get("b") is None
         assert await table.changes(timeout=0.01) == []
         await put(access_point, ("c", "2"))
-        assert [message.data for message in await table.changes(timeout=5)] == [b"2"]
+        assert [message.data for message in await table.changes(timeout=PATIENCE)] == [b"2"]
         late = module.monotonic() + 100_000
         monkeypatch.setattr(module, "monotonic", lambda: late)
         assert len(await table.refresh()) == 6

@@ -1,10 +1,10 @@
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Message, Record
 from openmessaging.runtime.aio.producing.atomic_send import send_whole
 from openmessaging.runtime.packer import Packer, checked_records
+from tests.runtime.aio.quick import connect
 
 
 async def test_nothing_is_stored_when_one_queue_is_not_there(memory: str) -> None:

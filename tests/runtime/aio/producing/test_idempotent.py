@@ -2,9 +2,10 @@
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
 from openmessaging.runtime.interceptor import InterceptContext, ProducerInterceptor
+from tests.runtime.aio.quick import connect
+from tests.waiting import PATIENCE
 
 
 async def count(access_point, queue: str = "orders") -> int:
@@ -56,18 +57,18 @@ async def test_everything_a_named_producer_sends_has_numbers(memory: str) -> Non
         await producer.send(producer.create_message("orders", b"1"))
         await producer.send([producer.create_message("orders", b"2"), producer.create_message("orders", b"3")])
         futures = [producer.send_async(producer.create_message("orders", b"4")) for _ in range(3)]
-        assert [(await future.get(5)).offset for future in futures] == [3, 4, 5]
+        assert [(await future.get(PATIENCE)).offset for future in futures] == [3, 4, 5]
         async with producer.transaction() as tx:
             await tx.send(producer.create_message("orders", b"5"))
         with pytest.raises(OMSRuntimeException, match="partition 5"):
-            await producer.send_async(producer.create_message("orders", b"", partition=5)).get(5)
+            await producer.send_async(producer.create_message("orders", b"", partition=5)).get(PATIENCE)
         async with access_point.create_producer(name="importer") as successor:
             assert successor.last_sequence("orders") == 6
             with pytest.raises(OMSRuntimeException, match="importer") as caught:
                 await producer.send(producer.create_message("orders", b"6"))
             assert caught.value.code == 1409
             with pytest.raises(OMSRuntimeException) as caught:
-                await producer.send_async(producer.create_message("orders", b"6")).get(5)
+                await producer.send_async(producer.create_message("orders", b"6")).get(PATIENCE)
             assert caught.value.code == 1409
             assert (await successor.send(producer.create_message("orders", b"7"))).offset == 7
         assert await count(access_point) == 8
@@ -78,7 +79,7 @@ async def test_qos_2_needs_an_idempotent_send(memory: str) -> None:
         await named.send(named.create_message("orders", b"1", qos=2))
         await named.send([named.create_message("orders", b"2", qos=2)])
         async with access_point.create_pull_consumer("orders") as consumer:
-            assert [message.header.qos for message in await consumer.batch_receive(timeout=5)] == [2, 2]
+            assert [message.header.qos for message in await consumer.batch_receive(timeout=PATIENCE)] == [2, 2]
         async with access_point.create_producer() as plain:
             with pytest.raises(OMSUnsupportException, match="name"):
                 await plain.send(plain.create_message("orders", b"1", qos=2))

@@ -5,18 +5,19 @@ import asyncio
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSRuntimeException, OMSTimeOutException, error
 from openmessaging.model.message import Message, Record
 from openmessaging.runtime.aio.producing.outbox import Outbox
 from openmessaging.runtime.packer import Packer
+from tests.runtime.aio.quick import connect
 from tests.runtime.wrapping import Distant
+from tests.waiting import PATIENCE
 
 
 class Case:
     """An outbox over a distant driver over a store in memory."""
 
-    def __init__(self, url: str, *, linger: float = 0.0, buffer_bytes: int = 1000, timeout: float = 5.0) -> None:
+    def __init__(self, url: str, *, linger: float = 0.0, buffer_bytes: int = 1000, timeout: float = PATIENCE) -> None:
         self._access_point = connect(url)
         self._settings = (linger, 400, buffer_bytes, timeout)
 

@@ -2,15 +2,17 @@
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSRuntimeException, OMSTransactionException, OMSUnsupportException
 from openmessaging.model.spi import Capability
 from openmessaging.model.transaction import TransactionCheck
 from openmessaging.runtime.aio.primitives import Event, sleep
 from openmessaging.runtime.interceptor import InterceptContext, ProducerInterceptor
+from tests.runtime.aio.quick import connect
 from tests.runtime.limited_driver import hide
+from tests.waiting import PATIENCE, until_async
 
 SOON = TransactionCheck(first=0.02, interval=0.02, limit=3)
+OFTEN = TransactionCheck(first=0.02, interval=0.02, limit=10_000)
 LATE = TransactionCheck(first=600)
 
 
@@ -44,11 +46,7 @@ async def bodies(access_point, queue: str = "orders") -> list[bytes]:
 
 async def until_decided(access_point) -> None:
     driver = await access_point.get_driver()
-    for _ in range(500):
-        if not await driver.list_transactions():
-            return
-        await sleep(0.01)
-    raise AssertionError("a transaction is still in doubt")
+    await until_async(driver.list_transactions, lambda in_doubt: not in_doubt)
 
 
 async def test_it_is_received_after_the_commit_only(url: str) -> None:
@@ -71,7 +69,7 @@ async def test_it_is_received_after_the_commit_only(url: str) -> None:
                 await dropped.commit()
             assert "rolled back" in repr(dropped)
         async with access_point.create_pull_consumer("orders") as consumer:
-            (received,) = await consumer.batch_receive(timeout=5)
+            (received,) = await consumer.batch_receive(timeout=PATIENCE)
             assert received.message_id == result.message_id
             assert received.extension_header.transaction_id == result.transaction_id
             assert (received.message_key, received.extension_header.correlation_id) == ("k", "c")
@@ -168,16 +166,16 @@ async def test_at_the_limit_it_is_rolled_back(memory: str) -> None:
 async def test_another_producer_of_the_id_may_be_asked_and_no_other(memory: str) -> None:
     async with connect(memory, {"PRODUCER_ID": "shop"}) as access_point:
         async with access_point.create_producer(
-            transaction_state_check_listener=Books(), transaction_check=SOON
+            transaction_state_check_listener=Books(), transaction_check=OFTEN
         ) as first:
             await first.prepare(first.create_message("orders", b"1"))
         stranger, colleague = Books("rollback"), Books("commit")
         async with access_point.create_producer(
-            producer_id="bank", transaction_state_check_listener=stranger, transaction_check=SOON
+            producer_id="bank", transaction_state_check_listener=stranger, transaction_check=OFTEN
         ):
             await sleep(0.05)
             async with access_point.create_producer(
-                producer_id="shop", transaction_state_check_listener=colleague.check, transaction_check=SOON
+                producer_id="shop", transaction_state_check_listener=colleague.check, transaction_check=OFTEN
             ):
                 await until_decided(access_point)
         assert stranger.asked == []
@@ -189,13 +187,13 @@ async def test_checks_survive_a_restart_of_both_sides(tmp_path) -> None:
     url = f"oms:embedded://{tmp_path}/store"
     async with (
         connect(url) as access_point,
-        access_point.create_producer(transaction_state_check_listener=Books(), transaction_check=SOON) as producer,
+        access_point.create_producer(transaction_state_check_listener=Books(), transaction_check=OFTEN) as producer,
     ):
         result = await producer.prepare(producer.create_message("orders", b"1"))
     books = Books("commit")
     async with (
         connect(url) as access_point,
-        access_point.create_producer(transaction_state_check_listener=books, transaction_check=SOON),
+        access_point.create_producer(transaction_state_check_listener=books, transaction_check=OFTEN),
     ):
         await until_decided(access_point)
         assert books.asked == [(result.transaction_id, b"1")]
@@ -207,15 +205,15 @@ async def test_an_answer_that_comes_too_late_changes_nothing(memory: str) -> Non
 
     async def slow(message, context) -> None:
         reached.set()
-        await go.wait_within(5)
+        await go.wait_within(PATIENCE)
         context.rollback()
 
     async with (
         connect(memory) as access_point,
-        access_point.create_producer(transaction_state_check_listener=slow, transaction_check=SOON) as producer,
+        access_point.create_producer(transaction_state_check_listener=slow, transaction_check=OFTEN) as producer,
     ):
         result = await producer.prepare(producer.create_message("orders", b"1"))
-        assert await reached.wait_within(5)
+        assert await reached.wait_within(PATIENCE)
         await result.commit()
         go.set()
         await until_decided(access_point)

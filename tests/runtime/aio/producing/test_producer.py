@@ -2,7 +2,6 @@
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import (
     OMSMessageFormatException,
     OMSRuntimeException,
@@ -14,7 +13,9 @@ from openmessaging.runtime import partition_counts
 from openmessaging.runtime.interceptor import InterceptContext, ProducerInterceptor
 from openmessaging.runtime.state import ServiceState
 from openmessaging.serving.native.requests import Requests
+from tests.runtime.aio.quick import connect
 from tests.servers import serving
+from tests.waiting import PATIENCE
 
 
 async def test_a_sent_message_takes_the_providers_values(url: str) -> None:
@@ -113,13 +114,13 @@ async def test_a_priority_overtakes_and_arrives_with_the_message(url: str) -> No
         default = await producer.send(message(b"b", priority=5, partition=0))
         keyed = await producer.send(message(b"urgent too", priority=9, message_key="k"))
         later = [producer.send_async(message(b"%d" % number, priority=number)) for number in (10, 2)]
-        assert (default.partition, [(await future.get(5)).offset for future in later]) == (0, [0, 0])
+        assert (default.partition, [(await future.get(PATIENCE)).offset for future in later]) == (0, [0, 0])
         info = await access_point.resource_manager().describe_queue("orders")
         assert info.partitions == 2
         assert info.lanes[keyed.partition - 2][1] == 9
         assert len(await access_point.resource_manager().list_streams("orders")) == 2 + len(info.lanes)
         async with access_point.create_pull_consumer("orders", group="g") as consumer:
-            got = await consumer.batch_receive(20, timeout=5)
+            got = await consumer.batch_receive(20, timeout=PATIENCE)
             assert [each.extension_header.priority for each in got] == [10, 9, 9, 5, 5, 2, 1]
             assert sorted(each.data for each in got[1:3]) == [b"urgent", b"urgent too"]
 
@@ -127,18 +128,18 @@ async def test_a_priority_overtakes_and_arrives_with_the_message(url: str) -> No
 async def test_asynchronous_sends_keep_their_order(url: str) -> None:
     async with connect(url) as access_point, access_point.create_producer() as producer:
         futures = [producer.send_async(producer.create_message("orders", b"%d" % number)) for number in range(50)]
-        assert [(await future.get(5)).offset for future in futures] == list(range(50))
+        assert [(await future.get(PATIENCE)).offset for future in futures] == list(range(50))
         assert futures[0].is_done()
         assert futures[0].get_throwable() is None
         assert not futures[0].is_cancelled()
         many = producer.send_async([producer.create_message("orders", b"") for _ in range(3)])
-        assert [result.offset for result in await many.get(5)] == [50, 51, 52]
+        assert [result.offset for result in await many.get(PATIENCE)] == [50, 51, 52]
         refused = producer.send_async(producer.create_message("orders", b"", qos=2))
         with pytest.raises(OMSUnsupportException):
-            await refused.get(5)
+            await refused.get(PATIENCE)
         refused_list = producer.send_async([producer.create_message("orders", b"", qos=2)])
         with pytest.raises(OMSUnsupportException):
-            await refused_list.get(5)
+            await refused_list.get(PATIENCE)
         assert isinstance(refused_list.get_throwable(), OMSUnsupportException)
 
 
@@ -151,9 +152,9 @@ async def test_keys_and_wrong_partitions_in_asynchronous_sends(memory: str) -> N
         ]
         wrong = producer.send_async(producer.create_message("wide", b"", partition=7))
         await producer.flush()
-        assert len({(await future.get(5)).partition for future in futures}) > 1
+        assert len({(await future.get(PATIENCE)).partition for future in futures}) > 1
         with pytest.raises(OMSRuntimeException, match="partition 7"):
-            await wrong.get(5)
+            await wrong.get(PATIENCE)
 
 
 async def test_one_way_sends_never_raise(memory: str) -> None:
@@ -223,7 +224,7 @@ async def test_interceptors_run_around_every_kind_of_send(memory: str) -> None:
         await producer.send(producer.create_message("orders", b"1"))
         assert seen == order
         seen.clear()
-        await producer.send_async(producer.create_message("orders", b"2")).get(5)
+        await producer.send_async(producer.create_message("orders", b"2")).get(PATIENCE)
         await producer.flush()
         assert seen == order
         seen.clear()
@@ -235,7 +236,7 @@ async def test_interceptors_run_around_every_kind_of_send(memory: str) -> None:
         assert seen == ["pre a", "pre b", "error b OMSUnsupportException", "error a OMSUnsupportException"]
         seen.clear()
         with pytest.raises(OMSUnsupportException):
-            await producer.send_async(producer.create_message("orders", b"5", qos=2)).get(5)
+            await producer.send_async(producer.create_message("orders", b"5", qos=2)).get(PATIENCE)
         assert seen[2:] == ["error b OMSUnsupportException", "error a OMSUnsupportException"]
         producer.remove_interceptor(first)
         producer.remove_interceptor(second)
@@ -270,13 +271,14 @@ async def test_compression_and_metadata(memory: str) -> None:
 
 
 async def test_a_future_that_is_not_done_in_time(memory: str) -> None:
-    async with connect(memory) as access_point, access_point.create_producer(linger=0.2) as producer:
+    async with connect(memory) as access_point, access_point.create_producer(linger=600) as producer:
         future = producer.send_async(producer.create_message("orders", b""))
         with pytest.raises(OMSTimeOutException) as caught:
             await future.get(0.001)
         assert caught.value.code == 1410
         assert future.get_throwable() is None
-        assert (await future.get(5)).offset == 0
+        await producer.flush()
+        assert (await future.get(PATIENCE)).offset == 0
         heard: list[object] = []
         future.add_listener(heard.append)
         assert heard == [future]

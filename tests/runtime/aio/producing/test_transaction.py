@@ -2,15 +2,17 @@
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import (
     OMSMessageFormatException,
     OMSRuntimeException,
     OMSTransactionException,
     OMSUnsupportException,
 )
+from openmessaging.model.settings import Backoff
 from openmessaging.runtime.interceptor import InterceptContext, ProducerInterceptor
 from openmessaging.runtime.state import TransactionState
+from tests.runtime.aio.quick import connect
+from tests.waiting import PATIENCE
 
 
 async def count(access_point, queue: str) -> int:
@@ -137,7 +139,7 @@ async def test_a_message_settled_meanwhile_fails_the_commit(memory: str) -> None
 async def test_an_expired_lease_fails_the_commit(memory: str) -> None:
     async with connect(memory) as access_point, access_point.create_producer() as producer:
         await producer.send(producer.create_message("orders", b"1"))
-        async with access_point.create_pull_consumer("orders", group="billing", prefetch=1) as consumer:
+        async with access_point.create_pull_consumer("orders", group="billing", backoff=Backoff(300)) as consumer:
             message = await consumer.receive()
             await message.extend(0.001)
             with pytest.raises(OMSRuntimeException) as caught:
@@ -225,5 +227,5 @@ async def test_a_transaction_comes_after_what_was_sent_before(memory: str) -> No
         before = producer.send_async(producer.create_message("orders", b"first"))
         async with producer.transaction() as tx:
             await tx.send(producer.create_message("orders", b"second"))
-        assert (await before.get(5)).offset == 0
+        assert (await before.get(PATIENCE)).offset == 0
         assert tx.results[0].offset == 1

@@ -2,10 +2,11 @@
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.runtime.aio.primitives import Event, Task, sleep
+from openmessaging.runtime.aio.primitives import Event, Task
 from openmessaging.runtime.interceptor import ProducerInterceptor
+from tests.runtime.aio.quick import connect
+from tests.waiting import PATIENCE, until_async
 
 
 class Noting(ProducerInterceptor):
@@ -50,7 +51,7 @@ async def test_stopping_a_producer_fails_what_it_waits_for(memory: str) -> None:
 
         async def handler(request) -> None:
             begun.set()
-            await go_on.wait_within(10)
+            await go_on.wait_within(PATIENCE)
 
         async with access_point.create_service("q", handler) as service:
             producer = access_point.create_producer()
@@ -70,10 +71,9 @@ async def test_stopping_a_producer_fails_what_it_waits_for(memory: str) -> None:
                     pass
 
             tasks = [Task(ask, request) for request in (producer.request, gather, walk)]
-            while service.statistics.requests < 3:
-                await sleep(0.01)
+            await until_async(lambda: service.statistics.requests >= 3)
             await producer.stop()
             for task in tasks:
-                assert await task.join(5)
+                assert await task.join(PATIENCE)
             assert failed == [1503] * 3
             go_on.set()

@@ -2,12 +2,19 @@
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, OMSTimeOutException
-from openmessaging.runtime.aio.primitives import Event, Task, sleep
+from openmessaging.runtime.aio.primitives import Event, Task
+from openmessaging.runtime.aio.requesting.durable_calls import submit
 from openmessaging.runtime.rpc import OMSRemoteException
+from tests.runtime.aio.quick import connect
+from tests.waiting import PATIENCE, until_async
 
 WINDOW = {"deduplication_window": 600.0}
+
+
+async def store(producer, message, call_id: str, idempotent: bool = False) -> None:
+    """Store a request with patience: on a busy machine, a call with a short timeout may end before that."""
+    await submit(producer._driver, producer._packer, message, call_id, PATIENCE, idempotent=idempotent)
 
 
 async def test_the_answer_waits_for_a_requester_who_comes_back(url: str) -> None:
@@ -23,17 +30,24 @@ async def test_the_answer_waits_for_a_requester_who_comes_back(url: str) -> None
         await access_point.resource_manager().create_queue("q", **WINDOW)
         async with access_point.create_producer() as producer:
             message = producer.create_message("q", b"hello")
+            await store(producer, message, "one")
+            with pytest.raises(OMSTimeOutException):
+                await producer.request(message, 0.05, call_id="one")
             with pytest.raises(OMSTimeOutException, match="resume and 'one'"):
-                await producer.request(message, 0.1, call_id="one")
+                await producer.resume("q", "one", 0.05)
         async with access_point.create_service("q", handler), access_point.create_producer() as another:
-            answer = await another.resume("q", "one", 10)
+            answer = await another.resume("q", "one", PATIENCE)
             assert (answer.data, answer.get_header("correlationId")) == (b"HELLO", "one")
-            assert (await another.request(another.create_message("q", b"hello"), 10, call_id="one")).data == b"HELLO"
+            assert (
+                await another.request(another.create_message("q", b"hello"), PATIENCE, call_id="one")
+            ).data == b"HELLO"
             for _ in range(2):
                 with pytest.raises(OMSRemoteException) as caught:
-                    await another.request(another.create_message("q", b"bad"), 10, call_id="two")
+                    await another.request(another.create_message("q", b"bad"), PATIENCE, call_id="two")
                 assert caught.value.code == 1418
-            assert (await another.request(another.create_message("q", b"three"), 10, call_id="three")).data == b"THREE"
+            assert (
+                await another.request(another.create_message("q", b"three"), PATIENCE, call_id="three")
+            ).data == b"THREE"
         assert handled == [b"hello", b"bad", b"three"]
 
 
@@ -44,23 +58,23 @@ async def test_a_call_whose_service_was_stopped_is_handled_again_only_if_that_is
 
         async def hangs(request) -> bytes:
             begun.append(request)
-            await go_on.wait_within(20)
+            await go_on.wait_within(PATIENCE)
             return b"late"
 
         service = access_point.create_service("q", hangs, concurrency=2, grace=0.05)
         await service.start()
         for call_id, idempotent in (("once", False), ("again", True)):
+            message = producer.create_message("q", b"")
+            await store(producer, message, call_id, idempotent)
             with pytest.raises(OMSTimeOutException):
-                message = producer.create_message("q", b"")
                 await producer.request(message, 0.05, call_id=call_id, idempotent=idempotent)
-        while len(begun) < 2:
-            await sleep(0.01)
+        await until_async(lambda: len(begun) >= 2)
         async with access_point.create_service("q", lambda request: b"other"):
             await service.stop()
             with pytest.raises(OMSRemoteException) as caught:
-                await producer.resume("q", "once", 10)
+                await producer.resume("q", "once", PATIENCE)
             assert caught.value.code == 1503
-            assert (await producer.resume("q", "again", 10)).data == b"other"
+            assert (await producer.resume("q", "again", PATIENCE)).data == b"other"
         go_on.set()
 
 
@@ -71,12 +85,14 @@ async def test_many_wait_for_answers_at_once(memory: str) -> None:
         answers: dict[str, bytes] = {}
 
         async def ask(name: str) -> None:
-            answers[name] = (await producer.request(producer.create_message("q", name.encode()), 20, call_id=name)).data
+            answers[name] = (
+                await producer.request(producer.create_message("q", name.encode()), PATIENCE, call_id=name)
+            ).data
 
         tasks = [Task(ask, f"{number}") for number in range(20)]
         async with access_point.create_service("q", lambda request: request.data * 2):
             for task in tasks:
-                assert await task.join(20)
+                assert await task.join(PATIENCE)
         assert answers == {f"{number}": b"%d" % number * 2 for number in range(20)}
 
 

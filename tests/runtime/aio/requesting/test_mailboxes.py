@@ -4,14 +4,15 @@ from typing import Any
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.message import Record
 from openmessaging.model.rpc import RpcKind, RpcMessage, ServiceInfo
 from openmessaging.model.spi import Delivery
 from openmessaging.runtime.aio.primitives import Event, Task
-from openmessaging.runtime.aio.requesting import mailboxes, requester
+from openmessaging.runtime.aio.requesting import requester
 from openmessaging.runtime.aio.requesting.mailboxes import QueueMailboxes, from_record, to_record
+from tests.runtime.aio.quick import connect
+from tests.waiting import PATIENCE
 
 
 def same(mail: RpcMessage, other: RpcMessage) -> bool:
@@ -36,7 +37,7 @@ async def test_a_mailbox_is_a_queue_while_it_is_open(memory: str) -> None:
 
         address = await mailboxes.open_mailbox(take)
         assert await mailboxes.post(address, RpcMessage(RpcKind.ANSWER, "id"))
-        assert await arrived.wait_within(5)
+        assert await arrived.wait_within(PATIENCE)
         assert same(came[0], RpcMessage(RpcKind.ANSWER, "id"))
         assert await mailboxes.has_mailbox(address)
         await mailboxes.close_mailbox(address)
@@ -59,11 +60,10 @@ async def test_a_mailbox_that_cannot_be_read_at_first_is_read_later(
             return await original(*arguments)
 
         monkeypatch.setattr(driver, "read", read)
-        monkeypatch.setattr(mailboxes, "_PAUSE", 0.01)
-        boxes = QueueMailboxes(driver)
+        boxes = QueueMailboxes(driver, pause=0.01)
         address = await boxes.open_mailbox(lambda _: arrived.set())
         assert await boxes.post(address, RpcMessage(RpcKind.ANSWER, "id"))
-        assert await arrived.wait_within(30)
+        assert await arrived.wait_within(PATIENCE)
         await boxes.close_mailbox(address)
 
 
@@ -108,9 +108,9 @@ async def test_a_mailbox_that_is_being_made_while_its_producer_stops_is_closed(
             stopped.set()
 
         Task(ask)
-        assert await begun.wait_within(10)
+        assert await begun.wait_within(PATIENCE)
         Task(stop)
         made.set()
-        assert await stopped.wait_within(10)
-        assert await refused.wait_within(10)
+        assert await stopped.wait_within(PATIENCE)
+        assert await refused.wait_within(PATIENCE)
         assert await access_point.resource_manager().list_queues() == set()

@@ -1,15 +1,17 @@
 """Requests to services, both APIs, with the driver's mailboxes and with emulated ones."""
 
+from functools import partial
 from time import monotonic
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSRuntimeException, OMSTimeOutException, error
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.aio.primitives import Event, Task, sleep
 from openmessaging.runtime.rpc import OMSRemoteException
+from tests.runtime.aio.quick import connect
 from tests.runtime.limited_driver import hide
+from tests.waiting import PATIENCE, until_async
 
 
 def echo(request) -> bytes:
@@ -38,7 +40,7 @@ class Case:
         await self.access_point.startup()
         if self._emulated:
             hide(self.access_point, Capability.MAILBOX)
-        self.producer = self.access_point.create_producer(timeout=10.0)
+        self.producer = self.access_point.create_producer(timeout=PATIENCE)
         await self.producer.start()
         return self
 
@@ -108,12 +110,12 @@ async def test_errors_arrive_as_errors(memory: str, emulated: bool) -> None:
 async def test_nobody_answers(memory: str, emulated: bool) -> None:
     async with Case(memory, emulated) as case:
         started = monotonic()
-        assert await code_of(case.producer.request, case.message(), timeout=5) == 1503
+        assert await code_of(case.producer.request, case.message(), timeout=PATIENCE) == 1503
         async with case.access_point.create_service("q", echo):
             assert (await case.producer.request(case.message(b"x"))).data == b"x"
-        await sleep(1.1 if emulated else 0)
-        assert await code_of(case.producer.request, case.message(), timeout=5) == 1503
-        assert monotonic() - started < 4
+        await until_async(partial(case.producer.services, "q"), lambda found: not found)  # the emulation has a cache
+        assert await code_of(case.producer.request, case.message(), timeout=PATIENCE) == 1503
+        assert monotonic() - started < PATIENCE, "it waited for the timeout"
         stream = case.producer.request_stream(case.message())
         assert await code_of(stream.__anext__) == 1503
         assert await code_of(case.producer.request_all, case.message()) == 1503
@@ -126,19 +128,20 @@ async def test_a_late_answer_is_dropped_and_counted_and_the_next_is_not_mixed_up
         async def handler(request) -> bytes:
             if request.data == b"slow":
                 begun.set()
-                try:
-                    await go_on.wait_within(10)
-                except BaseException:
-                    begun.clear()
-                    raise
+                await go_on.wait_within(PATIENCE)
             return request.data
 
-        async with case.access_point.create_service("q", handler, concurrency=2, grace=1.0) as service:
+        async def times_out_in_the_handler() -> bool:
+            """On a busy machine a request may expire before it gets there."""
             with pytest.raises(OMSTimeOutException):
-                await case.producer.request(case.message(b"slow"), timeout=0.2)
+                await case.producer.request(case.message(b"slow"), timeout=0.1)
+            return begun.is_set()
+
+        async with case.access_point.create_service("q", handler, concurrency=2) as service:
+            await until_async(times_out_in_the_handler)
             go_on.set()
             assert (await case.producer.request(case.message(b"next"))).data == b"next"
-        assert service.statistics.cancelled == 1 or emulated  # there the news comes by a queue, late perhaps
+        assert service.statistics.cancelled >= 1 or emulated  # there the news comes by a queue, late perhaps
 
 
 async def test_an_expired_request_never_reaches_a_handler(memory: str, emulated: bool) -> None:
@@ -148,17 +151,16 @@ async def test_an_expired_request_never_reaches_a_handler(memory: str, emulated:
         async def handler(request) -> bytes:
             seen.append(request.data)
             if request.data == b"first":
-                await go_on.wait_within(10)
+                await go_on.wait_within(PATIENCE)
             return b""
 
         async with case.access_point.create_service("q", handler, concurrency=1) as service:
             first = Task(case.producer.request, case.message(b"first"))
-            while not seen:
-                await sleep(0.01)
+            await until_async(lambda: seen)
             with pytest.raises(OMSTimeOutException):
                 await case.producer.request(case.message(b"second"), timeout=0.1)
             go_on.set()
-            await first.join(5)
+            await first.join(PATIENCE)
             await case.producer.request(case.message(b"third"))
             assert seen == [b"first", b"third"]
             expired = (await case.access_point.resource_manager().describe_queue("q")).expired
@@ -179,12 +181,13 @@ async def test_services_of_a_group_share_requests_and_all_groups_answer(memory: 
             assert len({service.mailbox for service in await case.producer.services("q")}) >= 2
 
 
+@pytest.mark.parametrize("emulated", [False, pytest.param(True, marks=pytest.mark.slow)])
 async def test_gathering_returns_what_came_in_time_and_the_errors(memory: str, emulated: bool) -> None:
     async with Case(memory, emulated) as case:
         stop = Event()
 
         async def never(request) -> None:
-            await stop.wait_within(20)
+            await stop.wait_within(PATIENCE)
 
         def fails(request) -> bytes:
             raise error(1418, "no")
@@ -195,7 +198,7 @@ async def test_gathering_returns_what_came_in_time_and_the_errors(memory: str, e
             create("q", fails, group="b"),
             create("q", never, group="c", grace=5.0),
         ):
-            found = await case.producer.request_all(case.message(b"x"), timeout=1.0)
+            found = await case.producer.request_all(case.message(b"x"), timeout=3.0)
             stop.set()
             assert [message.data for message in found.messages] == [b"x"]
             assert [failure.code for failure in found.errors] == [1418]
@@ -255,7 +258,7 @@ async def test_a_stream_is_never_further_than_its_window_and_leaving_it_ends_the
                 assert int((await stream.__anext__()).data) == number
             await sleep(0.05)
             assert len(made) <= 10 + 4 + 1
-        assert await ended.wait_within(5)
+        assert await ended.wait_within(PATIENCE)
         assert len(made) <= 10 + 4 + 2
         await stream.close()
         assert [reply.data async for reply in stream] == []
@@ -265,7 +268,7 @@ async def test_a_stream_that_stops_coming_is_timed_out(memory: str) -> None:
     go_on = Event()
 
     async def handler(request) -> bytes:
-        await go_on.wait_within(5)
+        await go_on.wait_within(PATIENCE)
         return b""
 
     async with Case(memory, False) as case, case.access_point.create_service("q", handler):

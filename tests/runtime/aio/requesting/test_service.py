@@ -2,12 +2,13 @@
 
 import pytest
 
-from openmessaging import connect
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.aio.primitives import Event, Task, sleep
 from openmessaging.runtime.interceptor import ConsumerInterceptor
 from openmessaging.runtime.rpc import OMSRemoteException
+from tests.runtime.aio.quick import connect, outlast
+from tests.waiting import PATIENCE, until_async
 
 
 class Asking:
@@ -37,18 +38,17 @@ async def test_a_stopped_service_leaves_idempotent_requests_to_another_and_tells
 
         async def hangs(request) -> bytes:
             begun.append(request)
-            await go_on.wait_within(20)
+            await go_on.wait_within(PATIENCE)
             return b"late"
 
         service = access_point.create_service("q", hangs, concurrency=2, grace=0.05)
         await service.start()
         once, again = Asking(producer), Asking(producer, idempotent=True)
-        while len(begun) < 2:
-            await sleep(0.01)
+        await until_async(lambda: len(begun) >= 2)
         async with access_point.create_service("q", lambda request: b"other"):
             await service.stop()
-            assert await once.task.join(5)
-            assert await again.task.join(5)
+            assert await once.task.join(PATIENCE)
+            assert await again.task.join(PATIENCE)
         assert isinstance(once.failure, OMSRemoteException)
         assert once.failure.code == 1503
         assert again.answer == b"other"
@@ -68,16 +68,16 @@ async def test_a_request_whose_lease_was_lost_is_handled_again_only_if_that_is_a
         await access_point.resource_manager().create_queue("q")
         async with access_point.create_service("q", handler, backoff=quick):
             pass  # the group is there
-        dying = access_point.create_pull_consumer("q", group="default", prefetch=1, invisible_time=0.1)
+        dying = access_point.create_pull_consumer("q", group="default", prefetch=1)
         async with dying, access_point.create_service("other", handler):
             service = access_point.create_service("q", handler, backoff=quick)
             serving = _Serving(producer)
             for idempotent in (True, False):
-                asking = Asking(serving, idempotent=idempotent, timeout=10.0)
-                message = await dying.receive(10)
+                asking = Asking(serving, idempotent=idempotent, timeout=PATIENCE)
+                message = await dying.receive(PATIENCE)
                 await message.nack(0.01)
                 async with service:
-                    assert await asking.task.join(10)
+                    assert await asking.task.join(PATIENCE)
                 if idempotent:
                     assert (asking.answer, seen) == (b"done", [2])
                 else:
@@ -116,23 +116,26 @@ async def test_requests_of_one_who_is_gone_are_not_handled(memory: str) -> None:
         async def handler(request) -> bytes:
             seen.append(request.data)
             if request.data == b"first":
-                await go_on.wait_within(10)
+                await go_on.wait_within(PATIENCE)
             return b""
 
         async with access_point.create_service("q", handler, concurrency=1) as service:
             producer = access_point.create_producer()
             await producer.start()
             Asking(producer, b"first")
-            while not seen:
-                await sleep(0.01)
+            await until_async(lambda: seen)
             Asking(producer, b"second")
-            await sleep(0.05)
+
+            async def stored() -> list[bytes]:
+                return [each.data async for each in access_point.resource_manager().browse("q")]
+
+            await until_async(stored, lambda bodies: b"second" in bodies)
             await producer.stop()
             go_on.set()
             async with access_point.create_producer() as another:
                 await another.request(another.create_message("q", b"third"))
+            await until_async(lambda: service.statistics.orphaned + service.statistics.cancelled == 2)
             assert seen == [b"first", b"third"]
-            assert service.statistics.orphaned + service.statistics.cancelled == 2
 
 
 async def test_a_plain_message_is_handled_and_comes_again_when_that_fails(memory: str) -> None:
@@ -148,7 +151,7 @@ async def test_a_plain_message_is_handled_and_comes_again_when_that_fails(memory
         quick = Backoff(initial=0.01, jitter=0.0)
         async with access_point.create_service("q", handler, backoff=quick):
             await producer.send(producer.create_message("q", b"x"))
-            assert await done.wait_within(5)
+            assert await done.wait_within(PATIENCE)
         assert seen == [(None, 1), (None, 2)]
 
 
@@ -159,37 +162,40 @@ async def test_requests_are_handled_side_by_side_up_to_the_concurrency(memory: s
         async def handler(request) -> None:
             here.append(1)
             most.append(len(here))
-            await go_on.wait_within(10)
+            await go_on.wait_within(PATIENCE)
             here.pop()
 
         async with access_point.create_service("q", handler, concurrency=3):
             asked = [Asking(producer) for _ in range(7)]
-            while len(most) < 3:
-                await sleep(0.01)
+            await until_async(lambda: len(most) >= 3)
             await sleep(0.05)
             assert len(most) == 3
             go_on.set()
             for asking in asked:
-                assert await asking.task.join(5)
+                assert await asking.task.join(PATIENCE)
                 assert asking.answer == b""
         assert max(most) == 3
 
 
-async def test_leases_last_as_long_as_the_handler(memory: str) -> None:
-    async with connect(memory) as access_point, access_point.create_producer() as producer:
-        calls = []
+async def test_leases_last_as_long_as_the_handler(frozen) -> None:
+    async with connect(frozen.url) as access_point, access_point.create_producer() as producer:
+        calls, go_on = [], Event()
 
         async def handler(request) -> bytes:
             calls.append(1)
-            await sleep(0.5)
+            await go_on.wait_within(PATIENCE)
             return b"done"
 
-        async with access_point.create_service("q", handler, invisible_time=0.15):
+        async with access_point.create_service("q", handler, invisible_time=0.06):
             asked = [Asking(producer, idempotent=True) for _ in range(2)]
+            await until_async(lambda: len(calls) == 2)
+            await outlast(frozen, 0.06, leases=2)
+            go_on.set()
             for asking in asked:
-                assert await asking.task.join(5)
+                assert await asking.task.join(PATIENCE)
                 assert asking.answer == b"done"
         assert len(calls) == 2
+        assert (await access_point.resource_manager().describe_group("q", "default")).lag == 0
 
 
 async def test_hooks_run_around_the_handler(memory: str) -> None:

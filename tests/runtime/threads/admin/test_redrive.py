@@ -3,10 +3,10 @@
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Backoff
-from openmessaging.runtime.threads.primitives import sleep
+from tests.runtime.threads.quick import connect
+from tests.waiting import PATIENCE
 
 
 def bury(access_point: object, keys: str) -> None:
@@ -15,7 +15,7 @@ def bury(access_point: object, keys: str) -> None:
         for number, key in enumerate(keys):
             message = producer.create_message("q", b"%d" % number, message_key=key, properties={"n": number})
             producer.send(message)
-    die(access_point)
+    die(access_point, PATIENCE)
 
 
 def die(access_point: object, timeout: float = 0) -> int:
@@ -43,7 +43,7 @@ def test_chosen_ones_in_order_and_the_others_stay(url: str) -> None:
         assert (report.found, report.redriven) == (2, 2)
         assert manager.dead_letters("q", "g") == []
         with access_point.create_pull_consumer("q", "g") as consumer:
-            back = consumer.batch_receive(10, timeout=0)
+            back = consumer.batch_receive(10, timeout=PATIENCE)
         assert [message.data for message in back] == [b"2", b"1", b"0", b"3"]
         assert back[0].properties["dead-letter.redrives"] == 1
 
@@ -55,7 +55,7 @@ def test_large_ones_are_all_found(url: str) -> None:
             for _ in range(4):
                 producer.send(producer.create_message("q", bytes(3 << 20)))
         left = 4
-        while left and (count := die(access_point, timeout=20)):  # the transfer takes time on a busy machine
+        while left and (count := die(access_point, timeout=PATIENCE)):  # the transfer takes time on a busy machine
             left -= count
         manager = access_point.resource_manager()
         assert len(manager.dead_letters("q", "g")) == 4
@@ -70,7 +70,7 @@ def test_what_dies_again_and_again_stays(url: str) -> None:
         for times in (1, 1, 0):
             report = manager.redrive("q", "g", max_redrives=2)
             assert report.redriven == times
-            die(access_point)
+            die(access_point, PATIENCE * times)
         assert [(each.offset, "2 times" in each.reason) for each in report.refused] == [(2, True)]
         assert len(manager.dead_letters("q", "g")) == 1
         assert (manager.redrive("q", "g", max_redrives=3, to="other")).redriven == 1
@@ -78,4 +78,3 @@ def test_what_dies_again_and_again_stays(url: str) -> None:
         with pytest.raises(OMSRuntimeException) as caught:
             manager.redrive("q", "nobody")
         assert caught.value.code == 1404
-        sleep(0)

@@ -5,12 +5,12 @@ from datetime import UTC, datetime
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Message
 from openmessaging.runtime.result import SendResult
 from openmessaging.runtime.threads.admin import replay
 from openmessaging.runtime.threads.admin.replay import before, between
+from tests.runtime.threads.quick import connect
 
 
 def sent(access_point: object, keys: str, partitions: int = 1) -> list[SendResult]:

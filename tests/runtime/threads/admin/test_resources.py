@@ -3,8 +3,8 @@
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, error
+from tests.runtime.threads.quick import connect
 
 
 def code_of(call, *arguments: object, **settings: object) -> int:

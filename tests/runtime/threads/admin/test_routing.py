@@ -5,10 +5,11 @@ from datetime import UTC, datetime
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.spi import Backoff
 from openmessaging.routing import Deduplicate, Filter, Sample
+from tests.runtime.threads.quick import connect
+from tests.waiting import PATIENCE
 
 
 def got(access_point, queue: str, count: int) -> list:
@@ -16,7 +17,7 @@ def got(access_point, queue: str, count: int) -> list:
     found = []
     with access_point.create_pull_consumer(queue, "reader") as consumer:
         while len(found) < count:
-            messages = consumer.batch_receive(count, timeout=10)
+            messages = consumer.batch_receive(count, timeout=PATIENCE)
             assert messages, f"{len(found)} of {count} came"
             consumer.ack(messages)
             found += messages

@@ -5,9 +5,10 @@ import time
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.spi import Capability
+from tests.runtime.threads.quick import connect
+from tests.waiting import PATIENCE
 
 
 def test_messages_come_by_themselves(url: str) -> None:
@@ -19,7 +20,7 @@ def test_messages_come_by_themselves(url: str) -> None:
         )
         assert (info.name, info.queue, info.every, info.count, info.sent) == ("tick", "default://ticks", 0.1, 3, 0)
         with access_point.create_pull_consumer("ticks", group="g") as consumer:
-            received = [consumer.receive(timeout=10) for _ in range(3)]
+            received = [consumer.receive(timeout=PATIENCE) for _ in range(3)]
         assert [(each.data, each.message_key) for each in received] == [(b"now", "k")] * 3
         assert len({each.message_id for each in received}) == 3
         times = [each.properties["schedule.time"] for each in received]

@@ -5,12 +5,13 @@ import logging
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.interceptor import ConsumerInterceptor
 from openmessaging.runtime.threads.consuming import message as message_module
 from openmessaging.runtime.threads.primitives import Event
+from tests.runtime.threads.quick import connect
+from tests.waiting import PATIENCE
 
 SOON = Backoff(initial=0.0, maximum=0.0, jitter=0.0, max_delivery=5)
 
@@ -25,7 +26,7 @@ def test_what_was_received_never_comes_again_and_the_rest_does(url: str) -> None
     with connect(url) as access_point:
         fill(access_point, "q", 0, 1, 0, 1)
         with access_point.create_pull_consumer("q", group="g") as consumer:
-            first = [consumer.receive(timeout=5) for _ in range(2)]
+            first = [consumer.receive(timeout=PATIENCE) for _ in range(2)]
             assert [(each.data, each.header.qos) for each in first] == [(b"0", 0), (b"1", 1)]
             first[1].ack()  # no error: it is settled
             with pytest.raises(OMSRuntimeException) as caught:
@@ -33,7 +34,7 @@ def test_what_was_received_never_comes_again_and_the_rest_does(url: str) -> None
             assert caught.value.code == 1418
             first[0].nack(delay=0)
         with access_point.create_pull_consumer("q", group="g") as consumer:
-            again = consumer.batch_receive(timeout=5)
+            again = consumer.batch_receive(timeout=PATIENCE)
             again += consumer.batch_receive(timeout=0.1)
         assert sorted(each.data for each in again) == [
             b"0",
@@ -56,7 +57,7 @@ def test_each_kind_of_sending_says_it(url: str) -> None:
         with access_point.create_pull_consumer("q", group="g", invisible_time=30) as consumer:
             found = []
             while len(found) < 7:
-                found += consumer.batch_receive(timeout=5)
+                found += consumer.batch_receive(timeout=PATIENCE)
             assert {each.header.qos for each in found} == {1}
         assert (access_point.resource_manager().describe_group("q", "g")).lag == 0
 
@@ -66,7 +67,7 @@ def test_a_delayed_one_and_a_dead_letter_stay_what_they_are(url: str) -> None:
         with access_point.create_producer() as producer:
             producer.send(producer.create_message("q", b"soon", qos=1, delay=0.05))
         with access_point.create_pull_consumer("q", group="g") as consumer:
-            message = consumer.receive(timeout=5)
+            message = consumer.receive(timeout=PATIENCE)
             assert (message.data, message.header.qos) == (b"soon", 1)
         assert (access_point.resource_manager().describe_group("q", "g")).lag == 0
 
@@ -93,7 +94,7 @@ def test_a_listener_that_fails_does_not_get_it_again(url: str, caplog: pytest.Lo
         consumer.add_interceptor(Hook())
         with caplog.at_level(logging.WARNING), consumer:
             consumer.bind_queue("q", listener)
-            assert done.wait_within(10)
+            assert done.wait_within(PATIENCE)
         assert sorted(seen) == [b"0", b"1", b"1", b"2"]
         assert sorted(told) == [b"0", b"1", b"2"]
         assert "of qos 1: it is lost" in caplog.text
@@ -114,7 +115,7 @@ def test_a_batch_listener_that_fails_gets_the_others_again(url: str) -> None:
 
         with access_point.create_push_consumer("g", backoff=SOON, batch_size=10) as consumer:
             consumer.bind_queue("q", listener, batch=True)
-            assert done.wait_within(10)
+            assert done.wait_within(PATIENCE)
         assert seen[0] == [b"0", b"1", b"2", b"3"]
         assert sorted(body for each in seen[1:] for body in each) == [b"1", b"3"]
 
@@ -134,10 +135,10 @@ def test_what_cannot_be_settled_is_handed_to_nobody(memory: str) -> None:
 
             subscription.flush = flush
             with pytest.raises(OMSRuntimeException) as caught:
-                consumer.batch_receive(timeout=5)
+                consumer.batch_receive(timeout=PATIENCE)
             assert caught.value.code == 1501
             failing.append(False)
-            found = consumer.batch_receive(timeout=5)
+            found = consumer.batch_receive(timeout=PATIENCE)
             assert [each.data for each in found] == [b"0", b"2"]  # 1 is settled, and may be lost
 
 
@@ -151,7 +152,7 @@ def test_one_whose_lease_is_over_is_left_to_the_next(memory: str) -> None:
             kept = message_module.settle_first(held)
             assert [each.data for each in kept] == [b"1"]
             consumer._buffer.ready.clear()
-            assert [each.data for each in consumer.batch_receive(timeout=5)] == [b"0", b"1"]
+            assert [each.data for each in consumer.batch_receive(timeout=PATIENCE)] == [b"0", b"1"]
 
 
 def test_a_transaction_takes_one_that_is_settled(url: str) -> None:
@@ -161,7 +162,7 @@ def test_a_transaction_takes_one_that_is_settled(url: str) -> None:
             access_point.create_producer() as producer,
             access_point.create_pull_consumer("q", group="g") as consumer,
         ):
-            messages = [consumer.receive(timeout=5), consumer.receive(timeout=5)]
+            messages = [consumer.receive(timeout=PATIENCE), consumer.receive(timeout=PATIENCE)]
             with producer.transaction() as transaction:
                 transaction.ack(messages)
                 transaction.send(producer.create_message("r", b"both"))
@@ -178,7 +179,7 @@ def test_an_interceptor_that_refuses_one_does_not_bring_it_back(memory: str) -> 
         with access_point.create_pull_consumer("q", group="g") as consumer:
             consumer.add_interceptor(Hook())
             with pytest.raises(ValueError, match="no"):
-                consumer.receive(timeout=5)
+                consumer.receive(timeout=PATIENCE)
             assert consumer.receive(timeout=0.05) is None
 
 
@@ -188,7 +189,7 @@ def test_a_stream_shows_it_as_often_as_one_looks(url: str) -> None:
         with access_point.create_pull_consumer("q", group="g") as consumer:
             for _ in range(2):
                 assert [each.data for each in consumer.receive_from("q", 0, 0)] == [b"0"]
-            assert (consumer.receive(timeout=5)).data == b"0"
+            assert (consumer.receive(timeout=PATIENCE)).data == b"0"
 
 
 def test_a_service_settles_a_plain_message_first_and_refuses_a_contradiction(memory: str) -> None:
@@ -213,7 +214,7 @@ def test_a_service_settles_a_plain_message_first_and_refuses_a_contradiction(mem
                 producer.request(producer.create_message("q", b"", qos=1), idempotent=True)
             assert (caught.value.code, caught.value.field) == (1418, "qos")
             producer.send(producer.create_message("q", b"end"))
-            assert done.wait_within(10)
+            assert done.wait_within(PATIENCE)
         assert sorted(seen) == [b"asked", b"end", b"lost"]
 
 

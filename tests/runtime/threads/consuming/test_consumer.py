@@ -3,10 +3,11 @@ from contextlib import AbstractContextManager
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.interceptor import ConsumerInterceptor, ReceiveInfo
 from openmessaging.runtime.threads.primitives import Event
+from tests.runtime.threads.quick import connect
+from tests.waiting import PATIENCE
 
 
 def test_binding_by_name_before_the_start(memory: str) -> None:
@@ -48,8 +49,8 @@ def test_what_is_around_may_refuse_and_the_messages_come_again(memory: str) -> N
         consumer.add_interceptor(pulling)
         with consumer:
             with pytest.raises(ValueError, match="not now"):
-                consumer.batch_receive(timeout=5)
-            found = [consumer.receive(timeout=5) for _ in range(2)]
+                consumer.batch_receive(timeout=PATIENCE)
+            found = [consumer.receive(timeout=PATIENCE) for _ in range(2)]
             assert sorted(message.data for message in found) == [b"x", b"y"]
         pushing = Refusing()
         done = Event()
@@ -62,7 +63,7 @@ def test_what_is_around_may_refuse_and_the_messages_come_again(memory: str) -> N
 
         consumer.bind_queue("orders", listener)
         with consumer:
-            assert done.wait_within(10)
+            assert done.wait_within(PATIENCE)
         assert (pulling.seen, pushing.seen) == (["receive pull"] * 3, ["process push"] * 3)
 
 

@@ -7,13 +7,14 @@ import time
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime import failures
 from openmessaging.runtime.interceptor import ConsumerInterceptor
 from openmessaging.runtime.listener import Reject, Retry
 from openmessaging.runtime.threads.consuming.dispatcher import halves, release
-from openmessaging.runtime.threads.primitives import Event, sleep
+from openmessaging.runtime.threads.primitives import Event
+from tests.runtime.threads.quick import QUICK, connect
+from tests.waiting import PATIENCE, until
 
 
 def test_halves_are_never_empty() -> None:
@@ -40,7 +41,7 @@ def test_an_acknowledgement_that_comes_too_late_is_logged(memory: str, caplog: p
         caplog.set_level(logging.WARNING, "openmessaging")
         with access_point.create_push_consumer(group="g") as consumer:
             consumer.bind_queue("q", listener)
-            assert done.wait_within(10)
+            assert done.wait_within(PATIENCE)
         assert len([record for record in caplog.records if "delivered again" in record.message]) == 2
 
 
@@ -76,7 +77,7 @@ def send(access_point, *bodies: bytes) -> None:
 
 def dead_letters(access_point) -> list[tuple[bytes, str]]:
     with access_point.create_pull_consumer(DEAD, group="look") as consumer:
-        found = consumer.batch_receive(timeout=10)
+        found = consumer.batch_receive(timeout=PATIENCE)
     return [(message.data, message.properties["dead-letter.reason"]) for message in found]
 
 
@@ -98,7 +99,7 @@ def test_whatever_a_listener_raises_costs_its_message_alone(memory: str, kind: s
         send(access_point, b"bad", b"1", b"2", b"3")
         with access_point.create_push_consumer(group="g", backoff=TWICE) as consumer:
             consumer.bind_queue("q", listener)
-            assert done.wait_within(10)
+            assert done.wait_within(PATIENCE)
             [(body, reason)] = dead_letters(access_point)
             assert consumer.problems() == []
         assert handled == [b"1", b"2", b"3"]
@@ -143,7 +144,7 @@ def test_a_callback_that_raises_what_is_no_exception_stops_nothing(memory: str, 
         with access_point.create_push_consumer(group="g", backoff=Backoff(initial=0.01)) as consumer:
             consumer.add_interceptor(broken)
             consumer.bind_queue("q", listener)
-            assert done.wait_within(10)
+            assert done.wait_within(PATIENCE)
         assert sorted(handled) == [b"1", b"2", b"bad"]
         assert broken.left == 0
 
@@ -165,7 +166,7 @@ def test_failures_and_dead_letters_are_errors_in_the_log(memory: str, caplog: py
         caplog.set_level(logging.INFO, "openmessaging")
         with access_point.create_push_consumer(group="g", backoff=TWICE) as consumer:
             consumer.bind_queue("q", listener)
-            assert done.wait_within(10)
+            assert done.wait_within(PATIENCE)
             dead = dead_letters(access_point)
             if len(dead) == 1:  # the second delivery of the other one may not have failed yet
                 dead += dead_letters(access_point)
@@ -197,16 +198,13 @@ def test_the_group_says_after_how_many_deliveries_a_message_is_dead(
             send(access_point, b"bad")
         with access_point.create_push_consumer(group="g") as consumer:
             consumer.bind_queue("q", listener)
-            assert failed.wait_within(10)
+            assert failed.wait_within(PATIENCE)
             assert len(dead_letters(access_point)) == 1
     [record] = [record for record in caplog.records if record.levelno == logging.ERROR]
     assert record.getMessage().endswith(f"it is in the dead-letter queue {DEAD}")
 
 
-def test_many_failures_do_not_drown_the_log(
-    memory: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(failures, "INTERVAL", 0.3)
+def test_many_failures_do_not_drown_the_log(memory: str, caplog: pytest.LogCaptureFixture) -> None:
     begun = time.monotonic()
     seen: list[int] = []
     done = Event()
@@ -223,10 +221,9 @@ def test_many_failures_do_not_drown_the_log(
             group="g", backoff=Backoff(initial=60.0), invisible_time=0.3
         ) as consumer:
             consumer.bind_queue("q", listener)
-            assert done.wait_within(60)
-            while not [record for record in caplog.records if "more times" in record.getMessage()]:
-                sleep(0.01)
-    intervals = (time.monotonic() - begun) / 0.3 + 2
+            assert done.wait_within(PATIENCE)
+            until(lambda: [record for record in caplog.records if "more times" in record.getMessage()])
+    intervals = (time.monotonic() - begun) / QUICK.log_summary + 2
     told = [record for record in caplog.records if record.levelno == logging.ERROR]
     assert len(told) <= intervals * (failures.SHOWN + 1)
     assert "secret" not in caplog.text

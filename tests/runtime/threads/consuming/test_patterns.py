@@ -3,17 +3,12 @@
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSUnsupportException
 from openmessaging.model.spi import Capability
-from openmessaging.runtime.threads.consuming import consumer as consumer_module
 from openmessaging.runtime.threads.consuming.consumer import matches
 from openmessaging.runtime.threads.primitives import Event
-
-
-@pytest.fixture(autouse=True)
-def _often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(consumer_module, "REFRESH_INTERVAL", 0.05)
+from tests.runtime.threads.quick import connect
+from tests.waiting import PATIENCE, until
 
 
 @pytest.mark.parametrize(
@@ -45,15 +40,19 @@ def test_a_pull_consumer_gets_what_comes_to_queues_that_are_made_later(url: str)
                 producer.send(producer.create_message(queue, queue.encode()))
             found = []
             for _ in range(2):
-                message = consumer.receive(10)
+                message = consumer.receive(PATIENCE)
                 found.append(message.data)
                 message.ack()
             assert sorted(found) == [b"orders.books.eu", b"orders.food.eu"]
             assert consumer.is_bind_queue("orders.books.eu")
             consumer.flush()
             manager.delete_queue("orders.books.eu")
-            while consumer.is_bind_queue("orders.books.eu"):
-                assert consumer.receive(0.05) is None
+
+            def is_unbound() -> bool:
+                assert consumer.receive(0.01) is None
+                return not consumer.is_bind_queue("orders.books.eu")
+
+            until(is_unbound)
         with consumer:  # it does not make anew what is gone
             assert consumer.get_bind_queues() == {"default://orders.food.eu"}
         assert manager.list_queues() == {"default://orders.food.eu", "default://orders.food.us"}
@@ -71,7 +70,7 @@ def test_a_push_consumer_is_bound_and_unbound_by_pattern(memory: str) -> None:
         def send(queue: str) -> None:
             came.clear()
             producer.send(producer.create_message(queue, b""))
-            assert came.wait_within(10)
+            assert came.wait_within(PATIENCE)
 
         access_point.resource_manager().create_queue("a.1")
         consumer = access_point.create_push_consumer("g")

@@ -5,14 +5,15 @@ from time import monotonic
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
 from openmessaging.model.spi import Backoff, GroupConfig, SubscriptionSpec
 from openmessaging.runtime.interceptor import ConsumerInterceptor
 from openmessaging.runtime.lease import MessageReceipt
 from openmessaging.runtime.state import ServiceState
 from openmessaging.runtime.threads.consuming.pull import PrefetchBuffer
-from openmessaging.runtime.threads.primitives import Event, Task, sleep
+from openmessaging.runtime.threads.primitives import Task, sleep
+from tests.runtime.threads.quick import connect, outlast
+from tests.waiting import PATIENCE, until
 
 
 def fill(access_point, queue: str, count: int, **headers: object) -> None:
@@ -25,7 +26,7 @@ def test_receive_and_ack_one_by_one(url: str) -> None:
         fill(access_point, "orders", 5, message_key="k", correlation_id="c")
         with access_point.create_pull_consumer("orders", group="billing") as consumer:
             for number in range(5):
-                message = consumer.receive(timeout=5)
+                message = consumer.receive(timeout=PATIENCE)
                 assert message is not None
                 assert (message.data, message.offset, message.delivery_count) == (b"%d" % number, number, 1)
                 assert (message.message_key, message.extension_header.correlation_id) == ("k", "c")
@@ -66,21 +67,21 @@ def test_a_nacked_message_comes_back_and_dies_at_last(memory: str) -> None:
         fill(access_point, "orders", 1)
         backoff = Backoff(initial=0.01, jitter=0.0, max_delivery=2)
         with access_point.create_pull_consumer("orders", group="g", backoff=backoff) as consumer:
-            first = consumer.receive(timeout=5)
+            first = consumer.receive(timeout=PATIENCE)
             first.nack(delay=0.0, reason="bad day")
             with pytest.raises(OMSRuntimeException, match="nacked, rejected or released") as caught:
                 first.ack()
             assert caught.value.code == 1418
             with pytest.raises(OMSRuntimeException, match="nacked, rejected or released"):
                 consumer.ack([first])
-            second = consumer.receive(timeout=5)
+            second = consumer.receive(timeout=PATIENCE)
             assert second.delivery_count == 2
             assert second.message_id == first.message_id
             consumer.nack(second.receipt, reason="worse")
             assert consumer.receive(timeout=0.05) is None
         info = access_point.resource_manager().describe_group("orders", "g")
         with access_point.create_pull_consumer(info.dead_letter_queue, group="undertaker") as consumer:
-            dead = consumer.receive(timeout=5)
+            dead = consumer.receive(timeout=PATIENCE)
             assert dead.data == b"0"
             assert dead.message_id == first.message_id
             consumer.ack(dead)
@@ -94,7 +95,7 @@ def test_a_rejected_message_is_dead_at_once(memory: str) -> None:
     with connect(memory) as access_point:
         fill(access_point, "orders", 3)
         with access_point.create_pull_consumer("orders", group="g") as consumer:
-            first, second, third = consumer.batch_receive(3, timeout=5)
+            first, second, third = consumer.batch_receive(3, timeout=PATIENCE)
             first.reject("no order")
             consumer.reject(second)
             consumer.reject(str(third.receipt), "nor this")
@@ -103,7 +104,7 @@ def test_a_rejected_message_is_dead_at_once(memory: str) -> None:
         info = access_point.resource_manager().describe_group("orders", "g")
         assert info.lag == 0
         with access_point.create_pull_consumer(info.dead_letter_queue, group="undertaker") as consumer:
-            dead = consumer.batch_receive(3, timeout=5)
+            dead = consumer.batch_receive(3, timeout=PATIENCE)
             assert [each.properties["dead-letter.reason"] for each in dead] == ["no order", "", "nor this"]
             assert dead[0].properties["dead-letter.delivery-count"] == 1
 
@@ -119,31 +120,34 @@ def test_stopping_gives_back_uncounted_what_was_held_ready(url: str) -> None:
         with access_point.create_pull_consumer("orders", group="g") as consumer:
             messages = consumer.batch_receive(100)
             while len(messages) < 18:
-                messages += consumer.batch_receive(100, timeout=5)
+                messages += consumer.batch_receive(100, timeout=PATIENCE)
             assert sorted(message.offset for message in messages) == list(range(2, 20))
             assert {message.delivery_count for message in messages} == {1}
 
 
-def test_leases_of_what_is_held_ready_are_renewed(memory: str) -> None:
-    with connect(memory) as access_point:
+def test_leases_of_what_is_held_ready_are_renewed(frozen) -> None:
+    with connect(frozen.url) as access_point:
         fill(access_point, "orders", 3)
-        with access_point.create_pull_consumer("orders", group="g", invisible_time=0.15) as consumer:
+        with access_point.create_pull_consumer("orders", group="g", invisible_time=0.06) as consumer:
             (consumer.receive()).ack()
-            sleep(0.4)
+            outlast(frozen, 0.06)
             second = consumer.receive(timeout=0)
             assert (second.offset, second.delivery_count) == (1, 1)
             second.ack()
             third = consumer.receive(timeout=0)
-            sleep(0.3)
+            assert consumer._buffer._leases() == set(), "what was handed out is not renewed"
+            frozen.advance(0.1)
             with pytest.raises(OMSRuntimeException) as caught:
                 third.ack()
             assert caught.value.code == 1418
-            again = consumer.receive(timeout=5)
+        frozen.advance(5)
+        with access_point.create_pull_consumer("orders", group="g") as consumer:
+            again = consumer.receive(timeout=0)
             assert (again.offset, again.delivery_count) == (2, 2)
             again.extend(30)
             consumer.extend(again.receipt, 30)
             consumer.extend(again, 30)
-            sleep(0.2)
+            frozen.advance(20)
             again.ack()
 
 
@@ -155,7 +159,7 @@ def test_an_idle_consumer_gets_its_share_without_prefetch(memory: str) -> None:
             access_point.create_pull_consumer("orders", group="g", prefetch=1) as other,
         ):
             assert (one.receive()).offset == 0
-            assert (other.receive(timeout=5)).offset == 1
+            assert (other.receive(timeout=PATIENCE)).offset == 1
 
 
 def test_several_queues_bound_and_unbound_while_running(memory: str) -> None:
@@ -174,7 +178,7 @@ def test_several_queues_bound_and_unbound_while_running(memory: str) -> None:
             assert consumer.is_bind_queue("a")
             seen = []
             while len(seen) < 4:
-                seen += consumer.batch_receive(1, timeout=5)
+                seen += consumer.batch_receive(1, timeout=PATIENCE)
             assert sorted((message.destination[-1], message.offset) for message in seen) == [
                 ("a", 0),
                 ("a", 1),
@@ -182,7 +186,7 @@ def test_several_queues_bound_and_unbound_while_running(memory: str) -> None:
                 ("b", 1),
             ]
             fill(access_point, "b", 1)
-            assert (consumer.receive(timeout=5)).destination == "default://b"
+            assert (consumer.receive(timeout=PATIENCE)).destination == "default://b"
             receipt = seen[0].receipt
             consumer.unbind_queue(["a", "b", "never"])
             assert consumer.get_bind_queues() is None
@@ -206,21 +210,21 @@ def test_a_waiting_receiver_is_woken_by_a_message_and_by_the_stop(url: str) -> N
         consumer = access_point.create_pull_consumer("orders", group="g")
         consumer.start()
         got: list[object] = []
-        arrived = Event()
+        take, calls = consumer._buffer.take, []
+        consumer._buffer.take = lambda timeout: calls.append(timeout) or take(timeout)
 
         def wait() -> None:
             for message in consumer:
                 got.append(message.data)
                 message.ack()
-                arrived.set()
             got.append("end")
 
         task = Task(wait)
-        sleep(0.02)
+        until(lambda: calls)
         fill(access_point, "orders", 1)
-        assert arrived.wait_within(5)
+        until(lambda: len(calls) == 2)
         consumer.stop()
-        assert task.join(5)
+        assert task.join(PATIENCE)
         assert got == [b"0", "end"]
         assert consumer.current_state is ServiceState.STOPPED
 
@@ -239,7 +243,7 @@ def test_many_receivers_share_one_consumer(memory: str) -> None:
 
             tasks = [Task(work) for _ in range(8)]
             for task in tasks:
-                assert task.join(20)
+                assert task.join(PATIENCE)
         assert sorted(got) == list(range(300))
 
 
@@ -282,7 +286,7 @@ def test_key_order_keeps_one_message_of_a_key_in_flight(memory: str) -> None:
             first = consumer.batch_receive(10)
             assert sorted(message.message_key for message in first) == ["a", "b"]
             consumer.ack(first)
-            second = consumer.batch_receive(10, timeout=5)
+            second = consumer.batch_receive(10, timeout=PATIENCE)
             assert [message.offset for message in second] == [1]
 
 
@@ -309,7 +313,7 @@ def test_interceptors_see_pull_receives(memory: str) -> None:
             assert (consumer.receive()).offset == 0
             with pytest.raises(ValueError, match="not this one"):
                 consumer.batch_receive()
-            rest = consumer.batch_receive(timeout=5)
+            rest = consumer.batch_receive(timeout=PATIENCE)
             assert [message.offset for message in rest] == [2, 3]
             assert recorder.seen == ["0", "2", "3"]
             consumer.remove_interceptor(recorder)
@@ -356,7 +360,7 @@ def test_a_large_batch_in_pieces(memory: str) -> None:
         with access_point.create_pull_consumer("orders", group="g", prefetch=100) as consumer:
             got = []
             while len(got) < 1000:
-                messages = consumer.batch_receive(64, timeout=5)
+                messages = consumer.batch_receive(64, timeout=PATIENCE)
                 consumer.ack(messages)
                 got += messages
             assert [message.offset for message in got] == list(range(1000))

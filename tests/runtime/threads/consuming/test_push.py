@@ -1,15 +1,17 @@
 # Generated from tests/runtime/aio/consuming/test_push.py by scripts/unasync.py: change that file instead.
 """The push consumer on the embedded store, both APIs."""
 
+from functools import partial
 from time import monotonic
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.interceptor import ConsumerInterceptor
 from openmessaging.runtime.threads.primitives import Event, sleep
+from tests.runtime.threads.quick import connect, outlast
+from tests.waiting import PATIENCE, until
 
 SOON = Backoff(initial=0.01, jitter=0.0)
 
@@ -45,7 +47,7 @@ def test_a_listener_gets_all_in_order_and_its_return_acknowledges(url: str) -> N
         with consumer:
             fill(access_point, "orders", 10)
             fill(access_point, "orders", 10)
-            assert collector.done.wait_within(10)
+            assert collector.done.wait_within(PATIENCE)
         assert collector.seen == [b"%d" % number for number in range(10)] * 2
         assert lag(access_point) == 0
 
@@ -64,7 +66,7 @@ def test_a_refused_message_comes_back_and_the_others_go_on(memory: str) -> None:
 
         with access_point.create_push_consumer(group="g", backoff=SOON) as consumer:
             consumer.bind_queue("orders", listener)
-            assert collector.done.wait_within(10)
+            assert collector.done.wait_within(PATIENCE)
         assert refused == [1, 2]
         assert collector.seen == [b"0", b"2", b"3", b"4", b"1"]
         assert lag(access_point) == 0
@@ -86,12 +88,12 @@ def test_the_bad_message_of_a_batch_is_found_by_halving(memory: str) -> None:
         backoff = Backoff(max_delivery=1)
         with access_point.create_push_consumer(group="g", backoff=backoff, batch_size=16) as consumer:
             consumer.bind_queue("orders", listener, batch=True)
-            assert done.wait_within(10)
+            assert done.wait_within(PATIENCE)
         assert calls[:3] == [16, 8, 4]
         assert lag(access_point) == 0
         name = (access_point.resource_manager().describe_group("orders", "g")).dead_letter_queue
         with access_point.create_pull_consumer(name, group="u") as consumer:
-            assert [message.data for message in consumer.batch_receive(timeout=5)] == [b"5"]
+            assert [message.data for message in consumer.batch_receive(timeout=PATIENCE)] == [b"5"]
 
 
 def test_manual_acknowledgement_by_context(memory: str) -> None:
@@ -110,7 +112,7 @@ def test_manual_acknowledgement_by_context(memory: str) -> None:
 
         with access_point.create_push_consumer(group="g", ack="manual", batch_size=4) as consumer:
             consumer.bind_queue("orders", listener, batch=True)
-            assert done.wait_within(10)
+            assert done.wait_within(PATIENCE)
             consumer.flush()
         assert errors[0].code == 1418
         assert lag(access_point) == 2
@@ -124,7 +126,7 @@ def test_manual_acknowledgement_by_context(memory: str) -> None:
 
         with access_point.create_push_consumer(group="h", ack="manual") as consumer:
             consumer.bind_queue("orders", single)
-            assert seen.wait_within(10)
+            assert seen.wait_within(PATIENCE)
         assert lag(access_point, group="h") < 4
 
 
@@ -141,7 +143,7 @@ def test_a_plain_function_may_listen_and_be_replaced(memory: str) -> None:
         with access_point.create_push_consumer(group="g") as consumer:
             consumer.bind_queue("orders", listener)
             fill(access_point, "orders", 1)
-            assert arrived.wait_within(10)
+            assert arrived.wait_within(PATIENCE)
             consumer.bind_queue("orders", second)
             fill(access_point, "orders", 1)
             batches = Collector(3)
@@ -150,11 +152,10 @@ def test_a_plain_function_may_listen_and_be_replaced(memory: str) -> None:
                 for message in messages:
                     batches(message, context)
 
-            while len(second.seen) < 1:
-                sleep(0.001)
+            until(lambda: second.seen)
             consumer.bind_queue("orders", by_batch, batch=True)
             fill(access_point, "orders", 3)
-            assert batches.done.wait_within(10)
+            assert batches.done.wait_within(PATIENCE)
             consumer.unbind_queue("orders")
             assert consumer.get_bind_queues() is None
             fill(access_point, "orders", 1)
@@ -170,13 +171,16 @@ def test_partitions_one_at_a_time_and_in_parallel(memory: str) -> None:
             fill(access_point, "wide", 4, partition=partition)
         working: dict[int, int] = {}
         most_at_once: list[int] = []
-        done = Event()
+        done, overlapped = Event(), Event()
         seen: list[tuple[int, int]] = []
 
         def listener(message, context) -> None:
             working[message.partition] = working.get(message.partition, 0) + 1
             assert working[message.partition] == 1
             most_at_once.append(sum(working.values()))
+            if max(most_at_once) > 1:
+                overlapped.set()
+            overlapped.wait_within(PATIENCE)
             sleep(0.01)
             working[message.partition] -= 1
             seen.append((message.partition, message.offset))
@@ -185,7 +189,7 @@ def test_partitions_one_at_a_time_and_in_parallel(memory: str) -> None:
 
         with access_point.create_push_consumer(group="g") as consumer:
             consumer.bind_queue("wide", listener)
-            assert done.wait_within(10)
+            assert done.wait_within(PATIENCE)
         assert max(most_at_once) > 1
         for partition in range(3):
             assert [offset for where, offset in seen if where == partition] == [0, 1, 2, 3]
@@ -197,12 +201,15 @@ def test_concurrency_is_bounded_and_keys_keep_their_order(memory: str) -> None:
         at_once = 0
         most = 0
         seen: dict[str, list[int]] = {}
-        done = Event()
+        done, overlapped = Event(), Event()
 
         def listener(message, context) -> None:
             nonlocal at_once, most
             at_once += 1
             most = max(most, at_once)
+            if most > 1:
+                overlapped.set()
+            overlapped.wait_within(PATIENCE)
             sleep(0.002)
             at_once -= 1
             seen.setdefault(message.message_key, []).append(int(message.data))
@@ -211,7 +218,7 @@ def test_concurrency_is_bounded_and_keys_keep_their_order(memory: str) -> None:
 
         with access_point.create_push_consumer(group="g", order="key", concurrency=3) as consumer:
             consumer.bind_queue("orders", listener)
-            assert done.wait_within(10)
+            assert done.wait_within(PATIENCE)
         assert 1 < most <= 3
         assert all(numbers == sorted(numbers) for numbers in seen.values())
         assert lag(access_point) == 0
@@ -234,46 +241,46 @@ def test_suspend_and_resume(memory: str) -> None:
             sleep(0.05)
             assert collector.seen == []
             consumer.resume()
-            assert collector.done.wait_within(10)
-            consumer.suspend(0.05)
-            began = monotonic()
+            assert collector.done.wait_within(PATIENCE)
             later = Collector(1)
             consumer.bind_queue("orders", later)
+            began = monotonic()
+            consumer.suspend(0.05)
             fill(access_point, "orders", 1)
-            assert later.done.wait_within(10)
+            assert later.done.wait_within(PATIENCE)
             assert monotonic() - began >= 0.04
             consumer.suspend(60)
             consumer.suspend()
 
 
-def test_a_slow_listener_keeps_its_message_hidden_until_max_processing(memory: str) -> None:
-    with connect(memory) as access_point:
+def test_a_slow_listener_keeps_its_message_hidden_until_max_processing(frozen) -> None:
+    with connect(frozen.url) as access_point:
         fill(access_point, "orders", 1)
         seen: list[int] = []
         done = Event()
 
         def listener(message, context) -> None:
             seen.append(message.delivery_count)
-            sleep(0.4)
+            outlast(frozen, 0.06)
             done.set()
 
-        with access_point.create_push_consumer(group="g", invisible_time=0.12) as consumer:
+        with access_point.create_push_consumer(group="g", invisible_time=0.06) as consumer:
             consumer.bind_queue("orders", listener)
-            assert done.wait_within(10)
+            assert done.wait_within(PATIENCE)
         assert seen == [1]
         assert lag(access_point) == 0
 
 
-def test_a_listener_over_its_time_loses_its_message(memory: str) -> None:
-    with connect(memory) as access_point:
+def test_a_listener_over_its_time_loses_its_message(frozen) -> None:
+    with connect(frozen.url) as access_point:
         fill(access_point, "orders", 1)
         seen: list[int] = []
         again = Event()
 
         def listener(message, context) -> None:
             seen.append(message.delivery_count)
-            if len(seen) == 1:
-                again.wait_within(5)
+            if message.delivery_count == 1:
+                again.wait_within(PATIENCE)
             else:
                 again.set()
 
@@ -281,7 +288,11 @@ def test_a_listener_over_its_time_loses_its_message(memory: str) -> None:
             group="g", invisible_time=0.09, max_processing=0.05, concurrency=2
         ) as consumer:
             consumer.bind_queue("orders", listener)
-            assert again.wait_within(10)
+            describe = partial(access_point.resource_manager().describe_group, "orders", "g")
+            until(describe, lambda info: info.retrying and seen)
+            consumer.max_processing = PATIENCE  # the second call is in no hurry
+            frozen.advance(2)
+            assert again.wait_within(PATIENCE)
         assert seen == [1, 2]
         assert lag(access_point) == 0
 
@@ -296,7 +307,7 @@ def test_one_call_over_its_time_costs_its_own_message_alone(memory: str) -> None
             seen.append((message.data, message.delivery_count))
             if len(seen) == 1:
                 begun.set()
-                assert late.wait_within(10)
+                assert late.wait_within(PATIENCE)
             if len(seen) == 5:
                 done.set()
 
@@ -304,23 +315,23 @@ def test_one_call_over_its_time_costs_its_own_message_alone(memory: str) -> None
             producer.send([producer.create_message("orders", b"%d" % number) for number in range(4)])
         with access_point.create_push_consumer(group="g", backoff=Backoff(initial=0.01)) as consumer:
             consumer.bind_queue("orders", listener)
-            assert begun.wait_within(10)
+            assert begun.wait_within(PATIENCE)
             [dispatcher] = consumer._dispatchers.values()
             dispatcher._working = {key: (unit, since - 1_000) for key, (unit, since) in dispatcher._working.items()}
             dispatcher._renew()
             late.set()
-            assert done.wait_within(10)
+            assert done.wait_within(PATIENCE)
         assert seen == [(b"0", 1), (b"1", 1), (b"2", 1), (b"3", 1), (b"0", 2)]
 
 
-def test_without_prefetch_the_idle_get_what_the_busy_have_no_hand_for(memory: str) -> None:
+def test_without_prefetch_the_idle_get_what_the_busy_have_no_room_for(memory: str) -> None:
     with connect(memory) as access_point:
         begun, done = Event(), Event()
         others: list[bytes] = []
 
         def busy(message, context) -> None:
             begun.set()
-            assert done.wait_within(10)
+            assert done.wait_within(PATIENCE)
 
         def idle(message, context) -> None:
             others.append(message.data)
@@ -330,27 +341,30 @@ def test_without_prefetch_the_idle_get_what_the_busy_have_no_hand_for(memory: st
         with access_point.create_push_consumer(group="g", prefetch=0) as one:
             one.bind_queue("orders", busy)
             fill(access_point, "orders", 10)
-            assert begun.wait_within(10)
+            assert begun.wait_within(PATIENCE)
             with access_point.create_push_consumer(group="g", prefetch=0) as other:
                 other.bind_queue("orders", idle)
-                assert done.wait_within(10)
+                assert done.wait_within(PATIENCE)
         assert len(set(others)) == 9
 
 
 def test_stopping_waits_for_the_listener_and_gives_back_the_rest(url: str) -> None:
     with connect(url) as access_point:
         fill(access_point, "orders", 10)
-        began = Event()
+        bound, began = Event(), Event()
         finished: list[bytes] = []
 
         def listener(message, context) -> None:
             began.set()
-            sleep(0.1)
+            bound.wait_within(PATIENCE)
+            until(lambda: all(each._stopping for each in list(consumer._dispatchers.values())))
+            sleep(0.02)
             finished.append(message.data)
 
         with access_point.create_push_consumer(group="g") as consumer:
             consumer.bind_queue("orders", listener)
-            assert began.wait_within(10)
+            bound.set()
+            assert began.wait_within(PATIENCE)
         assert finished == [b"0"]
         info = access_point.resource_manager().describe_group("orders", "g")
         assert (info.lag, info.in_flight) == (9, 0)
@@ -363,15 +377,15 @@ def test_after_the_grace_the_message_goes_back(memory: str) -> None:
 
         def listener(message, context) -> None:
             began.set()
-            release.wait_within(5)
+            release.wait_within(PATIENCE)
 
         with access_point.create_push_consumer(group="g", grace=0.02) as consumer:
             consumer.bind_queue("orders", listener)
-            assert began.wait_within(10)
+            assert began.wait_within(PATIENCE)
         info = access_point.resource_manager().describe_group("orders", "g")
         assert (info.lag, info.in_flight) == (1, 0)
         with access_point.create_pull_consumer("orders", group="g") as consumer:
-            assert (consumer.receive(timeout=5)).delivery_count == 1
+            assert (consumer.receive(timeout=PATIENCE)).delivery_count == 1
         release.set()
 
 
@@ -407,7 +421,7 @@ def test_interceptors_surround_the_listener(memory: str) -> None:
         consumer.add_interceptor(around)
         consumer.bind_queue("orders", listener)
         with consumer:
-            assert collector.done.wait_within(10)
+            assert collector.done.wait_within(PATIENCE)
         assert sorted(around.seen) == ["error 1 refused within", "post 0", "post 1", "post 2"]
 
 
@@ -429,5 +443,5 @@ def test_the_pump_goes_on_after_a_failed_fetch(memory: str) -> None:
         with access_point.create_push_consumer(group="g") as consumer:
             consumer.bind_queue("orders", collector)
             access_point.resource_manager().delete_group("orders", "g")
-            sleep(0.05)
+            until(consumer.problems)
         assert collector.seen == []

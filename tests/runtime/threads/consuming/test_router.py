@@ -5,21 +5,15 @@ from functools import partial
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.spi import Backoff, Capability
 from openmessaging.runtime.listener import Reject
-from openmessaging.runtime.threads.consuming import router as routers
 from openmessaging.runtime.threads.consuming.router import Serving
 from openmessaging.runtime.threads.primitives import Event
-from tests.waiting import until
+from tests.runtime.threads.quick import connect
+from tests.waiting import PATIENCE, until
 
 QUICK = Backoff(initial=0.01, maximum=0.02, max_delivery=2)
-
-
-@pytest.fixture(autouse=True)
-def watchful(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(routers, "REFRESH_INTERVAL", 0.02)
 
 
 def got(access_point, queue: str, count: int) -> list:
@@ -27,7 +21,7 @@ def got(access_point, queue: str, count: int) -> list:
     found = []
     with access_point.create_pull_consumer(queue, "reader") as consumer:
         while len(found) < count:
-            messages = consumer.batch_receive(count, timeout=10)
+            messages = consumer.batch_receive(count, timeout=PATIENCE)
             assert messages, f"{len(found)} of {count} came"
             consumer.ack(messages)
             found += messages
@@ -303,7 +297,7 @@ def test_looking_for_routes_goes_on_after_a_failure(memory: str, monkeypatch: py
             return whole(namespace)
 
         monkeypatch.setattr(driver, "list_routes", failing)
-        assert failed.wait_within(5)
+        assert failed.wait_within(PATIENCE)
         access_point.resource_manager().create_routing("r", "orders", "out", ["call double"])
         send(access_point, "orders", b"a")
         assert [message.data for message in got(access_point, "out", 1)] == [b"aa"]

@@ -7,11 +7,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
 from openmessaging.runtime.threads.access_point import AccessPoint
 from openmessaging.runtime.threads.consuming.stream import StreamingIterator
 from tests.runtime.running import run
+from tests.runtime.threads.quick import connect
 
 
 def fill(access_point: AccessPoint, sizes: list[int]) -> int:

@@ -3,9 +3,10 @@
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.runtime.threads.consuming import table as module
+from tests.runtime.threads.quick import connect
+from tests.waiting import PATIENCE
 
 
 def put(access_point: object, *rows: tuple[str, str], queue: str = "prices") -> None:
@@ -57,7 +58,7 @@ def test_follow(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
         assert table.get("b") is None
         assert table.changes(timeout=0.01) == []
         put(access_point, ("c", "2"))
-        assert [message.data for message in table.changes(timeout=5)] == [b"2"]
+        assert [message.data for message in table.changes(timeout=PATIENCE)] == [b"2"]
         late = module.monotonic() + 100_000
         monkeypatch.setattr(module, "monotonic", lambda: late)
         assert len(table.refresh()) == 6

@@ -1,11 +1,11 @@
 # Generated from tests/runtime/aio/producing/test_atomic_send.py by scripts/unasync.py: change that file instead.
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Message, Record
 from openmessaging.runtime.packer import Packer, checked_records
 from openmessaging.runtime.threads.producing.atomic_send import send_whole
+from tests.runtime.threads.quick import connect
 
 
 def test_nothing_is_stored_when_one_queue_is_not_there(memory: str) -> None:

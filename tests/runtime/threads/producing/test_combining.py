@@ -14,6 +14,7 @@ from openmessaging.model.message import Message, Record
 from openmessaging.model.spi import Durability, Placement
 from openmessaging.runtime.packer import Packer
 from openmessaging.runtime.threads.producing.outbox import Combiner, _WaitingSend
+from tests.waiting import PATIENCE, until
 
 THREADS = 12
 
@@ -58,19 +59,17 @@ def start(combiner: Combiner, bodies: list[bytes], queue: Callable[[bytes], str]
 
     threads = [threading.Thread(target=put, args=(body,), daemon=True) for body in bodies]
     threads[0].start()
-    assert combiner._driver.entered.acquire(timeout=10)
-    for thread in threads[1:]:
-        joined = len(combiner._joined)
+    assert combiner._driver.entered.acquire(timeout=PATIENCE)
+    for joined, thread in enumerate(threads[1:], 1):
         thread.start()
-        while len(combiner._joined) == joined:
-            thread.join(0.001)
+        until(lambda: len(combiner._joined), joined.__eq__)
     return threads, results
 
 
 def finish(driver: GatedDriver, threads: list[threading.Thread]) -> None:
     driver.gate.release(100)
     for thread in threads:
-        thread.join(10)
+        thread.join(PATIENCE)
         assert not thread.is_alive()
 
 
@@ -172,7 +171,7 @@ def test_threads_on_a_store(tmp_path):
             thread.join()
         assert sorted(offsets) == list(range(THREADS * 50))
         with access_point.create_pull_consumer("q", group="g") as consumer:
-            bodies = [message.data for message in consumer.batch_receive(THREADS * 50, timeout=5)]
+            bodies = [message.data for message in consumer.batch_receive(THREADS * 50, timeout=PATIENCE)]
     for name in range(THREADS):
         mine = [int(body.split(b"/")[1]) for body in bodies if body.startswith(b"%d/" % name)]
         assert mine == list(range(50))

@@ -3,9 +3,10 @@
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
 from openmessaging.runtime.interceptor import InterceptContext, ProducerInterceptor
+from tests.runtime.threads.quick import connect
+from tests.waiting import PATIENCE
 
 
 def count(access_point, queue: str = "orders") -> int:
@@ -57,18 +58,18 @@ def test_everything_a_named_producer_sends_has_numbers(memory: str) -> None:
         producer.send(producer.create_message("orders", b"1"))
         producer.send([producer.create_message("orders", b"2"), producer.create_message("orders", b"3")])
         futures = [producer.send_async(producer.create_message("orders", b"4")) for _ in range(3)]
-        assert [(future.get(5)).offset for future in futures] == [3, 4, 5]
+        assert [(future.get(PATIENCE)).offset for future in futures] == [3, 4, 5]
         with producer.transaction() as tx:
             tx.send(producer.create_message("orders", b"5"))
         with pytest.raises(OMSRuntimeException, match="partition 5"):
-            producer.send_async(producer.create_message("orders", b"", partition=5)).get(5)
+            producer.send_async(producer.create_message("orders", b"", partition=5)).get(PATIENCE)
         with access_point.create_producer(name="importer") as successor:
             assert successor.last_sequence("orders") == 6
             with pytest.raises(OMSRuntimeException, match="importer") as caught:
                 producer.send(producer.create_message("orders", b"6"))
             assert caught.value.code == 1409
             with pytest.raises(OMSRuntimeException) as caught:
-                producer.send_async(producer.create_message("orders", b"6")).get(5)
+                producer.send_async(producer.create_message("orders", b"6")).get(PATIENCE)
             assert caught.value.code == 1409
             assert (successor.send(producer.create_message("orders", b"7"))).offset == 7
         assert count(access_point) == 8
@@ -79,7 +80,7 @@ def test_qos_2_needs_an_idempotent_send(memory: str) -> None:
         named.send(named.create_message("orders", b"1", qos=2))
         named.send([named.create_message("orders", b"2", qos=2)])
         with access_point.create_pull_consumer("orders") as consumer:
-            assert [message.header.qos for message in consumer.batch_receive(timeout=5)] == [2, 2]
+            assert [message.header.qos for message in consumer.batch_receive(timeout=PATIENCE)] == [2, 2]
         with access_point.create_producer() as plain, pytest.raises(OMSUnsupportException, match="name"):
             plain.send(plain.create_message("orders", b"1", qos=2))
 

@@ -12,6 +12,7 @@ from openmessaging.model.message import Message, Record
 from openmessaging.model.spi import Done, OutgoingBatch
 from openmessaging.runtime.packer import Packer
 from openmessaging.runtime.threads.producing.outbox import Outbox
+from tests.waiting import PATIENCE
 
 
 class Distant:
@@ -38,7 +39,7 @@ class Distant:
 
 
 class Case:
-    def __init__(self, url: str, *, linger: float = 0.0, buffer_bytes: int = 1000, timeout: float = 5.0) -> None:
+    def __init__(self, url: str, *, linger: float = 0.0, buffer_bytes: int = 1000, timeout: float = PATIENCE) -> None:
         self._access_point = connect(url)
         self.driver = Distant(self._access_point.get_driver())
         self.outbox = Outbox(self.driver, Packer("default", "none"), linger, 400, buffer_bytes, timeout)
@@ -61,11 +62,11 @@ def message(size: int = 10, **fields: object) -> Message:
 
 
 def test_one_goes_straight_through_after_what_was_submitted(memory: str) -> None:
-    with Case(memory, linger=5.0) as case:
+    with Case(memory, linger=600.0) as case:
         case.driver.submit = case.driver.near.submit  # type: ignore[method-assign]
         first = case.outbox.submit(message())
         second = case.outbox.put(message())
-        assert (first.get(5).offset, second.offset) == (0, 1)
+        assert (first.get(PATIENCE).offset, second.offset) == (0, 1)
         case.outbox.submit(message())
         assert case.outbox.put(message(messageKey="k")).offset == 3
         case.outbox.submit(message())
@@ -73,9 +74,9 @@ def test_one_goes_straight_through_after_what_was_submitted(memory: str) -> None
 
 
 def test_a_linger_collects_until_the_batch_is_full(memory: str) -> None:
-    with Case(memory, linger=5.0) as case:
+    with Case(memory, linger=600.0) as case:
         futures = [case.outbox.submit(message(100)) for _ in range(4)]
-        assert len({id(future.get(5).origin) for future in futures}) == 1
+        assert len({id(future.get(PATIENCE).origin) for future in futures}) == 1
 
 
 def test_a_full_buffer_blocks_then_times_out(memory: str) -> None:
@@ -84,8 +85,9 @@ def test_a_full_buffer_blocks_then_times_out(memory: str) -> None:
         first = case.outbox.submit(message(80))
         with pytest.raises(OMSTimeOutException, match="no room"):
             case.outbox.submit(message(60))
+        case.outbox._timeout = PATIENCE
         threading.Timer(0.02, case.driver.gate.set).start()
-        assert case.outbox.submit(message(60)).get(5).offset == first.get(5).offset + 1
+        assert case.outbox.submit(message(60)).get(PATIENCE).offset == first.get(PATIENCE).offset + 1
 
 
 @pytest.mark.parametrize("size", [0, 10])
@@ -98,7 +100,7 @@ def test_a_flush_waits_for_the_answer_to_an_empty_message_too(memory: str, size:
         flushing.join(0.05)
         assert flushing.is_alive()
         case.driver.gate.set()
-        flushing.join(20)
+        flushing.join(PATIENCE)
         assert future.is_done()
 
 
@@ -107,21 +109,21 @@ def test_failures_reach_the_futures(memory: str) -> None:
         case.driver.fail = error(1501, "the disk is full")
         for future in [case.outbox.submit(message()), case.outbox.submit(message(messageKey="k"))]:
             with pytest.raises(OMSRuntimeException, match="disk is full"):
-                future.get(5)
+                future.get(PATIENCE)
         case.driver.fail = None
         case.driver.submit = lambda batch, done: done(None, error(1503, "closed"))  # type: ignore[method-assign]
         with pytest.raises(OMSRuntimeException, match="closed"):
-            case.outbox.submit(message()).get(5)
+            case.outbox.submit(message()).get(PATIENCE)
         with pytest.raises(OMSRuntimeException, match="no valid name"):
-            case.outbox.submit(Message(Record(b""), "a/b")).get(5)
+            case.outbox.submit(Message(Record(b""), "a/b")).get(PATIENCE)
 
 
 def test_a_queue_that_is_gone_fails_its_keyed_messages(memory: str) -> None:
     with Case(memory) as case:
         with pytest.raises(OMSRuntimeException) as caught:
-            case.outbox.submit(_to("none://q", messageKey="k")).get(5)
+            case.outbox.submit(_to("none://q", messageKey="k")).get(PATIENCE)
         assert caught.value.code == 1405
-        assert case.outbox.submit(_to("q", messageKey="k")).get(5).offset == 0
+        assert case.outbox.submit(_to("q", messageKey="k")).get(PATIENCE).offset == 0
 
 
 def _to(queue: str, **fields: object) -> Message:
@@ -139,11 +141,11 @@ def test_many_threads_share_one_outbox(memory: str) -> None:
                 if kind:
                     offsets.append(case.outbox.put(message()).offset)
                 else:
-                    offsets.append(case.outbox.submit(message()).get(10).offset)
+                    offsets.append(case.outbox.submit(message()).get(PATIENCE).offset)
 
         threads = [threading.Thread(target=work, args=([0, 1] * 10,)) for _ in range(8)]
         for thread in threads:
             thread.start()
         for thread in threads:
-            thread.join(20)
+            thread.join(PATIENCE)
         assert sorted(offsets) == list(range(160))

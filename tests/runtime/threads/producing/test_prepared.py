@@ -3,15 +3,17 @@
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSRuntimeException, OMSTransactionException, OMSUnsupportException
 from openmessaging.model.spi import Capability
 from openmessaging.model.transaction import TransactionCheck
 from openmessaging.runtime.interceptor import InterceptContext, ProducerInterceptor
 from openmessaging.runtime.threads.primitives import Event, sleep
 from tests.runtime.limited_driver import hide
+from tests.runtime.threads.quick import connect
+from tests.waiting import PATIENCE, until
 
 SOON = TransactionCheck(first=0.02, interval=0.02, limit=3)
+OFTEN = TransactionCheck(first=0.02, interval=0.02, limit=10_000)
 LATE = TransactionCheck(first=600)
 
 
@@ -45,11 +47,7 @@ def bodies(access_point, queue: str = "orders") -> list[bytes]:
 
 def until_decided(access_point) -> None:
     driver = access_point.get_driver()
-    for _ in range(500):
-        if not driver.list_transactions():
-            return
-        sleep(0.01)
-    raise AssertionError("a transaction is still in doubt")
+    until(driver.list_transactions, lambda in_doubt: not in_doubt)
 
 
 def test_it_is_received_after_the_commit_only(url: str) -> None:
@@ -70,7 +68,7 @@ def test_it_is_received_after_the_commit_only(url: str) -> None:
                 dropped.commit()
             assert "rolled back" in repr(dropped)
         with access_point.create_pull_consumer("orders") as consumer:
-            (received,) = consumer.batch_receive(timeout=5)
+            (received,) = consumer.batch_receive(timeout=PATIENCE)
             assert received.message_id == result.message_id
             assert received.extension_header.transaction_id == result.transaction_id
             assert (received.message_key, received.extension_header.correlation_id) == ("k", "c")
@@ -164,15 +162,15 @@ def test_at_the_limit_it_is_rolled_back(memory: str) -> None:
 
 def test_another_producer_of_the_id_may_be_asked_and_no_other(memory: str) -> None:
     with connect(memory, {"PRODUCER_ID": "shop"}) as access_point:
-        with access_point.create_producer(transaction_state_check_listener=Books(), transaction_check=SOON) as first:
+        with access_point.create_producer(transaction_state_check_listener=Books(), transaction_check=OFTEN) as first:
             first.prepare(first.create_message("orders", b"1"))
         stranger, colleague = Books("rollback"), Books("commit")
         with access_point.create_producer(
-            producer_id="bank", transaction_state_check_listener=stranger, transaction_check=SOON
+            producer_id="bank", transaction_state_check_listener=stranger, transaction_check=OFTEN
         ):
             sleep(0.05)
             with access_point.create_producer(
-                producer_id="shop", transaction_state_check_listener=colleague.check, transaction_check=SOON
+                producer_id="shop", transaction_state_check_listener=colleague.check, transaction_check=OFTEN
             ):
                 until_decided(access_point)
         assert stranger.asked == []
@@ -184,13 +182,13 @@ def test_checks_survive_a_restart_of_both_sides(tmp_path) -> None:
     url = f"oms:embedded://{tmp_path}/store"
     with (
         connect(url) as access_point,
-        access_point.create_producer(transaction_state_check_listener=Books(), transaction_check=SOON) as producer,
+        access_point.create_producer(transaction_state_check_listener=Books(), transaction_check=OFTEN) as producer,
     ):
         result = producer.prepare(producer.create_message("orders", b"1"))
     books = Books("commit")
     with (
         connect(url) as access_point,
-        access_point.create_producer(transaction_state_check_listener=books, transaction_check=SOON),
+        access_point.create_producer(transaction_state_check_listener=books, transaction_check=OFTEN),
     ):
         until_decided(access_point)
         assert books.asked == [(result.transaction_id, b"1")]
@@ -202,15 +200,15 @@ def test_an_answer_that_comes_too_late_changes_nothing(memory: str) -> None:
 
     def slow(message, context) -> None:
         reached.set()
-        go.wait_within(5)
+        go.wait_within(PATIENCE)
         context.rollback()
 
     with (
         connect(memory) as access_point,
-        access_point.create_producer(transaction_state_check_listener=slow, transaction_check=SOON) as producer,
+        access_point.create_producer(transaction_state_check_listener=slow, transaction_check=OFTEN) as producer,
     ):
         result = producer.prepare(producer.create_message("orders", b"1"))
-        assert reached.wait_within(5)
+        assert reached.wait_within(PATIENCE)
         result.commit()
         go.set()
         until_decided(access_point)

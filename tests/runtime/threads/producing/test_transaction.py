@@ -3,15 +3,17 @@
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import (
     OMSMessageFormatException,
     OMSRuntimeException,
     OMSTransactionException,
     OMSUnsupportException,
 )
+from openmessaging.model.settings import Backoff
 from openmessaging.runtime.interceptor import InterceptContext, ProducerInterceptor
 from openmessaging.runtime.state import TransactionState
+from tests.runtime.threads.quick import connect
+from tests.waiting import PATIENCE
 
 
 def count(access_point, queue: str) -> int:
@@ -131,7 +133,7 @@ def test_a_message_settled_meanwhile_fails_the_commit(memory: str) -> None:
 def test_an_expired_lease_fails_the_commit(memory: str) -> None:
     with connect(memory) as access_point, access_point.create_producer() as producer:
         producer.send(producer.create_message("orders", b"1"))
-        with access_point.create_pull_consumer("orders", group="billing", prefetch=1) as consumer:
+        with access_point.create_pull_consumer("orders", group="billing", backoff=Backoff(300)) as consumer:
             message = consumer.receive()
             message.extend(0.001)
             with pytest.raises(OMSRuntimeException) as caught, producer.transaction() as tx:
@@ -216,5 +218,5 @@ def test_a_transaction_comes_after_what_was_sent_before(memory: str) -> None:
         before = producer.send_async(producer.create_message("orders", b"first"))
         with producer.transaction() as tx:
             tx.send(producer.create_message("orders", b"second"))
-        assert (before.get(5)).offset == 0
+        assert (before.get(PATIENCE)).offset == 0
         assert tx.results[0].offset == 1

@@ -3,10 +3,11 @@
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.runtime.interceptor import ProducerInterceptor
-from openmessaging.runtime.threads.primitives import Event, Task, sleep
+from openmessaging.runtime.threads.primitives import Event, Task
+from tests.runtime.threads.quick import connect
+from tests.waiting import PATIENCE, until
 
 
 class Noting(ProducerInterceptor):
@@ -51,7 +52,7 @@ def test_stopping_a_producer_fails_what_it_waits_for(memory: str) -> None:
 
         def handler(request) -> None:
             begun.set()
-            go_on.wait_within(10)
+            go_on.wait_within(PATIENCE)
 
         with access_point.create_service("q", handler) as service:
             producer = access_point.create_producer()
@@ -71,10 +72,9 @@ def test_stopping_a_producer_fails_what_it_waits_for(memory: str) -> None:
                     pass
 
             tasks = [Task(ask, request) for request in (producer.request, gather, walk)]
-            while service.statistics.requests < 3:
-                sleep(0.01)
+            until(lambda: service.statistics.requests >= 3)
             producer.stop()
             for task in tasks:
-                assert task.join(5)
+                assert task.join(PATIENCE)
             assert failed == [1503] * 3
             go_on.set()

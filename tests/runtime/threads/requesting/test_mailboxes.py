@@ -5,14 +5,15 @@ from typing import Any
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.message import Record
 from openmessaging.model.rpc import RpcKind, RpcMessage, ServiceInfo
 from openmessaging.model.spi import Delivery
 from openmessaging.runtime.threads.primitives import Event, Task
-from openmessaging.runtime.threads.requesting import mailboxes, requester
+from openmessaging.runtime.threads.requesting import requester
 from openmessaging.runtime.threads.requesting.mailboxes import QueueMailboxes, from_record, to_record
+from tests.runtime.threads.quick import connect
+from tests.waiting import PATIENCE
 
 
 def same(mail: RpcMessage, other: RpcMessage) -> bool:
@@ -37,7 +38,7 @@ def test_a_mailbox_is_a_queue_while_it_is_open(memory: str) -> None:
 
         address = mailboxes.open_mailbox(take)
         assert mailboxes.post(address, RpcMessage(RpcKind.ANSWER, "id"))
-        assert arrived.wait_within(5)
+        assert arrived.wait_within(PATIENCE)
         assert same(came[0], RpcMessage(RpcKind.ANSWER, "id"))
         assert mailboxes.has_mailbox(address)
         mailboxes.close_mailbox(address)
@@ -58,11 +59,10 @@ def test_a_mailbox_that_cannot_be_read_at_first_is_read_later(memory: str, monke
             return original(*arguments)
 
         monkeypatch.setattr(driver, "read", read)
-        monkeypatch.setattr(mailboxes, "_PAUSE", 0.01)
-        boxes = QueueMailboxes(driver)
+        boxes = QueueMailboxes(driver, pause=0.01)
         address = boxes.open_mailbox(lambda _: arrived.set())
         assert boxes.post(address, RpcMessage(RpcKind.ANSWER, "id"))
-        assert arrived.wait_within(30)
+        assert arrived.wait_within(PATIENCE)
         boxes.close_mailbox(address)
 
 
@@ -107,9 +107,9 @@ def test_a_mailbox_that_is_being_made_while_its_producer_stops_is_closed(
             stopped.set()
 
         Task(ask)
-        assert begun.wait_within(10)
+        assert begun.wait_within(PATIENCE)
         Task(stop)
         made.set()
-        assert stopped.wait_within(10)
-        assert refused.wait_within(10)
+        assert stopped.wait_within(PATIENCE)
+        assert refused.wait_within(PATIENCE)
         assert access_point.resource_manager().list_queues() == set()

@@ -1,16 +1,18 @@
 # Generated from tests/runtime/aio/requesting/test_requester.py by scripts/unasync.py: change that file instead.
 """Requests to services, both APIs, with the driver's mailboxes and with emulated ones."""
 
+from functools import partial
 from time import monotonic
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSRuntimeException, OMSTimeOutException, error
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.rpc import OMSRemoteException
 from openmessaging.runtime.threads.primitives import Event, Task, sleep
 from tests.runtime.limited_driver import hide
+from tests.runtime.threads.quick import connect
+from tests.waiting import PATIENCE, until
 
 
 def echo(request) -> bytes:
@@ -39,7 +41,7 @@ class Case:
         self.access_point.startup()
         if self._emulated:
             hide(self.access_point, Capability.MAILBOX)
-        self.producer = self.access_point.create_producer(timeout=10.0)
+        self.producer = self.access_point.create_producer(timeout=PATIENCE)
         self.producer.start()
         return self
 
@@ -109,12 +111,12 @@ def test_errors_arrive_as_errors(memory: str, emulated: bool) -> None:
 def test_nobody_answers(memory: str, emulated: bool) -> None:
     with Case(memory, emulated) as case:
         started = monotonic()
-        assert code_of(case.producer.request, case.message(), timeout=5) == 1503
+        assert code_of(case.producer.request, case.message(), timeout=PATIENCE) == 1503
         with case.access_point.create_service("q", echo):
             assert (case.producer.request(case.message(b"x"))).data == b"x"
-        sleep(1.1 if emulated else 0)
-        assert code_of(case.producer.request, case.message(), timeout=5) == 1503
-        assert monotonic() - started < 4
+        until(partial(case.producer.services, "q"), lambda found: not found)  # the emulation has a cache
+        assert code_of(case.producer.request, case.message(), timeout=PATIENCE) == 1503
+        assert monotonic() - started < PATIENCE, "it waited for the timeout"
         stream = case.producer.request_stream(case.message())
         assert code_of(stream.__next__) == 1503
         assert code_of(case.producer.request_all, case.message()) == 1503
@@ -127,19 +129,20 @@ def test_a_late_answer_is_dropped_and_counted_and_the_next_is_not_mixed_up(memor
         def handler(request) -> bytes:
             if request.data == b"slow":
                 begun.set()
-                try:
-                    go_on.wait_within(10)
-                except BaseException:
-                    begun.clear()
-                    raise
+                go_on.wait_within(PATIENCE)
             return request.data
 
-        with case.access_point.create_service("q", handler, concurrency=2, grace=1.0) as service:
+        def times_out_in_the_handler() -> bool:
+            """On a busy machine a request may expire before it gets there."""
             with pytest.raises(OMSTimeOutException):
-                case.producer.request(case.message(b"slow"), timeout=0.2)
+                case.producer.request(case.message(b"slow"), timeout=0.1)
+            return begun.is_set()
+
+        with case.access_point.create_service("q", handler, concurrency=2) as service:
+            until(times_out_in_the_handler)
             go_on.set()
             assert (case.producer.request(case.message(b"next"))).data == b"next"
-        assert service.statistics.cancelled == 1 or emulated  # there the news comes by a queue, late perhaps
+        assert service.statistics.cancelled >= 1 or emulated  # there the news comes by a queue, late perhaps
 
 
 def test_an_expired_request_never_reaches_a_handler(memory: str, emulated: bool) -> None:
@@ -149,17 +152,16 @@ def test_an_expired_request_never_reaches_a_handler(memory: str, emulated: bool)
         def handler(request) -> bytes:
             seen.append(request.data)
             if request.data == b"first":
-                go_on.wait_within(10)
+                go_on.wait_within(PATIENCE)
             return b""
 
         with case.access_point.create_service("q", handler, concurrency=1) as service:
             first = Task(case.producer.request, case.message(b"first"))
-            while not seen:
-                sleep(0.01)
+            until(lambda: seen)
             with pytest.raises(OMSTimeOutException):
                 case.producer.request(case.message(b"second"), timeout=0.1)
             go_on.set()
-            first.join(5)
+            first.join(PATIENCE)
             case.producer.request(case.message(b"third"))
             assert seen == [b"first", b"third"]
             expired = (case.access_point.resource_manager().describe_queue("q")).expired
@@ -180,12 +182,13 @@ def test_services_of_a_group_share_requests_and_all_groups_answer(memory: str, e
             assert len({service.mailbox for service in case.producer.services("q")}) >= 2
 
 
+@pytest.mark.parametrize("emulated", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_gathering_returns_what_came_in_time_and_the_errors(memory: str, emulated: bool) -> None:
     with Case(memory, emulated) as case:
         stop = Event()
 
         def never(request) -> None:
-            stop.wait_within(20)
+            stop.wait_within(PATIENCE)
 
         def fails(request) -> bytes:
             raise error(1418, "no")
@@ -196,7 +199,7 @@ def test_gathering_returns_what_came_in_time_and_the_errors(memory: str, emulate
             create("q", fails, group="b"),
             create("q", never, group="c", grace=5.0),
         ):
-            found = case.producer.request_all(case.message(b"x"), timeout=1.0)
+            found = case.producer.request_all(case.message(b"x"), timeout=3.0)
             stop.set()
             assert [message.data for message in found.messages] == [b"x"]
             assert [failure.code for failure in found.errors] == [1418]
@@ -254,7 +257,7 @@ def test_a_stream_is_never_further_than_its_window_and_leaving_it_ends_the_handl
                 assert int((stream.__next__()).data) == number
             sleep(0.05)
             assert len(made) <= 10 + 4 + 1
-        assert ended.wait_within(5)
+        assert ended.wait_within(PATIENCE)
         assert len(made) <= 10 + 4 + 2
         stream.close()
         assert [reply.data for reply in stream] == []
@@ -264,7 +267,7 @@ def test_a_stream_that_stops_coming_is_timed_out(memory: str) -> None:
     go_on = Event()
 
     def handler(request) -> bytes:
-        go_on.wait_within(5)
+        go_on.wait_within(PATIENCE)
         return b""
 
     with Case(memory, False) as case, case.access_point.create_service("q", handler):

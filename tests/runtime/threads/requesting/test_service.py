@@ -3,12 +3,13 @@
 
 import pytest
 
-from openmessaging.blocking import connect
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.interceptor import ConsumerInterceptor
 from openmessaging.runtime.rpc import OMSRemoteException
 from openmessaging.runtime.threads.primitives import Event, Task, sleep
+from tests.runtime.threads.quick import connect, outlast
+from tests.waiting import PATIENCE, until
 
 
 class Asking:
@@ -38,18 +39,17 @@ def test_a_stopped_service_leaves_idempotent_requests_to_another_and_tells_of_th
 
         def hangs(request) -> bytes:
             begun.append(request)
-            go_on.wait_within(20)
+            go_on.wait_within(PATIENCE)
             return b"late"
 
         service = access_point.create_service("q", hangs, concurrency=2, grace=0.05)
         service.start()
         once, again = Asking(producer), Asking(producer, idempotent=True)
-        while len(begun) < 2:
-            sleep(0.01)
+        until(lambda: len(begun) >= 2)
         with access_point.create_service("q", lambda request: b"other"):
             service.stop()
-            assert once.task.join(5)
-            assert again.task.join(5)
+            assert once.task.join(PATIENCE)
+            assert again.task.join(PATIENCE)
         assert isinstance(once.failure, OMSRemoteException)
         assert once.failure.code == 1503
         assert again.answer == b"other"
@@ -69,16 +69,16 @@ def test_a_request_whose_lease_was_lost_is_handled_again_only_if_that_is_allowed
         access_point.resource_manager().create_queue("q")
         with access_point.create_service("q", handler, backoff=quick):
             pass  # the group is there
-        dying = access_point.create_pull_consumer("q", group="default", prefetch=1, invisible_time=0.1)
+        dying = access_point.create_pull_consumer("q", group="default", prefetch=1)
         with dying, access_point.create_service("other", handler):
             service = access_point.create_service("q", handler, backoff=quick)
             serving = _Serving(producer)
             for idempotent in (True, False):
-                asking = Asking(serving, idempotent=idempotent, timeout=10.0)
-                message = dying.receive(10)
+                asking = Asking(serving, idempotent=idempotent, timeout=PATIENCE)
+                message = dying.receive(PATIENCE)
                 message.nack(0.01)
                 with service:
-                    assert asking.task.join(10)
+                    assert asking.task.join(PATIENCE)
                 if idempotent:
                     assert (asking.answer, seen) == (b"done", [2])
                 else:
@@ -117,23 +117,26 @@ def test_requests_of_one_who_is_gone_are_not_handled(memory: str) -> None:
         def handler(request) -> bytes:
             seen.append(request.data)
             if request.data == b"first":
-                go_on.wait_within(10)
+                go_on.wait_within(PATIENCE)
             return b""
 
         with access_point.create_service("q", handler, concurrency=1) as service:
             producer = access_point.create_producer()
             producer.start()
             Asking(producer, b"first")
-            while not seen:
-                sleep(0.01)
+            until(lambda: seen)
             Asking(producer, b"second")
-            sleep(0.05)
+
+            def stored() -> list[bytes]:
+                return [each.data for each in access_point.resource_manager().browse("q")]
+
+            until(stored, lambda bodies: b"second" in bodies)
             producer.stop()
             go_on.set()
             with access_point.create_producer() as another:
                 another.request(another.create_message("q", b"third"))
+            until(lambda: service.statistics.orphaned + service.statistics.cancelled == 2)
             assert seen == [b"first", b"third"]
-            assert service.statistics.orphaned + service.statistics.cancelled == 2
 
 
 def test_a_plain_message_is_handled_and_comes_again_when_that_fails(memory: str) -> None:
@@ -149,7 +152,7 @@ def test_a_plain_message_is_handled_and_comes_again_when_that_fails(memory: str)
         quick = Backoff(initial=0.01, jitter=0.0)
         with access_point.create_service("q", handler, backoff=quick):
             producer.send(producer.create_message("q", b"x"))
-            assert done.wait_within(5)
+            assert done.wait_within(PATIENCE)
         assert seen == [(None, 1), (None, 2)]
 
 
@@ -160,37 +163,40 @@ def test_requests_are_handled_side_by_side_up_to_the_concurrency(memory: str) ->
         def handler(request) -> None:
             here.append(1)
             most.append(len(here))
-            go_on.wait_within(10)
+            go_on.wait_within(PATIENCE)
             here.pop()
 
         with access_point.create_service("q", handler, concurrency=3):
             asked = [Asking(producer) for _ in range(7)]
-            while len(most) < 3:
-                sleep(0.01)
+            until(lambda: len(most) >= 3)
             sleep(0.05)
             assert len(most) == 3
             go_on.set()
             for asking in asked:
-                assert asking.task.join(5)
+                assert asking.task.join(PATIENCE)
                 assert asking.answer == b""
         assert max(most) == 3
 
 
-def test_leases_last_as_long_as_the_handler(memory: str) -> None:
-    with connect(memory) as access_point, access_point.create_producer() as producer:
-        calls = []
+def test_leases_last_as_long_as_the_handler(frozen) -> None:
+    with connect(frozen.url) as access_point, access_point.create_producer() as producer:
+        calls, go_on = [], Event()
 
         def handler(request) -> bytes:
             calls.append(1)
-            sleep(0.5)
+            go_on.wait_within(PATIENCE)
             return b"done"
 
-        with access_point.create_service("q", handler, invisible_time=0.15):
+        with access_point.create_service("q", handler, invisible_time=0.06):
             asked = [Asking(producer, idempotent=True) for _ in range(2)]
+            until(lambda: len(calls) == 2)
+            outlast(frozen, 0.06, leases=2)
+            go_on.set()
             for asking in asked:
-                assert asking.task.join(5)
+                assert asking.task.join(PATIENCE)
                 assert asking.answer == b"done"
         assert len(calls) == 2
+        assert (access_point.resource_manager().describe_group("q", "default")).lag == 0
 
 
 def test_hooks_run_around_the_handler(memory: str) -> None:
