@@ -25,6 +25,7 @@ import msgspec
 
 from openmessaging.model.destination import check_namespace
 from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.timing import FOREVER
 
 DEFAULT_PORT = 80
 DEFAULT_PORTS = {
@@ -358,4 +359,4 @@ def operation_timeout(attributes: Mapping[str, Any]) -> float:
     if not seconds > 0:
         step = "Give a number of milliseconds over 0"
         raise error(1418, f"OPERATION_TIMEOUT: {timeout_ms!r}", next_step=step, field="OPERATION_TIMEOUT")
-    return seconds
+    return min(seconds, FOREVER)

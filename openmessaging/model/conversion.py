@@ -32,7 +32,6 @@ from typing import (
     get_type_hints,
     is_typeddict,
 )
-from uuid import UUID
 
 import msgspec
 
@@ -68,9 +67,11 @@ def unwrapped(value: Any) -> Any:
 def as_str(value: object) -> Any:
     """Text, or `WRONG`. Numbers are no text: in the place of a name they are mostly a misplaced argument."""
     value = unwrapped(value)
-    if isinstance(value, UserString | UUID):
-        value = str(value)
-    return value if isinstance(value, str) else WRONG
+    if isinstance(value, str):
+        return value
+    if any(kind.__name__ in ("UserString", "UUID") for kind in type(value).__mro__):  # libraries have their own UUID
+        return str(value)
+    return WRONG
 
 
 def as_key(value: object) -> Any:

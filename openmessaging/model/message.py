@@ -15,6 +15,7 @@ import google_crc32c
 import msgspec
 
 from openmessaging.model.codec import JsonCodec
+from openmessaging.model.conversion import convert
 from openmessaging.model.errors import OMSMessageFormatException, bad_format
 from openmessaging.model.headers import PROVIDER_FIELDS, ExtensionHeader, Header, check_header
 from openmessaging.model.key_value import KeyValue
@@ -178,6 +179,8 @@ class Message(msgspec.Struct, eq=False, gc=False):
 
         Values set by the library or broker take precedence over the sender's.
         """
+        if type(name) is not str:
+            name = convert(name, str, "name")
         if self.origin is not None:
             value = self.origin.header(name, self.position)
             if value is not None:
@@ -196,6 +199,8 @@ class Message(msgspec.Struct, eq=False, gc=False):
         its range. A priority outside 1 to 10 and every value for a field that the provider sets (`PROVIDER_FIELDS`) is
         ignored, as the standard says.
         """
+        if type(name) is not str:
+            name = convert(name, str, "name")
         if name == "destination":
             self.destination = check_header(name, value)
         elif name == "messageKey":

@@ -11,6 +11,7 @@ from openmessaging.model.errors import ErrorKind, OMSRuntimeException, OMSTimeOu
 from openmessaging.model.spi import Delivery
 from openmessaging.model.spi import Driver as Driver
 from openmessaging.model.spi import Subscription as Subscription
+from openmessaging.model.timing import Seconds, wait_seconds
 from openmessaging.runtime.failures import is_interrupt
 from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.packer import MAY_BE_STORED
@@ -36,9 +37,10 @@ class Future(asyncio.Future[T]):
         """Whether it was cancelled."""
         return self.cancelled()
 
-    async def get(self, timeout: float | None = None) -> T:
+    async def get(self, timeout: Seconds | None = None) -> T:
         """Wait for the result. Raises its error, or OMSTimeOutException 1410 after `timeout` seconds, which does not
         cancel the call."""
+        timeout = None if timeout is None else wait_seconds(timeout, "timeout")
         done, _ = await asyncio.wait([self], timeout=timeout)
         if not done:
             raise OMSTimeOutException(1410, f"no result within {timeout} s", next_step="Wait again")

@@ -19,6 +19,7 @@ from openmessaging.model.blocking_spi import BlockingSubscription as Subscriptio
 from openmessaging.model.errors import OMSRuntimeException, OMSTimeOutException
 from openmessaging.model.spi import Delivery
 from openmessaging.model.timed_call import TimedCall
+from openmessaging.model.timing import FOREVER, Seconds, wait_seconds
 from openmessaging.runtime.failures import is_interrupt
 
 __all__ = [
@@ -67,9 +68,10 @@ class Future(concurrent.futures.Future[T]):
         """Whether it was cancelled."""
         return self.cancelled()
 
-    def get(self, timeout: float | None = None) -> T:
+    def get(self, timeout: Seconds | None = None) -> T:
         """Wait for the result. Raises its error, or OMSTimeOutException 1410 after `timeout` seconds, which does not
         cancel the call."""
+        timeout = None if timeout is None else wait_seconds(timeout, "timeout")
         try:
             return self.result(timeout)
         except TimeoutError:
@@ -168,7 +170,7 @@ class Periodic:
     """Calls a function at an interval until stopped."""
 
     def __init__(self, interval: float, function: Callable[[], object]) -> None:
-        self._interval = interval
+        self._interval = min(interval, FOREVER)
         self._function = function
         self._stopped = threading.Event()
         Task(self._run)

@@ -98,7 +98,7 @@ def test_times_at_their_extremes(url: str) -> None:
         mq.create_service("ask", lambda _: b"a", grace=math.inf),
     ):
         push.suspend(math.inf)
-        producer.send([producer.create_message("q", b"x", deliver_at=0)])
+        producer.send_async([producer.create_message("q", b"x", deliver_at=0)]).get(timedelta.max)
         assert (consumer.receive(math.inf)).body == b"x"
         assert (producer.request(producer.create_message("ask", b""), math.inf)).body == b"a"
 
@@ -131,6 +131,9 @@ def test_what_has_no_plain_meaning_is_refused_by_name(url: str) -> None:
             (partial(producer.request, message), {"call_id": ["a"], "idempotent": "maybe", "timeout": "5s"}),
             (partial(mq.receive, "q"), {"group": 5, "prefetch": None}),
             (mq.create_producer, {"batch_bytes": "1M", "transaction_check": 5, "name": 5}),
+            (producer.ping, {"service": 17}),
+            (producer.last_sequence, {"queue": ["q"]}),
+            (message.get_header, {"name": {}}),
             (consumer.batch_receive, {"max_messages": "all"}),
         ]:
             for name, value in wrong.items():

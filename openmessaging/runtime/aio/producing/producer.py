@@ -262,6 +262,7 @@ class Producer(Service):
         with SendHooks(self._interceptors, (message,)):
             return await send_once(self._driver, self._packer, message, key, sequence, self._timeout)
 
+    @converting
     def last_sequence(self, queue: str) -> int:
         """The last sequence number stored in a queue under this producer's name before it started, or -1."""
         return self._sequences.get(self._packer.full(queue), -1)
@@ -424,6 +425,7 @@ class Producer(Service):
         requester = await self._get_requester()
         return await requester.services(None if queue is None else self._access_point.full(queue))
 
+    @converting
     async def ping(self, service: ServiceInfo, timeout: Seconds | None = None) -> Message:
         """Ask a service for its `Statistics`, as JSON. Raises OMSRuntimeException 1503 when it is gone, 1410."""
         requester = await self._get_requester()
