@@ -1,7 +1,6 @@
 """Browsing: each queue gets a companion RabbitMQ stream that retains all its messages and is read by offset.
 
-Reading needs no group. A stream consumer receives all stored messages before the reply to its next request, which marks
-the end.
+Reading needs no group. A stream has no end marker: the reply to a later request on the same channel serves as one.
 """
 
 from __future__ import annotations
@@ -87,7 +86,7 @@ class RabbitmqStreamsDriver(RabbitmqDriver):
         first = await self._read(name, partition, "first", 1)
         if not first:
             return 0, 0
-        last = await self._read(name, partition, "last", _MAX_PREFETCH)
+        last = await self._read(name, partition, "last", _MAX_PREFETCH) or first
         while more := await self._read(name, partition, _offset(last[-1]) + 1, _MAX_PREFETCH):
             last = more
         return _offset(first[0]), _offset(last[-1]) + 1
@@ -109,7 +108,11 @@ class RabbitmqStreamsDriver(RabbitmqDriver):
             found.clear()
             await channel.basic_qos(prefetch_count=maximum)
             await channel.basic_consume(stream, take, arguments={"x-stream-offset": start})
-            await channel.basic_qos(prefetch_count=maximum)  # all stored messages arrive before the reply
+            await channel.basic_qos(prefetch_count=maximum)  # what the channel has been told of arrives first
+            if not found:
+                # A busy stream tells the channel late. Adding a consumer asks the stream itself, and so waits for that.
+                await channel.basic_consume(stream, _ignore, arguments={"x-stream-offset": "next"})
+                await channel.basic_qos(prefetch_count=maximum)
             if not found and wait > 0:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(wait):
@@ -123,6 +126,10 @@ class RabbitmqStreamsDriver(RabbitmqDriver):
                 raise
             reason = f"browsing {name}, which has no stream"
             raise unsupported(reason, next_step="Make it with the attribute `streams` on") from failure
+
+
+async def _ignore(_: DeliveredMessage) -> None:
+    """Drop a message; reading a stream does not remove it."""
 
 
 def _offset(message: DeliveredMessage) -> int:

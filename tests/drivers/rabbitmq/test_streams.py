@@ -79,3 +79,19 @@ async def test_rabbitmq_keeps_as_much_as_was_asked_for_and_its_clients_read_it(r
         await manager.delete_queue(queue)
         with pytest.raises(oms.OMSDestinationException):
             await manager.describe_queue(queue)
+
+
+async def test_a_stream_that_is_being_written_never_seems_empty(rabbit: Rabbitmq, queue: str) -> None:
+    async with connected(rabbit, streams=True) as access_point, connected(rabbit, streams=True) as other:
+        await send(access_point, queue, b"first")
+        driver = await access_point.get_driver()
+
+        async def read() -> None:
+            for _ in range(50):
+                assert await driver.read(f"default://{queue}", 0, 0, 1)
+
+        reading = asyncio.gather(*(read() for _ in range(6)))
+        async with other.create_producer() as producer:
+            while not reading.done():
+                await producer.send(producer.create_message(queue, b"more"))
+        await reading
