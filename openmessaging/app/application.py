@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import os
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
@@ -145,7 +146,7 @@ class App(Sender):
         prefetch: int = 32,
         codec: Codec | None = None,
         invisible_time: Seconds = 30.0,
-        max_processing: Seconds = 900.0,
+        max_processing: Seconds | None = 900.0,
         on_error: Rules | None = None,
         middleware: Iterable[Middleware] = (),
     ) -> Callable[[F], F]:
@@ -165,7 +166,7 @@ class App(Sender):
             prefetch: messages fetched while all calls are busy; 0 leaves them to idle processes.
             codec: the encoding of bodies and results; None: the app's.
             invisible_time: seconds that a message is hidden from the rest of its group; renewed during a call.
-            max_processing: seconds that a call may take.
+            max_processing: seconds that a call may take; None: no limit.
             on_error: exception rules that take precedence over the app's.
             middleware: wraps this listener, inside the app's middleware.
 
@@ -186,11 +187,11 @@ class App(Sender):
                 order=order,
                 start=start,
                 filter=filter,
-                retry=backoff_of(retry, "retry"),
+                retry=backoff_of(retry or None, "retry"),
                 batch=batch,
                 prefetch=count_of(prefetch, "prefetch"),
                 invisible_time=seconds(invisible_time, "invisible_time"),
-                max_processing=seconds(max_processing, "max_processing"),
+                max_processing=math.inf if max_processing is None else seconds(max_processing, "max_processing"),
                 rules=on_error or {},
                 middleware=tuple(middleware),
             )
@@ -232,7 +233,7 @@ class App(Sender):
         """
         names = sys._getframe(1).f_locals
         queues = queues_of(queue, "service")
-        backoff = None if retry is None else backoff_of(retry, "retry")
+        backoff = backoff_of(retry, "retry") if retry else None
         hidden = seconds(invisible_time, "invisible_time")
 
         def add(function: F) -> F:
@@ -344,7 +345,7 @@ class App(Sender):
                 operators=tuple(operators),
                 start=start,
                 trace=trace,
-                retry=backoff_of(retry, "retry"),
+                retry=backoff_of(retry or None, "retry"),
             )
             self.routes.append(made)
             return function

@@ -102,9 +102,9 @@ class Listener(Callee, frozen=True, eq=False):
 
 
 def queues_of(given: str | Iterable[str], what: str) -> tuple[str, ...]:
-    """Validate a decorator's queues. Raises OMSRuntimeException 1418 for none, as when the parentheses are missing."""
+    """Validate a decorator's queues. Raises OMSRuntimeException 1418 for other values, as when `(…)` is missing."""
     names = tuple(given) if isinstance(given, Iterable) and not isinstance(given, str) else (given,)
-    if names and all(isinstance(name, str) for name in names):
+    if all(isinstance(name, str) for name in names):
         return names
     raise error(1418, f"a {what} needs the name of its queue", next_step=f"Write @app.{what}('orders')", field="queue")
 

@@ -6,6 +6,7 @@ import pytest
 
 from openmessaging import App, OMSRuntimeException, Reject, Retry
 from openmessaging.app.listener import apply_rules
+from openmessaging.testing import TestApp
 
 
 async def test_the_nearest_class_decides_and_the_listeners_rules_come_first() -> None:
@@ -44,7 +45,7 @@ def test_queues_in_any_collection(kind: Any) -> None:
     assert sorted(app.listeners[0].queues) == ["north", "south"]
 
 
-@pytest.mark.parametrize("queue", [print, None, [], [1]])
+@pytest.mark.parametrize("queue", [print, None, [1]])
 def test_what_is_no_queue_is_refused(queue: Any) -> None:
     with pytest.raises(OMSRuntimeException, match="needs the name of its queue"):
         App("oms:memory:never-opened").listener(queue)
@@ -54,3 +55,14 @@ def test_one_handler_for_several_exceptions() -> None:
     app = App("oms:memory:never-opened")
     app.exception_handler((KeyError, OSError))(print)
     assert app.rules == {KeyError: print, OSError: print}
+
+
+async def test_empty_settings_that_the_first_release_took() -> None:
+    app = App("oms:memory:never-opened")
+    app.listener([])(lambda: None)
+    app.service("prices", retry=False)(lambda: None)
+    listener = app.listener("orders", retry=False, max_processing=None)(lambda number: None)
+    async with TestApp(app) as test:
+        await test.send("orders", 1)
+        assert test.received(listener) == [1]
+        assert app.health().ready
