@@ -69,7 +69,7 @@ if TYPE_CHECKING:
     from openmessaging.runtime.state import ServiceState, TransactionState
     from openmessaging.runtime.transaction_check import TransactionStateCheckContext, TransactionStateCheckListener
 
-sys.meta_path.append(_MovedModules())
+sys.meta_path.insert(0, _MovedModules())  # first, or a module of a moved package would be loaded a second time
 
 _PARTS = ("admin", "blocking", "errors", "formats", "interceptors", "routing", "rpc", "testing", "transactions")
 _TOP_LEVEL = {

@@ -10,6 +10,14 @@ from types import ModuleType
 MOVED = {
     "app.codec": "model.codec",
     "app.dependency": "app.signature",
+    "app.health": "app.runner",
+    "app.plan": "app.injection",
+    "app.publisher": "app.sender",
+    "app.rules": "app.listener",
+    "connectors.faults": "connectors.validation",
+    "drivers.kafka.adapter": "drivers.kafka.driver",
+    "drivers.pulsar.adapter": "drivers.pulsar.driver",
+    "drivers.rabbitmq.adapter": "drivers.rabbitmq.driver",
     "model.mail": "model.rpc",
     "model.subscription": "model.spi",
     "model.unique": "model.spi",
@@ -31,8 +39,16 @@ MOVED = {
     "runtime.prepared": "runtime.transaction_check",
     "runtime.receipt": "runtime.lease",
     "runtime.verdict": "runtime.listener",
+    "server.metrics": "serving.metrics",
+    "server.security": "serving.security",
+    "server.security.config": "serving.security.config",
+    "server.security.grants": "serving.security.grants",
+    "server.security.identity": "serving.security.identity",
+    "server.security.quotas": "serving.security.quotas",
+    "server.security.security": "serving.security.security",
     "server.server": "serving.native.server",
     "server.settings": "serving.native.settings",
+    "server.spi": "serving.spi",
 }
 MOVED |= {old.replace(".aio.", ".threads."): new.replace(".aio.", ".threads.") for old, new in MOVED.items()}
 _PACKAGE = "openmessaging."

@@ -1,72 +1,89 @@
-"""What was made with the first release works with today's code: its client, server, stores, backups and programs.
+"""What was made with a release works with today's code: its client, server, backups, programs and names.
 
-Nothing of it is kept by hand: `released.py` takes the release from this repository's history. Its stores are opened by
-`drivers/embedded/test_older_stores.py`.
+Nothing of it is kept by hand: `released.py` takes the releases from this repository's history. Their stores are opened
+by `drivers/embedded/test_older_stores.py` and `test_released_stores.py`.
 """
 
 from __future__ import annotations
 
+import importlib
 import json
-from concurrent.futures import ThreadPoolExecutor
+import re
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
+from openmessaging._moved import MOVED
 from openmessaging.testing.servers import OmsServer
-from tests.released import ROOT, oms, released, run, server
+from tests.released import FIRST, RELEASES, ROOT, SECOND, oms, released, run, server
 from tests.test_docs import run_blocks
 
-PROGRAMS = ["README.md", "docs/tutorial/*.md", "docs/tutorial/orders/*.md"]
-"""Pages of the release whose programs and commands are run as they were printed there."""
+pytestmark = pytest.mark.slow
+PROGRAMS = ["README.md", "docs/tutorial/*.md", "docs/tutorial/orders/*.md", "docs/how-to/[tw]*-application.md"]
+"""Pages of a release whose programs and commands are run as they were printed there."""
+DOORS = [
+    pytest.param(commit, door, marks=[pytest.mark.soak] if commit == FIRST and door != "oms" else [])
+    for commit in RELEASES
+    for door in ("oms", "http", "embedded")
+]
 
 
-def assert_kit_passes(client: Path, served: OmsServer, *options: str) -> None:
-    """Run the conformance kit of one version through every door of a server of another."""
-    doors = [served.url, f"oms:{served.http_url}/local", f"oms:embedded://{served.store}"]
-    with ThreadPoolExecutor() as at_once:
-        printed = list(at_once.map(lambda url: oms(client, "conformance", url, "--jobs", "30", *options), doors))
-    assert all("pass" in each for each in printed)
+@pytest.fixture(params=RELEASES)
+def then(request: pytest.FixtureRequest) -> Path:
+    return released(request.param)
 
 
-@pytest.mark.timeout(300)
-def test_a_released_client_works_with_todays_server(tmp_path: Path) -> None:
-    client = released()
-    with server(ROOT, tmp_path / "store") as served:
-        assert_kit_passes(client, served)
+def run_kit(client: Path, served: OmsServer, door: str, *options: str) -> list[dict]:
+    """Run the conformance kit of one version through a door of a server of another; its outcomes."""
+    url = {"oms": served.url, "http": f"oms:{served.http_url}/local", "embedded": f"oms:embedded://{served.store}"}[
+        door
+    ]
+    report = served.folder / "report.json"
+    run(client, "-m", "openmessaging.cli", "conformance", url, "--json", str(report), *options, timeout=280)
+    outcomes = json.loads(report.read_text())["reports"][0]["outcomes"]
+    assert any(each["status"] == "pass" for each in outcomes)
+    return outcomes
 
 
-@pytest.mark.timeout(300)
-def test_todays_client_works_with_a_released_server(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("commit", "door"), DOORS)
+def test_a_released_client_works_with_todays_server(commit: str, door: str, tmp_path: Path) -> None:
+    with server(ROOT, tmp_path) as served:
+        run_kit(released(commit), served, door, "--jobs", "30")
+
+
+@pytest.mark.parametrize(("commit", "door"), DOORS)
+def test_todays_client_works_with_a_released_server(commit: str, door: str, tmp_path: Path) -> None:
     """With the cases that were there then."""
-    known = [line.split()[0] for line in oms(released(), "conformance", "--list").splitlines()[1:]]
-    with server(released(), tmp_path / "store") as served:
-        assert_kit_passes(ROOT, served, *(f"--case={name}" for name in known))
+    known = [line.split()[0] for line in oms(released(commit), "conformance", "--list").splitlines()[1:]]
+    with server(released(commit), tmp_path) as served:
+        outcomes = run_kit(ROOT, served, door, *(f"--case={name}" for name in known))
+    assert [each for each in outcomes if each.get("retried")] == []
 
 
-def test_a_released_backup_is_restored_and_goes_on(tmp_path: Path) -> None:
-    then, backup, restored = (str(tmp_path / name) for name in ("store", "backup", "restored"))
-    at = ("--url", f"oms:embedded://{then}")
+def test_a_released_backup_is_restored_and_goes_on(then: Path, tmp_path: Path) -> None:
+    store, backup, restored = (str(tmp_path / name) for name in ("store", "backup", "restored"))
+    at = ("--url", f"oms:embedded://{store}")
     for text in ("one", "two", "three"):
-        oms(released(), "send", *at, "orders", text)
-    oms(released(), "route", "create", *at, "copies", "orders", "all-orders")
-    assert "one" in oms(released(), "receive", *at, "orders", "--group", "crew", "--max", "1")
-    oms(released(), "backup", *at, backup)
+        oms(then, "send", *at, "orders", text)
+    oms(then, "route", "create", *at, "copies", "orders", "all-orders")
+    assert "one" in oms(then, "receive", *at, "orders", "--group", "crew", "--max", "1")
+    oms(then, "backup", *at, backup)
     oms(ROOT, "restore", backup, "--store", restored)
     at = ("--url", f"oms:embedded://{restored}")
     assert oms(ROOT, "receive", *at, "orders", "--group", "crew", "--max", "2").split() == ["two", "three"]
 
 
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize("pages", PROGRAMS)
-def test_released_programs_run(pages: str, tmp_path: Path) -> None:
-    for number, page in enumerate(sorted(released().glob(pages))):
+def test_released_programs_run(then: Path, pages: str, tmp_path: Path) -> None:
+    for number, page in enumerate(sorted(then.glob(pages))):
         directory = tmp_path / str(number)
         directory.mkdir()
-        run_blocks(released(), page, directory)
+        run_blocks(then, page, directory)
 
 
-def test_released_examples_print_what_they_printed(tmp_path: Path) -> None:
-    outputs = sorted((released() / "examples").glob("*.out"))
+def test_released_examples_print_what_they_printed(then: Path, tmp_path: Path) -> None:
+    outputs = sorted((then / "examples").glob("*.out"))
     assert outputs
     for expected in outputs:
         directory = tmp_path / expected.stem
@@ -75,35 +92,87 @@ def test_released_examples_print_what_they_printed(tmp_path: Path) -> None:
         assert run(ROOT, "-E", str(expected.with_suffix(".py")), directory=directory) == expected.read_text()
 
 
-def test_a_released_version_refuses_what_it_would_forget() -> None:
-    """It passes over fields that it does not know. So whoever stores more raises the format, which it does refuse:
-    entries and snapshots that hold something new say a format above the released one."""
+def test_a_store_keeps_the_shapes_of_the_last_release() -> None:
+    """A release passes over fields that it does not know. So whoever stores more raises the format, which it does
+    refuse: entries and snapshots that hold something new say a format above the released one."""
     script = str(Path(__file__).parent / "stored_shapes.py")
-    then, now = (json.loads(run(sources, script)) for sources in (released(), ROOT))
-    if now["shapes"] != then["shapes"]:
-        assert all(new > old for new, old in zip(now["formats"], then["formats"], strict=True))
+    first, second, now = (json.loads(run(each, script)) for each in (released(FIRST), released(SECOND), ROOT))
+    assert now == second
+    if now["shapes"] != first["shapes"]:
+        assert all(new > old for new, old in zip(now["formats"], first["formats"], strict=True))
 
 
-def test_released_names_are_where_they_were() -> None:
-    """By `import *`, and in the modules that defined them, which pickles and editors' imports name."""
+INSIDE = re.compile(
+    r"openmessaging\.(wire|filters\.expression|mirror\.comparing|runtime\.wall|storage\.index)"
+    r"|.*:(Fetching|Security\.look_around)"
+)
+"""Names that a release exported for its own use: its manual shows none of them."""
+MADE_BY_THE_LIBRARY = (":AccessPoint", ":PushConsumer")
+"""Classes whose constructor is not public."""
+
+
+class Parameter(NamedTuple):
+    name: str
+    kind: str
+    required: bool
+
+
+def breaks(then: list[Parameter], now: list[Parameter]) -> list[str]:
+    """The parameters by which a call that was right could be wrong today."""
+    places_then, places_now = ([each.name for each in side if each.kind.startswith("POS")] for side in (then, now))
+    keywords = {each.name for each in now if each.kind in ("POSITIONAL_OR_KEYWORD", "KEYWORD_ONLY")}
+    kinds = {each.kind for each in now}
+    required = {each.name for each in then if each.required}
+    required |= {new for old, new in zip(places_then, places_now, strict=False) if old in required}
+    found = [each.name for each in now if each.required and each.name not in required]
+    for name, kind, _ in then:
+        gone = kind not in kinds if kind.startswith("VAR") else kind != "POSITIONAL_ONLY" and name not in keywords
+        moved = name in places_then and (
+            places_then.index(name) >= len(places_now)
+            or (name in places_now and places_now.index(name) != places_then.index(name))
+        )
+        if gone or moved:
+            found.append(name)
+    return found
+
+
+def test_released_names_are_where_they_were_and_their_signatures_only_grow(then: Path, tmp_path: Path) -> None:
+    script, listed = str(Path(__file__).parent / "public_api.py"), tmp_path / "names.json"
+    listed.write_text(run(then, script, str(then)))
+    before = {name: each for name, each in json.loads(listed.read_text()).items() if not INSIDE.match(name)}
+    now = json.loads(run(ROOT, script, str(listed)))
+    assert "openmessaging:App" in before
+    assert len(before) > 1000
+    assert sorted(before.keys() - now.keys()) == []
+    broken = {}
+    for name, (awaited, parameters) in before.items():
+        awaited_now, parameters_now = now[name]
+        assert awaited_now or not awaited, f"{name} is no coroutine function any more"
+        if parameters is not None and not name.endswith(MADE_BY_THE_LIBRARY):
+            broken[name] = breaks(*([Parameter(*each) for each in side or ()] for side in (parameters, parameters_now)))
+    assert {name: found for name, found in broken.items() if found} == {}
+
+
+def test_a_star_import_gives_all_that_it_gave(then: Path) -> None:
     script = """if True:
         import openmessaging as oms
         for part in (oms, oms.blocking, oms.routing, oms.testing):
-            print(f"from {part.__name__} import *")
-            for name in part.__all__:
-                home = getattr(getattr(part, name), "__module__", "")
-                print(f"from {home} import {name} as it; assert it is {name}" if "openmessaging" in home else name)
+            print(f"from {part.__name__} import *", *part.__all__, sep="\\n")
     """
-    program = run(released(), "-c", script)
-    assert "from openmessaging.runtime.aio.pull import PullConsumer" in program
-    run(ROOT, "-c", program)
+    run(ROOT, "-c", run(then, "-c", script))
 
 
-def test_vectors_of_the_release_still_hold() -> None:
+def test_an_old_name_of_a_module_is_the_module_of_today() -> None:
+    for old, new in MOVED.items():
+        assert importlib.import_module(f"openmessaging.{old}") is importlib.import_module(f"openmessaging.{new}")
+        assert not (ROOT / "openmessaging" / f"{old.replace('.', '/')}.py").exists(), "it would be hidden"
+
+
+def test_vectors_of_the_release_still_hold(then: Path) -> None:
     """Bytes and documents that other implementations were checked with: more may come, none changes."""
-    for path in sorted((released() / "spec" / "vectors").glob("*.json")):
-        then, now = (json.loads(each.read_text()) for each in (path, ROOT / "spec" / "vectors" / path.name))
-        assert_kept(then, now, path.name)
+    for path in sorted((then / "spec" / "vectors").glob("*.json")):
+        before, now = (json.loads(each.read_text()) for each in (path, ROOT / "spec" / "vectors" / path.name))
+        assert_kept(before, now, path.name)
 
 
 def assert_kept(then: object, now: object, where: str) -> None:

@@ -1,0 +1,192 @@
+"""What only the second release stores is written by its code, opened whole by today's, and continued.
+
+Plain stores of both releases are in `drivers/embedded/test_older_stores.py`.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from openmessaging import blocking, connect, schemas
+from openmessaging.ledger import Ledger
+from openmessaging.storage.inspect import verify
+from openmessaging.testing.servers import LocalCluster
+from tests.released import ROOT, SECOND, oms, released, run
+from tests.waiting import PATIENCE
+
+pytestmark = pytest.mark.slow
+PATIENT = {"OPERATION_TIMEOUT": int(PATIENCE * 1000)}
+
+
+@pytest.fixture
+def then() -> Path:
+    return released(SECOND)
+
+
+@pytest.fixture
+def cluster(then: Path, tmp_path: Path) -> Iterator[LocalCluster]:
+    """Three running nodes of the release. Without their `environment`, they start with today's code."""
+    with closing(LocalCluster(3, tmp_path, settings={"election_timeout": 3.0})) as made:
+        for node in made.nodes.values():
+            node.environment["PYTHONPATH"] = str(then)
+        yield made.start()
+
+
+def send(cluster: LocalCluster, numbers: range) -> None:
+    with blocking.connect(cluster.url, PATIENT) as mq:
+        assert [mq.send("orders", b"%d" % number).offset for number in numbers] == list(numbers)
+
+
+def stored(cluster: LocalCluster) -> list[int]:
+    with blocking.connect(cluster.url, PATIENT) as mq:
+        return [int(message.data) for message in mq.resource_manager().browse("orders")]
+
+
+def test_the_directories_of_a_cluster(cluster: LocalCluster) -> None:
+    cluster.create_queue("orders", retention="keep")
+    send(cluster, range(20))
+    with blocking.connect(cluster.url, PATIENT) as mq, mq.create_pull_consumer("orders", "crew"):
+        mq.resource_manager().seek_group("orders", "crew", "offset:8")
+    before = cluster.wait_until_whole().status()
+    stopped, *killed = cluster.nodes.values()
+    stopped.stop()
+    for node in killed:
+        node.kill()
+    for node in cluster.nodes.values():
+        assert verify(str(node.store)).whole
+        node.environment.clear()
+
+    after = cluster.start().leader().status()
+    assert [member.node for member in after.members] == ["a", "b", "c"]
+    assert after.term > before.term
+    assert after.commit_index > before.commit_index
+    send(cluster, range(20, 25))
+    assert stored(cluster) == list(range(25))
+    with blocking.connect(cluster.url, PATIENT) as mq, mq.create_pull_consumer("orders", "crew") as consumer:
+        assert [int(consumer.receive(PATIENCE).data) for _ in range(8, 25)] == list(range(8, 25))
+    cluster.wait_until_whole()
+
+
+def test_a_cluster_is_upgraded_node_by_node(cluster: LocalCluster) -> None:
+    """An old leader feeds a new follower, and a new leader old ones."""
+    cluster.create_queue("orders", retention="keep")
+    for done, node in enumerate([*cluster.followers(), cluster.leader()]):
+        node.stop()
+        node.environment.clear()
+        send(cluster, range(10 * done, 10 * done + 5))
+        cluster.start()
+        if cluster.leader() is not node and not done:
+            cluster.transfer(node)
+        send(cluster, range(10 * done + 5, 10 * done + 10))
+        cluster.wait_until_whole()
+    assert stored(cluster) == list(range(30))
+
+
+def test_a_replicated_log(then: Path, tmp_path: Path) -> None:
+    program = """if True:
+        from openmessaging.ledger import Ledger
+        with Ledger("journal", "a", {"a": "127.0.0.1:0"}) as ledger:
+            ledger.wait_for_leader()
+            ledger.append_batch([b"opened", b"paid"])
+    """
+    run(then, "-c", program, directory=tmp_path)
+    with Ledger(str(tmp_path / "journal"), "a", {"a": "127.0.0.1:0"}) as ledger:
+        ledger.wait_for_leader()
+        ledger.append(b"shipped")
+        assert [entry.body for entry in ledger.entries()] == [b"opened", b"paid", b"shipped"]
+
+
+def test_a_pipeline_goes_on_at_its_offsets(then: Path, tmp_path: Path) -> None:
+    def command(sources: Path, *arguments: str) -> str:
+        return oms(sources, "connect", *arguments, "--url", "./store", directory=tmp_path)
+
+    def moved(sources: Path) -> list[int]:
+        return sorted(json.loads(line)["id"] for line in command(sources, "run", "orders.yaml").splitlines())
+
+    (tmp_path / "orders.yaml").write_text("source: {type: file, path: in}\nsink: stdout\n")
+    (tmp_path / "applied.yaml").write_text("queue: payments\nsink: stdout\n")
+    folder = tmp_path / "in"
+    folder.mkdir()
+    (folder / "a.csv").write_text("id,item\n1,pizza\n2,salad\n")
+    (folder / "b.jsonl").write_text('{"id": 3}\n')
+    assert moved(then) == [1, 2, 3]
+    command(then, "apply", "applied.yaml")
+    assert verify(str(tmp_path / "store")).whole
+    for question in (("offsets", "orders.yaml", "--json"), ("list", "--json")):
+        assert command(ROOT, *question) == command(then, *question)
+
+    (folder / "a.csv").write_text("id,item\n1,pizza\n2,salad\n4,soup\n")
+    (folder / "b.jsonl").write_text('{"id": 3}\n{"id": 5}\n')
+    (folder / "c.jsonl").write_text('{"id": 6}\n')
+    assert moved(ROOT) == [4, 5, 6]
+
+
+FLIGHT = '{"type": "record", "name": "Flight", "fields": [{"name": "delay", "type": "int"}%s]}'
+REGISTER = f"""
+import asyncio, json
+import openmessaging as oms
+from openmessaging import schemas
+
+async def main():
+    async with oms.connect("./store") as mq, schemas.connect(mq) as registry:
+        serializer = await schemas.Serializer.open(registry, "flights", schemas.Definition("AVRO", {FLIGHT % ""!r}))
+        body, properties = serializer.encode({{"delay": 12}})
+        await mq.send("flights", body, properties=properties)
+        await registry.set_compatibility("flights", "FULL")
+        await registry.register("notes", schemas.Definition("JSON", '{{"type": "string"}}'))
+        await registry.register("parcels", schemas.Definition("PROTOBUF", 'syntax = "proto3"; message Parcel {{}}'))
+        kept = [await registry.get(subject) for subject in await registry.subjects()]
+        gone = await registry.register("gone", schemas.Definition("JSON", '{{"type": "integer"}}'))
+        await registry.delete("gone")
+        print(json.dumps([gone.id, [[each.subject, each.id, each.definition.text] for each in kept]]))
+
+asyncio.run(main())
+"""
+
+
+async def test_a_schema_registry(then: Path, tmp_path: Path) -> None:
+    last_id, kept = json.loads(run(then, "-c", REGISTER, directory=tmp_path))
+    assert verify(str(tmp_path / "store")).whole
+    async with connect(tmp_path / "store") as mq, schemas.connect(mq) as registry:
+        found = [await registry.get(subject) for subject in await registry.subjects()]
+        assert [[each.subject, each.id, each.definition.text] for each in found] == kept
+        assert (await registry.get("gone", 1, deleted=True)).id == last_id
+        assert await registry.compatibility("flights") == "FULL"
+        (message,) = [each async for each in mq.resource_manager().browse("flights")]
+        assert await schemas.Deserializer(registry).decode(message.body, message.properties) == {"delay": 12}
+
+        assert [await registry.register(each.subject, each.definition) for each in found] == found
+        gate = ', {"name": "gate", "type": "int"%s}'
+        assert await registry.check("flights", schemas.Definition("AVRO", FLIGHT % (gate % "")))
+        added = await registry.register("flights", schemas.Definition("AVRO", FLIGHT % (gate % ', "default": 0')))
+        assert (added.version, added.id) == (2, last_id + 1)
+
+
+def test_proofs_stay_valid_and_their_tree_grows(then: Path, tmp_path: Path) -> None:
+    def ledger(sources: Path, *arguments: str) -> str:
+        return oms(sources, "ledger", *arguments, directory=tmp_path)
+
+    order = """if True:
+        import sys, openmessaging.blocking as oms
+        with oms.connect("./shop", {"proof_key": "shop.key"}) as mq:
+            mq.send("orders", sys.argv[1].encode())
+    """
+    first, key = ("--queue", "orders", "--partition", "0", "--offset", "0"), ("--key", "shop.key.pub")
+    ledger(then, "keygen", "shop.key")
+    run(then, "-c", order, "pizza", directory=tmp_path)
+    (tmp_path / "then.json").write_text(ledger(then, "prove", "shop", *first))
+    assert "offset 0: pizza" in ledger(ROOT, "verify", "then.json", *key)
+
+    run(ROOT, "-c", order, "salad", directory=tmp_path)
+    ledger(ROOT, "verify", "shop", *key)
+    (tmp_path / "now.json").write_text(ledger(ROOT, "prove", "shop", *first, "--since", "then.json"))
+    assert (tmp_path / "now.json").read_text() != (tmp_path / "then.json").read_text()
+    for sources in (ROOT, then):
+        said = ledger(sources, "verify", "now.json", *key, "--since", "then.json")
+        assert "offset 0: pizza" in said
+        assert "continues the head" in said
