@@ -104,10 +104,10 @@ def test_a_store_keeps_the_shapes_of_the_last_release() -> None:
 
 INSIDE = re.compile(
     r"openmessaging\.(wire|filters\.expression|mirror\.comparing|runtime\.wall|storage\.index)"
-    r"|.*:(Fetching|Security\.look_around)"
+    r"|.*:(Fetching|Security\.(enter|leave|look_around))"
 )
 """Names that a release exported for its own use: its manual shows none of them."""
-MADE_BY_THE_LIBRARY = (":AccessPoint", ":PushConsumer")
+MADE_BY_THE_LIBRARY = (":AccessPoint", ":PushConsumer", ":ReceivedMessage")
 """Classes whose constructor is not public."""
 
 

@@ -147,8 +147,8 @@ def hanging(folder: Path, grace: float, how: str) -> Iterator[subprocess.Popen[s
     ("hangs", "code"),
     [
         ("in threads", 0),
-        ("in the loop's pool", 0),
-        ("and is not cancelled", 0),
+        pytest.param("in the loop's pool", 0, marks=pytest.mark.slow),
+        pytest.param("and is not cancelled", 0, marks=pytest.mark.slow),
         ("and blocks the loop", 128 + signal.SIGTERM),
     ],
 )

@@ -41,6 +41,7 @@ async def send():
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="signals of Windows are others")
+@pytest.mark.slow
 def test_reloading_loses_and_repeats_nothing(tmp_path: Path) -> None:
     program, done = tmp_path / "program.py", tmp_path / "done"
     program.write_text(PROGRAM)
