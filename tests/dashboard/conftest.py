@@ -129,7 +129,10 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Serving]:
 
 @pytest.fixture
 def visit(browser, request: pytest.FixtureRequest) -> Iterator[Callable]:
-    """Opens a page of the dashboard; what the browser complains about, a breach of the security policy too, fails."""
+    """Opens a page of the dashboard; what the browser complains about, a breach of the security policy too, fails.
+
+    A module that visits `broker` must use that fixture itself: a store that is first opened within a test ends with it.
+    """
     contexts, complaints = [], []
 
     def opened(path="", width=1200, height=800, scheme="light", http="", refused=None):
@@ -144,6 +147,7 @@ def visit(browser, request: pytest.FixtureRequest) -> Iterator[Callable]:
         contexts.append(context)
         page = context.new_page()
         page.on("console", lambda said: heard(said.text) if said.type in ("error", "warning") else None)
+        page.on("response", lambda got: complaints.append(f"{got.url}: {got.text()}") if got.status >= 500 else None)
         page.on("pageerror", lambda failure: heard(str(failure)))
         page.goto(f"{http or request.getfixturevalue('broker').http}/ui/{path}")
         return page

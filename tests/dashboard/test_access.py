@@ -14,7 +14,7 @@ from tests.server.http.clients import CLIENT
 from tests.servers import Serving, serving
 from tests.serving.security.helpers import add_user
 
-pytestmark = pytest.mark.system("chromium")
+pytestmark = [pytest.mark.system("chromium"), pytest.mark.usefixtures("broker")]
 
 AXE = ROOT / "dashboard" / "node_modules" / "axe-core" / "axe.min.js"
 PLACES = {

@@ -11,7 +11,7 @@ from tests.server.http.clients import client_of
 from tests.server.http.connect.helpers import NUMBERS, PIPELINES, failing, until_answer, working
 from tests.servers import memory, serving
 
-pytestmark = pytest.mark.system("chromium")
+pytestmark = [pytest.mark.system("chromium"), pytest.mark.usefixtures("broker")]
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,7 @@ from openmessaging import blocking as oms
 from tests.dashboard.conftest import CALLS, PATIENCE_MS
 from tests.waiting import PATIENCE
 
-pytestmark = pytest.mark.system("chromium")
+pytestmark = [pytest.mark.system("chromium"), pytest.mark.usefixtures("broker")]
 
 FLIGHTS = "#/queues/default%3A%2F%2Fflights"
 EVIL = "<img src=x onerror=\"document.title='broken'\">"
