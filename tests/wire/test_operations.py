@@ -13,7 +13,9 @@ from openmessaging.wire.operations import OPERATIONS, operation
 
 ELSEWHERE = {"send", "commit", "submit", "send_now", "soon", "subscribe", "close"} | {
     "ask",
-    "hand_over",
+    "deliver_direct",
+    "begin_to_close",
+    "recent_partition_count",
     "open_mailbox",
     "close_mailbox",
 }
