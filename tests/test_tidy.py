@@ -39,6 +39,7 @@ SHELLS = {
     "broker/replicated.py",  # likewise, for a node of a cluster
     "storage/lock.py",  # processes and their ids
     "broker/maintenance/restore.py",  # puts the parts together, to read them
+    "broker/maintenance/verify.py",  # likewise
 }
 """Files in these folders that do what the others decide."""
 
@@ -148,6 +149,7 @@ def test_every_module_is_used() -> None:
     # So are the parts that drivers of other systems are made of, by other people's drivers too.
     parts = r"drivers\.(?:naming|partial|consuming|mapping)"
     parts += r"|connectors\.(?:builtin\.\w+$|converters\.registered)"  # imported when a pipeline names them
+    parts += r"|chaos\.linearizability"  # a checker for tests
     public = re.compile(rf"openmessaging\.(simulation|blocking|testing|tracing|cli|app\.outbox|{parts})\b")
     dead = [
         dotted(path)
