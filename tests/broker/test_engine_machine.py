@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -396,4 +397,4 @@ class EngineMachine(RuleBasedStateMachine):
 
 
 EngineMachine.TestCase.settings = settings(max_examples=80, stateful_step_count=50)
-TestEngineAgainstModel = EngineMachine.TestCase
+TestEngineAgainstModel = pytest.mark.slow(EngineMachine.TestCase)

@@ -122,7 +122,7 @@ class _Service(ServiceEndpoint):
         self._chance = run.random
         self.jobs: list[Arrived | DirectRequest] = []
         self.direct: set[str] = run.direct
-        self.address = driver.open_mailbox(self._take, (ASKED, self.group), self)
+        self.address = driver.open_mailbox(self._on_rpc_message, (ASKED, self.group), self)
 
     def _has_failed(self, raised: BaseException) -> bool:
         """Treat `_Stopped` like the cancellation of a task."""

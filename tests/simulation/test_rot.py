@@ -49,6 +49,7 @@ def test_a_planted_bug_is_caught(plant, known, monkeypatch: pytest.MonkeyPatch) 
     assert finds(BrokerRun, known, counts=bool, within=100)
 
 
+@pytest.mark.slow
 def test_damage_is_met_and_survived(monkeypatch: pytest.MonkeyPatch) -> None:
     outcomes: set[bool] = set()
     real = rot._take_all

@@ -369,6 +369,7 @@ def test_a_log_is_a_list(steps: list[bytes | str]) -> None:
             assert log.get(index).body == model[index]
 
 
+@pytest.mark.slow
 def test_appends_reads_and_flushes_may_overlap(tmp_path) -> None:
     log = Log.open(SystemDisk(), str(tmp_path), zero_fill=True, segment_bytes=256 * 1024)
     owner, stop = threading.Lock(), threading.Event()

@@ -248,6 +248,7 @@ def test_only_rules_that_need_no_look_at_messages_are_plain(config):
     assert not is_plain(config)
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(
     st.lists(st.sampled_from(["give", "give", "send", "receive", "record", "reopen", "crash"]), max_size=30),

@@ -333,4 +333,4 @@ class FilteringMachine(RuleBasedStateMachine):
 
 
 FilteringMachine.TestCase.settings = settings(max_examples=60, stateful_step_count=40)
-TestFilteringMachine = FilteringMachine.TestCase
+TestFilteringMachine = pytest.mark.slow(FilteringMachine.TestCase)

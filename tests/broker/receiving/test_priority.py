@@ -154,6 +154,7 @@ def test_dead_letters_come_back_into_their_lane():
 # ---- turns ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(
     sends=st.lists(st.tuples(st.integers(1, 10), st.integers(1, 60)), min_size=1, max_size=25),

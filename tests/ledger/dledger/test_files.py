@@ -60,6 +60,7 @@ def test_written_files_convert_there_and_back(tmp_path, sizes, layout, first):
     assert files(converted(tmp_path / "ours", tmp_path / "back")) == files(theirs)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("checksums", [True, False])
 def test_every_flipped_bit_is_found_except_in_bodies_without_a_checksum(tmp_path, checksums):
     intact = written(tmp_path, [3, 5, 2], Layout(120, 96, unchecked_from=None if checksums else 0))
