@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import inspect
 import typing
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Container
+from functools import cache
 from typing import Any, Protocol
 
 import msgspec
@@ -194,18 +195,15 @@ class OperationCodec:
             raise ProtocolError(f"the result of {self.name}: {cause}") from cause
 
 
-_known: dict[str, OperationCodec] = {}
+_codec = cache(OperationCodec)
 
 
-def operation(name: str) -> OperationCodec:
-    """Return the codec of an operation on a store. Raises OMSRuntimeException 1418 for an unknown name."""
-    found = _known.get(name)
-    if found is None:
-        if name not in OPERATIONS:
-            step = "This server is older than its client, or the name is wrong"
-            raise error(1418, f"there is no operation {name!r}", next_step=step, field="operation")
-        found = _known[name] = OperationCodec(name)
-    return found
+def operation(name: str, among: Container[str] = OPERATIONS) -> OperationCodec:
+    """Return an operation's codec. Raises OMSRuntimeException 1418 unless the name is `among` those expected."""
+    if name not in among:
+        step = "This server is older than its client, or the name is wrong"
+        raise error(1418, f"there is no operation {name!r:.80}", next_step=step, field="operation")
+    return _codec(name)
 
 
 def _awaited(hint: Any) -> Any:

@@ -16,7 +16,7 @@ import pytest
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.wire import FrameReader, Kind, Refusal
 from openmessaging.wire.bodies import decode_body
-from openmessaging.wire.operations import OperationCodec
+from openmessaging.wire.operations import operation
 from tests.servers import serving
 
 ROOT = Path(__file__).parents[2]
@@ -92,7 +92,7 @@ def test_every_operation_has_a_vector_with_its_result() -> None:
 
 @pytest.mark.parametrize("vector", VECTORS, ids=lambda vector: vector["operation"])
 def test_a_vector_has_the_declared_types_and_is_read_and_written_the_same(vector) -> None:
-    declared, codec = SPEC["operations"][vector["operation"]], OperationCodec(vector["operation"])
+    declared, codec = SPEC["operations"][vector["operation"]], operation(vector["operation"], SPEC["operations"])
     call, answer = frame_of(vector["call"]), frame_of(vector["answer"])
     arguments = untagged(vector["arguments"])
     assert msgspec.msgpack.decode(call.body) == [vector["operation"], arguments]

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
-
-import msgspec
+from typing import TYPE_CHECKING
 
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.server.cluster.file import NodeAddresses, check_distinct
 from openmessaging.serving.security import Action, Identity
 from openmessaging.wire import Call
 from openmessaging.wire.cluster import ClusterStatus, MemberStatus
+from openmessaging.wire.operations import operation
 
 if TYPE_CHECKING:
     from openmessaging.server.cluster.node import ClusterNode
@@ -26,18 +25,11 @@ async def execute(node: ClusterNode, identity: Identity, call: Call) -> ClusterS
     name = call.operation
     if name == "cluster_status":
         return node.status()
-    if name not in _CHANGES:
-        step = "This server is older than its client, or the name is wrong"
-        raise error(1418, f"there is no operation {name!r:.80}", next_step=step, field="operation")
-    types, change = _CHANGES[name]
-    try:
-        arguments = msgspec.msgpack.decode(call.arguments, type=types)
-    except (msgspec.DecodeError, UnicodeDecodeError) as cause:
-        raise error(1418, f"{name}: {cause}", field="arguments") from cause
+    arguments = operation(name, _CHANGES).read_arguments(call.arguments)
     node.security.require(identity, Action.ADMIN, operation=" ".join(filter(None, (name, *arguments)))[:300])
     if not node.leadership.serving:
         raise node.leadership.refusal()
-    await change(node, *arguments)
+    await _CHANGES[name](node, *arguments)
     return node.status()
 
 
@@ -99,8 +91,8 @@ def _member(members: list[MemberStatus], name: str) -> MemberStatus:
     raise error(1418, f"there is no member {name!r:.80}", next_step=step, field="node")
 
 
-_CHANGES: dict[str, tuple[Any, Callable[..., Awaitable[None]]]] = {
-    "cluster_transfer": (tuple[str | None], _transfer),
-    "cluster_add": (tuple[str, str, str, str], _add),
-    "cluster_remove": (tuple[str], _remove),
+_CHANGES: dict[str, Callable[..., Awaitable[None]]] = {
+    "cluster_transfer": _transfer,
+    "cluster_add": _add,
+    "cluster_remove": _remove,
 }

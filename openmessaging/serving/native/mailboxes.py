@@ -14,6 +14,7 @@ from openmessaging.model.rpc import CODE, DirectRequest, RpcKind, RpcMessage
 from openmessaging.serving.spi import Driver
 from openmessaging.system.loops import runs_here
 from openmessaging.wire import Kind, ReplyFrame, RequestFrame
+from openmessaging.wire.operations import CONNECTION_OPERATIONS, operation
 
 _RECONNECT_GRACE = 1.0
 """Seconds that a service has to reconnect before its requesters get an error."""
@@ -81,15 +82,6 @@ class RemoteSink:
         ]
 
 
-class OpenArguments(msgspec.Struct, array_like=True):
-    """Arguments of `open_mailbox`."""
-
-    address: str
-    serves: tuple[str, str] | None = None
-    capacity: int = 0
-    """Maximum concurrent direct requests; 0: all requests go through the queue."""
-
-
 class ConnectionMailboxes:
     """The mailboxes of one connection.
 
@@ -130,7 +122,7 @@ class ConnectionMailboxes:
             "open_mailbox": self._open,
             "close_mailbox": self._close,
         }
-        """Handlers by operation name. Each raises msgspec.DecodeError for invalid arguments."""
+        """Handlers by operation name. For invalid arguments they raise 1418 or msgspec.DecodeError."""
 
     def _post(self, request: int, arguments: msgspec.Raw) -> None:
         """Forward an RPC message. A service replying to a direct request does not wait for the result."""
@@ -154,16 +146,16 @@ class ConnectionMailboxes:
         return self.reads and not self.draining
 
     def _open(self, request: int, arguments: msgspec.Raw) -> None:
-        opening = _read_opening(arguments)
-        address, serves, mailboxes = opening.address, opening.serves, self._driver.mailboxes
+        address, serves, concurrency = operation("open_mailbox", CONNECTION_OPERATIONS).read_arguments(arguments)
+        mailboxes = self._driver.mailboxes
 
         def take(message: RpcMessage) -> None:
             self._call_in_loop(self._deliver, address, message)
 
         sink = None
-        if serves is not None and opening.capacity > 0:
+        if serves is not None and concurrency > 0:
             sink = RemoteSink(
-                opening.capacity,
+                concurrency,
                 partial(self._call_in_loop, self._send_request, address),
                 mailboxes.has,
                 self._is_accepting,
@@ -191,7 +183,7 @@ class ConnectionMailboxes:
             self._send(Kind.RPC, 0, ReplyFrame(address, message).encoded())
 
     def _close(self, request: int, arguments: msgspec.Raw) -> None:
-        (address,) = _read_address(arguments)
+        (address,) = operation("close_mailbox", CONNECTION_OPERATIONS).read_arguments(arguments)
         self._end(address)
         self._answer(Kind.RESULT, request, _NOTHING)
 
@@ -217,6 +209,4 @@ class ConnectionMailboxes:
 
 
 _read_post = msgspec.msgpack.Decoder(tuple[str, RpcMessage]).decode
-_read_opening = msgspec.msgpack.Decoder(OpenArguments).decode
-_read_address = msgspec.msgpack.Decoder(tuple[str]).decode
 _NOTHING, _FOUND, _NOT_FOUND = map(msgspec.msgpack.encode, ([None], [True], [False]))

@@ -318,8 +318,7 @@ class Requests:
                 handler(request, body.arguments)
                 return
             if own is not None:
-                decoder, method = own
-                self._start_call(request, method(self, *decoder.decode(body.arguments)))
+                self._start_call(request, own(self, *operation(body.operation, _OWN).read_arguments(body.arguments)))
                 return
             arguments = operation(body.operation).read_arguments(body.arguments)
             if body.operation == "prepare":
@@ -481,10 +480,10 @@ def _leases(deliveries: list[Delivery]) -> list[int]:
 _PER_ITERATION = 50
 """Requests cancelled per event-loop iteration after a disconnect."""
 _BULKY = {"peek", "read", "read_backup", "read_before"}
-_OWN: dict[str, tuple[msgspec.msgpack.Decoder[Any], Callable[..., Coroutine[Any, Any, Any]]]] = {
-    "subscribe": (msgspec.msgpack.Decoder(tuple[SubscriptionSpec]), Requests._subscribe),
-    "unsubscribe": (msgspec.msgpack.Decoder(tuple[int]), Requests._unsubscribe),
-    "flush": (msgspec.msgpack.Decoder(tuple[int]), Requests._flush),
-    "move": (msgspec.msgpack.Decoder(tuple[int, int, list[int] | None, str | None, int]), Requests._move),
+_OWN: dict[str, Callable[..., Coroutine[Any, Any, Any]]] = {
+    "subscribe": Requests._subscribe,
+    "unsubscribe": Requests._unsubscribe,
+    "flush": Requests._flush,
+    "move": Requests._move,
 }
 """Operations on the connection's subscriptions."""

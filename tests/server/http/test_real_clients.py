@@ -88,6 +88,7 @@ def test_ab_with_connections_that_stay(node: Serving) -> None:
     assert re.search(r"Keep-Alive requests: +500\n", told)
 
 
+@pytest.mark.soak
 @pytest.mark.system("h2spec")
 def test_h2spec(node: Serving) -> None:
     """All but one: bytes that are no HTTP/2 are HTTP/1.1 here, and answered as that before the connection ends."""
