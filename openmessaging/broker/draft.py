@@ -166,14 +166,14 @@ class Draft:
 
     def place(self, name: str, number: int | None, batch: Batch, priority: int | None = None) -> None:
         """Add a batch to a partition (None: round robin), or to its priority partition for a `priority` from 1 to 10.
-        Other priorities are ignored.
+        Other priorities are ignored, also those of a wrong type that an earlier release let into a header.
 
         Raises 1418 for a number that the queue does not have.
         """
         number = self._choose(name, number)
         queue = self._state.queues.get(name)
         compact = queue is not None and queue.compact  # one order, so that the last of a key is the newest
-        if priority is not None and priority != DEFAULT_PRIORITY and 1 <= priority <= 10 and not compact:
+        if isinstance(priority, int) and priority != DEFAULT_PRIORITY and 1 <= priority <= 10 and not compact:
             partition_id = self._priority_partition(name, number, priority)
         elif queue is None:
             partition_id = self._created[name].first_partition_id + number

@@ -8,6 +8,7 @@ Source: specification 1.0.0, "message header" and "message extension header"; `o
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 import msgspec
@@ -123,6 +124,16 @@ def check_header(name: str, value: Any) -> Any:
     if name == "priority":
         return None
     raise bad_format(name, f"{value} is outside {field.low} to {field.high}")
+
+
+def check_types(headers: Mapping[str, Any]) -> None:
+    """Check the headers of a message that another program encoded, since the broker computes with them.
+
+    Names of later versions pass. Raises as `check_header`, except for the content of a String.
+    """
+    for name, value in headers.items():
+        if name in FIELDS and not (type(value) is str and name in _STRINGS):
+            check_header(name, value)
 
 
 def plain_header(name: str, value: Any) -> Any:

@@ -14,9 +14,11 @@ from openmessaging.broker.draft import Draft, check_keys
 from openmessaging.broker.entry import AdvanceSchedule, DropSchedule, Entry, PutSchedule
 from openmessaging.broker.timers import timetable
 from openmessaging.broker.timers.timetable import Schedule
+from openmessaging.model import key_value
 from openmessaging.model.batch import KEYED, PRODUCER_BITS, SEQUENCE_BITS, Batch, encode, encode_shared
 from openmessaging.model.destination import check_name
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
+from openmessaging.model.headers import check_types
 from openmessaging.model.message import Record, body_too_large, partition_of_key
 from openmessaging.model.schedule import (
     MAX_BODY_BYTES,
@@ -50,12 +52,18 @@ def decide_create(engine: Engine, now_ms: int, spec: ScheduleSpec, replace: bool
     found = engine.timetable.by_name.get(spec.name)
     if found is not None and not replace:
         step = "Replace it, delete it, or choose another name"
-        raise error(1418, f"there is a schedule {spec.name} already", next_step=step, field="name")
+        raise error(
+            1418,
+            f"there is a schedule {spec.name} already",
+            next_step=step,
+            field="name",
+            kind=ErrorKind.ALREADY_EXISTS,
+        )
     if found is not None and found.spec == spec:
         return None
     if found is None and len(engine.timetable.by_name) >= engine.limits.max_schedules:
         text = f"there are {engine.limits.max_schedules:,} schedules"
-        raise error(1418, text, next_step="Delete finished schedules", field="name")
+        raise error(1418, text, next_step="Delete finished schedules", field="name", kind=ErrorKind.LIMIT_REACHED)
     draft = Draft(engine, engine.limits, now_ms)
     draft.require_queue(spec.queue)
     producer_id = int(drawn * (1 << PRODUCER_BITS))
@@ -152,8 +160,11 @@ def _batch(schedule: Schedule, times: list[int], now_ms: int) -> Batch:
 
 
 def _check(spec: ScheduleSpec) -> None:
-    """Raises 1418 naming what is wrong, 1413 for a body that is too large."""
+    """Raises 1418 naming what is wrong, 1400 for a header or property, 1413 for a body that is too large."""
     check_name(spec.name, "schedule")
+    check_types(spec.record.headers or {})
+    for name, value in (spec.record.properties or {}).items():
+        key_value.check_value(key_value.check_name(name), value)
     if len(spec.record.data) > MAX_BODY_BYTES:
         raise body_too_large(len(spec.record.data), MAX_BODY_BYTES)
     for field, good, want in (

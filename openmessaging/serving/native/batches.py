@@ -8,20 +8,35 @@ large list sent to an embedded store, or many single deliveries that each carry 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.model.batch import HEADER, MAX_SHARED_BYTES, SINGLE_BYTES, Batch, Parts, decode_one, opened
-from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.model.batch import (
+    HEADER,
+    MAX_SHARED_BYTES,
+    OWN_IDS,
+    SINGLE_BYTES,
+    Batch,
+    BatchHeader,
+    Parts,
+    decode_one,
+    opened,
+)
+from openmessaging.model.errors import Code, OMSRuntimeException, bad_format, error
+from openmessaging.model.headers import check_types
 from openmessaging.model.key_value import MAX_PROPERTIES_BYTES, check_size
 from openmessaging.model.limits import MAX_BATCH_BYTES
-from openmessaging.model.message import body_too_large
+from openmessaging.model.message import Record, body_too_large
 from openmessaging.model.spi import Delivery, OutgoingBatch
+from openmessaging.model.timing import Timing
 from openmessaging.model.transaction import Preparation
 from openmessaging.wire import SendItem
 
+_is_id = re.compile("[0-9a-fA-F]{1,32}").fullmatch
 _encode = msgspec.msgpack.Encoder().encode
 
 OVERHEAD_BYTES = 1024
@@ -31,31 +46,32 @@ OVERHEAD_BYTES = 1024
 def validate_send(item: SendItem, max_body_bytes: int) -> OutgoingBatch:
     """Validate a batch for storing.
 
-    Raises OMSRuntimeException 1418 for a malformed batch; OMSMessageFormatException 1411, 1412, 1413 for properties,
-    headers or a body over the limit; 1101 for a newer format; OMSUnsupportException for a compression that is not
-    installed.
+    Raises OMSRuntimeException 1418 for a malformed batch; OMSMessageFormatException 1400 for a header of a wrong type,
+    and 1411, 1412, 1413 for properties, headers or a body over the limit; 1101 for a newer format;
+    OMSUnsupportException for a compression that is not installed.
     """
     size = len(item.batch)
     if size < SINGLE_BYTES and size < max_body_bytes and (found := decode_one(data := bytes(item.batch))):
         at = HEADER.size + found[0].shared_bytes
         batch = Batch(data[:at], data[at:], 1)
+        _check_headers(*found, item.timing)
     else:
-        batch = validate_batch(item.batch, max_body_bytes)
+        batch = validate_batch(item.batch, max_body_bytes, item.timing)
     return OutgoingBatch(item.destination, item.partition, batch, item.priority, item.timing, item.unique)
 
 
 def validate_prepared(preparation: Preparation, max_body_bytes: int) -> Preparation:
     """Validate a prepared message for storing. Raises as `validate_send`."""
     batch = preparation.batch.batch
-    whole = validate_batch(batch.head + batch.payload, max_body_bytes)
+    whole = validate_batch(batch.head + batch.payload, max_body_bytes, preparation.batch.timing)
     return msgspec.structs.replace(preparation, batch=msgspec.structs.replace(preparation.batch, batch=whole))
 
 
-def validate_batch(data: bytes | memoryview, max_body_bytes: int) -> Batch:
+def validate_batch(data: bytes | memoryview, max_body_bytes: int, timing: Timing | None = None) -> Batch:
     """Parse and validate a batch. Raises as `validate_send`."""
     try:
         batch = opened(data)
-        header, _, records = batch.decoded()
+        header, shared, records = batch.decoded()
     except OMSRuntimeException as failure:
         if failure.code != Code.STORAGE_SERVICE_ERROR:
             raise
@@ -63,6 +79,7 @@ def validate_batch(data: bytes | memoryview, max_body_bytes: int) -> Batch:
         raise error(1418, failure.reason, next_step=step, field="batch") from failure
     if header.size != len(data):
         raise error(1418, f"{len(data) - header.size:,} bytes after the batch", field="batch")
+    _check_headers(header, shared, records, timing)
     if len(batch.payload) > max_body_bytes:
         longest = max(len(record.data) for record in records)
         if longest > max_body_bytes:
@@ -79,6 +96,15 @@ def validate_batch(data: bytes | memoryview, max_body_bytes: int) -> Batch:
                 reason = f"the headers of a message have {size:,} bytes, the limit is {MAX_SHARED_BYTES:,}"
                 raise error(1412, reason, next_step="Use the body", field="headers")
     return batch.batch
+
+
+def _check_headers(header: BatchHeader, shared: dict[str, Any], records: list[Record], timing: Timing | None) -> None:
+    """A header of a wrong type would fail when its message is due, expires or is moved, and again at each replay."""
+    indexed_by_id = timing is not None and timing.dues is not None and header.attributes & OWN_IDS
+    for headers in (shared, *[record.headers for record in records if record.headers]):
+        check_types(headers)
+        if indexed_by_id and not _is_id(given := headers.get("messageId", "0") or ""):
+            raise bad_format("messageId", f"{given!r:.80} of a delayed message is not up to 32 hexadecimal digits")
 
 
 def fitting(deliveries: Sequence[Delivery], max_bytes: int) -> tuple[list[Delivery], list[Delivery]]:

@@ -327,3 +327,23 @@ def test_growth_goes_with_an_interval_and_within_bounds(client: Client) -> None:
     for growth in (1.0, 1_001.0, -2.0):
         assert code_of(lambda growth=growth: create(client, growth=growth)) == 1418
     assert code_of(lambda: create(client, cron="* * * * *", growth=2.0)) == 1418
+
+
+@pytest.mark.parametrize(
+    "wrong", [{"headers": {"priority": "7"}}, {"headers": {"qos": "x"}}, {"properties": {"sizes": [1]}}], ids=str
+)
+def test_a_message_with_a_field_of_a_wrong_type_is_refused(client: Client, wrong) -> None:
+    assert code_of(lambda: create(client, **wrong)) == 1400
+    assert client.admin.list_schedules() == []
+
+
+def test_a_wrong_priority_that_a_release_stored_stops_nothing(
+    client: Client, clock: SimulatedClock, monkeypatch
+) -> None:
+    with monkeypatch.context() as as_released:
+        as_released.setattr(schedules, "check_types", lambda _: None)
+        create(client, headers={"priority": "7"})
+    clock.advance(10)
+    tick(client)
+    assert len(times(client)) == 1
+    assert failure_of(lambda: create(client)).kind == "already_exists"

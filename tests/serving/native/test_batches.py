@@ -3,15 +3,18 @@
 import asyncio
 
 import pytest
+from msgspec import msgpack
 
 from openmessaging import blocking
-from openmessaging.model.batch import encode, encode_shared
+from openmessaging.model.batch import OWN_IDS, encode, encode_shared
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Delivery
+from openmessaging.model.timing import Timing
 from openmessaging.runtime.positions import messages_of
-from openmessaging.serving.native.batches import fitting, last_fitting
+from openmessaging.serving.native.batches import fitting, last_fitting, validate_send
 from openmessaging.serving.native.settings import Limits
+from openmessaging.wire import SendItem
 from openmessaging.wire.bodies import delivered_pieces
 from tests.servers import memory, serving
 from tests.waiting import PATIENCE
@@ -111,3 +114,29 @@ def test_a_server_that_answers_with_more_is_asked_for_less(monkeypatch: pytest.M
 
     with serving(memory(), {}, Limits(max_frame_bytes=100_000)) as server:
         asyncio.run(asyncio.wait_for(reading(server.url), 60))
+
+
+@pytest.mark.parametrize("count", [1, 2])
+@pytest.mark.parametrize(
+    ("shared", "headers", "field"),
+    [
+        ({}, {"priority": "7"}, "priority"),
+        ({}, {"delayTime": "soon"}, "delayTime"),
+        ({}, {"expireTime": 1.5}, "expireTime"),
+        ({}, {"messageId": "mine"}, "messageId"),
+        ({}, {"correlationId": 17}, "correlationId"),
+        ({"bornTimestamp": [1]}, None, "bornTimestamp"),
+    ],
+)
+def test_a_header_that_the_broker_could_not_use_is_refused(count, shared, headers, field) -> None:
+    def sent(shared, headers):
+        records = [Record(b"", None, None, headers)] * count
+        made = encode(
+            records, shared=msgpack.encode(shared), born_ms=1, producer_id=7, first_sequence=0, attributes=OWN_IDS
+        )
+        item = SendItem("default://q", None, memoryview(made.head + made.payload), timing=Timing(bytes(8 * count)))
+        return validate_send(item, 1 << 20)
+
+    assert sent({"bornHost": "here"}, {"priority": 7, "messageId": "ab" * 16, "later": [1]}).batch.count == count
+    with pytest.raises(OMSRuntimeException, match=f"1400 bad request: {field}"):
+        sent(shared, headers)
