@@ -329,6 +329,10 @@ def _settings_rule(kind: type) -> _Rule:
     fields = get_type_hints(kind, include_extras=True)
 
     def attempt(given: Mapping[str, object], _: str) -> Any:
+        for name, value in given.items():
+            # `retention_age=False` is meant as "off", but 0 would delete every message.
+            if type(unwrapped(value)) is bool and {int, float} & {fields.get(name), *get_args(fields.get(name))}:
+                raise _Rule(attempt, "a number", "Give a number, or None for off").refusal(value, name)
         return {name: convert(value, fields.get(name, Any), name) for name, value in given.items()}
 
     return _Rule(attempt, "a dict")

@@ -74,7 +74,7 @@ def set_times(message: Message, wanted: dict[str, Any]) -> None:
         due += headers["delayTime"]
     if at is not None:
         due = headers[DELIVER_AT] = ms_of(at, "deliver_at")
-    if ttl is not None:
+    if ttl is not None and ttl is not False:  # False is meant as "never", not as 0
         headers["expireTime"] = max(due, now_ms) + delay_ms_of(ttl, "ttl")
         headers[LIFETIME] = True
     message.record.headers = headers or None

@@ -121,6 +121,8 @@ async def test_what_has_no_plain_meaning_is_refused_by_name(url: str) -> None:
         for function, wrong in [
             (partial(manager.create_queue, "new"), {"partitions": 2.5, "retention_age": "1d", "compact": "often"}),
             (partial(manager.update_queue, "q"), {"retention_bytes": "1G", "expired_queue": 5}),
+            (partial(manager.create_queue, "new"), {"retention_age": False, "retention_bytes": False}),
+            (partial(manager.update_queue, "q"), {"tombstone_age": False, "deduplication_window": True}),
             (partial(manager.create_routing, "r", "q", "out"), {"operators": [5], "trace": print, "backoff": 3}),
             (partial(manager.create_schedule, "s", "q", b"", every=60), {"zone": None, "count": 1.5, "growth": "x"}),
             (partial(manager.create_schedule, "s", "q", b""), {"cron": 5}),
@@ -148,3 +150,9 @@ async def test_what_has_no_plain_meaning_is_refused_by_name(url: str) -> None:
                 with pytest.raises(OMSRuntimeException, match=r"1418.* is not a received message"):
                     await settle(other)
         assert await manager.list_queues() == {"default://q"}
+
+
+async def test_a_ttl_of_false_is_no_expiry(memory: str) -> None:
+    async with connect(memory) as mq, mq.create_pull_consumer("q") as consumer:
+        await mq.send("q", b"kept", ttl=False)
+        assert (await consumer.receive(PATIENCE)).get_header("expireTime") is None
