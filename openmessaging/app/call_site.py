@@ -51,6 +51,8 @@ def wants_coroutine(caller: FrameType) -> bool:
 
     The result may go there through a variable, and through functions of the program. In doubt, the answer is no.
     """
+    if caller.f_code.co_qualname == "AsyncToSync.__call__":  # asgiref's, which Django's sync views use
+        return True
     callees = _callees_of_call(caller.f_code, caller.f_lasti)
     return any(_runs(each, ChainMap(dict(caller.f_locals), caller.f_globals), _MAX_HELPERS) for each in callees)
 

@@ -54,7 +54,7 @@ class ErrorKind(StrEnum):
     """The cause of an error. It equals its name in lower case. Later versions may add kinds."""
 
     BAD_ARGUMENT = "bad_argument"
-    """An argument, a setting or a request is wrong; `field` names it."""
+    """An argument, a setting or a request is wrong. `reason` names it, and mostly `field` too."""
     BAD_MESSAGE = "bad_message"
     """A message's body, header or property cannot be accepted or decoded."""
     TOO_LARGE = "too_large"
@@ -161,3 +161,8 @@ def implied_kind(code: int, class_name: str, field: str | None) -> ErrorKind:
         or KIND_BY_CLASS.get((code, class_name))
         or KIND_BY_CODE.get(code, ErrorKind.INTERNAL)
     )
+
+
+def kind_named(name: object) -> ErrorKind | None:
+    """The kind that a peer stated; None if it stated none, or one of a later version."""
+    return next((kind for kind in ErrorKind if kind == name), None) if name else None

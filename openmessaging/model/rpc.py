@@ -23,6 +23,8 @@ WINDOW = "rpc.window"
 IDEMPOTENT = "rpc.idempotent"
 KEPT = "rpc.kept"
 CODE = "rpc.code"
+ERROR_KIND = "rpc.error-kind"
+"""Of an error whose code does not imply its kind."""
 
 
 class RpcKind:

@@ -19,9 +19,20 @@ from typing import Any, Protocol
 
 import msgspec
 
+from openmessaging.model.error_codes import implied_kind, kind_named
 from openmessaging.model.errors import CODES, OMSRuntimeException, error
 from openmessaging.model.message import Message, Record, as_body, body_too_large
-from openmessaging.model.rpc import CODE, IDEMPOTENT, KEPT, REPLY_TO, WINDOW, DirectRequest, RpcKind, RpcMessage
+from openmessaging.model.rpc import (
+    CODE,
+    ERROR_KIND,
+    IDEMPOTENT,
+    KEPT,
+    REPLY_TO,
+    WINDOW,
+    DirectRequest,
+    RpcKind,
+    RpcMessage,
+)
 from openmessaging.model.spi import Delivery
 from openmessaging.model.timing import FOREVER, Seconds, wait_seconds
 from openmessaging.runtime import clock
@@ -37,7 +48,7 @@ MAX_CANCELLED = 10_000
 
 
 class OMSRemoteException(OMSRuntimeException):
-    """A service answered with an error; `code` and `reason` are the service's."""
+    """A service answered with an error; `code`, `kind` and `reason` are the service's."""
 
 
 class Request(Message, kw_only=True, eq=False, gc=False):
@@ -136,11 +147,14 @@ def answer_record(result: object, max_body: int) -> Record:
 
 def error_record(failure: BaseException) -> Record:
     """Convert a handler's exception to an error record; the code is 1500 unless it is an OMSRuntimeException."""
+    properties: dict[str, Any]
     if isinstance(failure, OMSRuntimeException):
-        code, text = failure.code, failure.reason
+        properties, text = {CODE: failure.code}, failure.reason
+        if failure.kind != implied_kind(failure.code, "", None):
+            properties[ERROR_KIND] = str(failure.kind)
     else:
-        code, text = 1500, text_of(failure)
-    return Record(text.encode(errors="replace")[:MAX_ERROR_BYTES], None, {CODE: code})
+        properties, text = {CODE: 1500}, text_of(failure)
+    return Record(text.encode(errors="replace")[:MAX_ERROR_BYTES], None, properties)
 
 
 def remote_error(record: Record | None) -> OMSRemoteException:
@@ -148,7 +162,9 @@ def remote_error(record: Record | None) -> OMSRemoteException:
     properties = (record.properties if record is not None else None) or {}
     code = properties.get(CODE)
     text = record.data.decode(errors="replace") if record is not None else ""
-    return OMSRemoteException(code if type(code) is int and code in CODES else 1500, text)
+    return OMSRemoteException(
+        code if type(code) is int and code in CODES else 1500, text, kind=kind_named(properties.get(ERROR_KIND))
+    )
 
 
 def reply_message(rpc_message: RpcMessage, address: str) -> Message:

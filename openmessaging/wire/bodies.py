@@ -16,9 +16,8 @@ from typing import Any
 
 import msgspec
 
-from openmessaging.model.error_codes import implied_kind
+from openmessaging.model.error_codes import implied_kind, kind_named
 from openmessaging.model.errors import (
-    ErrorKind,
     OMSDestinationException,
     OMSMessageFormatException,
     OMSRuntimeException,
@@ -50,7 +49,6 @@ _CLASSES = {
         OMSUnsupportException,
     )
 }
-_KINDS: dict[str | None, ErrorKind] = {kind.value: kind for kind in ErrorKind}
 
 
 @cache
@@ -274,7 +272,7 @@ class Refusal(Body):
     def error(self) -> OMSRuntimeException:
         """Rebuild the exception that the peer raised. A kind of a later version reads as the implied one."""
         found = _CLASSES.get(self.class_name, OMSRuntimeException)
-        return found(self.code, self.reason, next_step=self.next_step, field=self.field, kind=_KINDS.get(self.kind))
+        return found(self.code, self.reason, next_step=self.next_step, field=self.field, kind=kind_named(self.kind))
 
 
 class Goaway(Body):

@@ -6,6 +6,8 @@ from asyncio import run
 from asyncio import run_coroutine_threadsafe as submit
 from types import SimpleNamespace
 
+from asgiref.sync import async_to_sync, markcoroutinefunction
+
 from openmessaging.app.call_site import wants_coroutine
 
 LOOP = SimpleNamespace(run_until_complete=lambda coroutine: None, run=lambda value: None)
@@ -16,6 +18,11 @@ class Asked(Exception):
 
 
 def probe(*arguments, **named):
+    raise Asked(wants_coroutine(sys._getframe(1)))
+
+
+@markcoroutinefunction
+def awaited_probe(*arguments):
     raise Asked(wants_coroutine(sys._getframe(1)))
 
 
@@ -95,6 +102,7 @@ def test_a_result_that_goes_to_asyncio_is_to_be_a_coroutine() -> None:
         lambda: [submit(app.request("q", number), LOOP) for number in range(3)],
         lambda: wait(app.request("q", 1)),
         lambda: exec("c = app.request('q', 1)\nasyncio.run(c)", dict(globals())),
+        lambda: async_to_sync(awaited_probe)("q", 1),
         through_a_variable,
         over_several_lines,
         by_a_method,

@@ -2,7 +2,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from openmessaging.model.errors import OMSMessageFormatException, OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSMessageFormatException, OMSRuntimeException, error
 from openmessaging.model.key_value import KeyValue
 from openmessaging.model.message import Message, Record
 from openmessaging.model.rpc import DirectRequest, RpcKind, RpcMessage, no_responders
@@ -251,3 +251,9 @@ def test_a_running_request_is_interrupted_once_cancelled_and_credit_only_grows()
     running.cancel()
     assert running.is_cancelled()
     assert calls == ["progress", "progress", "interrupt", "progress"]
+
+
+@pytest.mark.parametrize("kind", [ErrorKind.NO_SERVICE, ErrorKind.UNAVAILABLE])
+def test_the_requester_gets_the_kind_of_a_handlers_error(kind) -> None:
+    failure = remote_error(error_record(OMSRuntimeException(1503, "why", kind=kind)))
+    assert (failure.code, failure.kind) == (1503, kind)
