@@ -11,7 +11,7 @@ NIGHTLY := nightly-tests nightly-pythons nightly-coverage nightly-conformance ni
 RULES := tests/test_tidy.py tests/test_docs_names.py
 # More workers than two cores: many tests wait for a server or a timer.
 WORKERS ?= 4
-PYTEST := $(PY) -m pytest -n $(WORKERS) --dist loadgroup $(addprefix --ignore=,$(RULES))
+PYTEST := $(PY) -m pytest -n $(WORKERS) $(addprefix --ignore=,$(RULES))
 # Tests start hundreds of processes: without stored bytecode each compiles every module again, a second at a time.
 unexport PYTHONDONTWRITEBYTECODE
 

@@ -22,6 +22,8 @@ from typing import NamedTuple
 
 import pytest
 
+from openmessaging.testing.servers import SYSTEMS
+
 ROOT = Path(__file__).parent.parent
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 SERIES = Path("docs/tutorial/orders")
@@ -29,7 +31,9 @@ PROSE = [*PAGES, ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md"]
 BLOCK = re.compile(r"^( *)```(\S*)[^\n]*\n(.*?)^\1```$", re.MULTILINE | re.DOTALL)
 LANGUAGES = {"python", "console", "text", "sh", "json", "toml", "yaml"}
 SAVED = re.compile(r"# (\w+\.(?:py|yaml))\n")
-WITH_NATS = ("docs/how-to/nats.md", "docs/how-to/real-servers.md")
+WITH_SYSTEM = {"amqp": "artemis", "mqtt": "mosquitto", "real-servers": "nats"}
+WITH_SYSTEM |= {name: name for name in ("nats", "rabbitmq", "redis")}
+"""The guides whose programs start a real system, and which."""
 
 
 def page_id(page: Path) -> str:
@@ -142,15 +146,15 @@ def run_blocks(root: Path, page: Path, directory: Path) -> None:
 
 
 def tier(page: Path) -> list[pytest.MarkDecorator]:
-    if page_id(page) in WITH_NATS:
-        return [pytest.mark.system("nats")]
+    if page.parent.name == "how-to" and page.stem in WITH_SYSTEM:
+        return [pytest.mark.system(WITH_SYSTEM[page.stem])]
     return [] if page.name == "README.md" else [pytest.mark.slow]
 
 
 @pytest.mark.parametrize("page", [pytest.param(page, marks=tier(page)) for page in PAGES], ids=page_id)
 def test_blocks_run_as_pasted(page: Path, tmp_path: Path, request: pytest.FixtureRequest) -> None:
-    if page_id(page) in WITH_NATS:
-        request.getfixturevalue("nats_server")  # skipped if it is not installed
+    if system := request.node.get_closest_marker("system"):
+        SYSTEMS[system.args[0]].require()
     run_blocks(ROOT, page, tmp_path)
 
 

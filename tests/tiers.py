@@ -1,13 +1,21 @@
 """Which tests need a real system, and how tests are spread over workers. CONTRIBUTING.md says when each tier runs."""
 
+import json
 import os
+import tempfile
 from collections.abc import Generator
+from functools import cached_property
+from pathlib import Path
 from typing import Any
 
 import pytest
 from xdist.scheduler import LoadScopeScheduling
 
 from openmessaging.testing.servers import SYSTEMS, Missing, Server
+
+LONGEST = ("rocketmq", "kafka", "rabbitmq", "chromium", "nats", "pulsar")
+"""The systems whose tests take longest. They begin first, so that no worker is left with one at the end."""
+_UNITS = pytest.StashKey[Path]()
 
 
 def system_of(item: pytest.Item) -> str | None:
@@ -25,14 +33,17 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     for name in SYSTEMS:
         if f"{name}_server" in fixtures and not system_of(item):
             item.add_marker(pytest.mark.system(name))
-    if name := system_of(item):
-        item.add_marker(pytest.mark.xdist_group(name))
 
 
+@pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if wanted := config.getoption("--system"):
         config.hook.pytest_deselected(items=[item for item in items if system_of(item) not in wanted])
         items[:] = [item for item in items if system_of(item) in wanted]
+    items.sort(key=lambda item: (*LONGEST, system_of(item)).index(system_of(item)))
+    worker = getattr(config, "workerinput", {})
+    if worker.get("workerid") == "gw0":
+        Path(worker["units"]).write_text(json.dumps({item.nodeid: _unit_of(item) for item in items}))
 
 
 @pytest.hookimpl(wrapper=True)
@@ -66,14 +77,36 @@ def _with_systems(item: pytest.Item) -> Generator[None]:
         Server.begin = begin
 
 
-class ByFileOrSystem(LoadScopeScheduling):
-    """A file of tests goes to one worker. So do all tests of a real system, which is then started once."""
+def _unit_of(item: pytest.Item) -> str:
+    """Tests of one unit go to one worker: those of a system or a file, whose servers and fixtures then start once."""
+    shared = [each[-1] for each in item._fixtureinfo.name2fixturedefs.values() if each[-1].scope == "module"]
+    alone = item.get_closest_marker("slow") and all(each.argname == "_short_collections" for each in shared)
+    return system_of(item) or (item.nodeid if alone else item.nodeid.partition("::")[0])
+
+
+class ByUnit(LoadScopeScheduling):
+    """Hands out the units in their order. Only workers collect tests, so the first writes the units to a file."""
+
+    @cached_property
+    def _units(self) -> dict[str, str]:
+        return json.loads(self.config.stash[_UNITS].read_text())
 
     def _split_scope(self, nodeid: str) -> str:
-        _, at, system = nodeid.rpartition("]")[2].rpartition("@")  # as `--dist loadgroup` names a group
-        return system if at else nodeid.partition("::")[0]
+        return self._units[nodeid]
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.option.loadscopereorder = False
+    folder = tempfile.TemporaryDirectory(prefix="oms-tests-")
+    config.add_cleanup(folder.cleanup)
+    config.stash[_UNITS] = Path(folder.name, "units.json")
 
 
 @pytest.hookimpl(optionalhook=True)
-def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> ByFileOrSystem:
-    return ByFileOrSystem(config, log)
+def pytest_configure_node(node: Any) -> None:
+    node.workerinput["units"] = str(node.config.stash[_UNITS])
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> ByUnit:
+    return ByUnit(config, log)
