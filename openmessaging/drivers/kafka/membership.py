@@ -29,7 +29,7 @@ _COMMIT_EVERY = 1.0
 _COMMIT_TIMEOUT = 20.0
 """The commit timeout in seconds."""
 _JOINING = 5.0
-"""How long a seek waits for a new consumer's first assignment, in seconds."""
+"""How long a seek or a close waits for a new consumer's first assignment, in seconds."""
 
 
 class Membership:
@@ -55,6 +55,7 @@ class Membership:
         """Futures waiting for the running commit."""
         self._commit_at = self._answer_by = 0.0
         self._joins_until = time.monotonic() + _JOINING
+        self._joined = False
         self._ended = False
         self._gone: Future[None] = promise()
         self._closing = False
@@ -103,6 +104,9 @@ class Membership:
                     self._signal(False, translate_error(failure, self._topic))
                 self._commit_changed()
                 self._rest()
+            # A client that closes while it joins does not leave, and stays a member until its session ends.
+            while not self._joined and time.monotonic() < self._joins_until:
+                self._consumer.poll(_SOON)
         except KafkaException as cause:
             self.failure = translate_error(cause, self._topic)
         except Exception as cause:
@@ -173,6 +177,7 @@ class Membership:
         answer.set_result(None)
 
     def _on_assign(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
+        self._joined = True
         for each in self._committed_of(partitions) if partitions else ():
             known = each.offset >= 0
             offset = each.offset if known else self._starts.get(each.partition, OFFSET_BEGINNING)

@@ -93,3 +93,14 @@ def test_a_broadcast_has_all_partitions_and_nothing_to_tell(kafka: Any, queue: s
     assert broadcast.commit().result(1) is None
     broadcast.close().result(1)
     feed.close().result(20)
+
+
+def test_a_consumer_that_is_closed_while_it_joins_leaves_the_group(kafka: Any, queue: str) -> None:
+    async def test() -> None:
+        async with opened(kafka, queue) as access_point:
+            for number, seconds in enumerate([0.0, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1]):
+                async with access_point.create_pull_consumer(queue, f"{queue}-{number}") as consumer:
+                    await consumer.receive(seconds)
+                await access_point.resource_manager().seek_group(queue, f"{queue}-{number}", "latest")
+
+    run(test())
