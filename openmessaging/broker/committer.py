@@ -334,6 +334,12 @@ class Committer:
         if threads:
             threads[0](None)
 
+    def start(self) -> None:
+        """Start the thread now instead of on first use: Python 3.12 starts none for the sends of an exiting process."""
+        with self._lock:
+            if self._thread is None and not self._stopping:
+                self._start()
+
     def close(self) -> None:
         """Complete pending commits and stop the thread."""
         with self._lock:

@@ -86,6 +86,7 @@ class Runner:
         self.durability = Durability.FSYNC if durable else Durability.MEMORY
         self.lock = threading.Lock()
         self._committer = Committer(storage, self.lock, self._on_durable, clock, sync=durable)
+        self.start_writer = self._committer.start
         self.send_fast = FastPath(self, storage, self._committer).send if isinstance(storage, Log) else _no_fast_path
         """See `FastPath.send`."""
         self._acks: dict[int, list[int]] = {}

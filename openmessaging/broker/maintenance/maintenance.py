@@ -95,7 +95,8 @@ class Maintenance:
         self.router.on_ready = self._wake.set
 
     def start(self) -> None:
-        """Start the thread."""
+        """Start the store's threads."""
+        self._runner.start_writer()
         self._writeback.start()
         self._gil_yield.begin()
         self._thread.start()
