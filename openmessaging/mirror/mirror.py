@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from openmessaging.mirror.plan import Plan, Step, general_losses, step_of
-from openmessaging.mirror.reader import after, base_of, begin_at, taken
+from openmessaging.mirror.reader import Taken, after, base_of, begin_at, taken
 from openmessaging.mirror.writer import PATIENCE, State, Writer
 from openmessaging.model.destination import DEFAULT_NAMESPACE, check_name, split_name
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, error
@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 MESSAGES = 1_000
 """Messages in one step: read, stored, and then the position moves."""
 MAX_BYTES = 8 << 20
+FINISH = 5.0
+"""Seconds that a mirror which is stopped waits for the batch that it is writing."""
 WAIT = 1.0
 """Seconds that a following mirror waits at the end of a partition before checking for new priority partitions."""
 QUIET = 2.0
@@ -181,6 +183,14 @@ class _Run:
         base = base_of(info, number)
         there: set[str] = set()
         """Ids that the last run stored after its last checkpoint."""
+
+        async def store(left: list[Taken], position: int, count: int) -> None:
+            if left:
+                await self._writer.write(left, producer)
+            if producer is None:
+                self._state.save(self._queue, number, position)
+            self._progress(self._queue, count)
+
         while self._follow or position < end:
             wait = WAIT if self._follow else 0.0
             deliveries = await self._read(number, position, wait)
@@ -196,11 +206,7 @@ class _Run:
                 there, since = await self._writer.stored_since(since), None
             left = [each for each in messages if each.message_id not in there]
             there.difference_update([each.message_id for each in messages])  # a redriven message repeats its id
-            if left:
-                await self._writer.write(left, producer)
-            if producer is None:
-                self._state.save(self._queue, number, position)
-            self._progress(self._queue, len(messages))
+            await _finishing(store(left, position, len(messages)))
 
     async def _read(self, number: int, position: int, wait: float) -> list[Delivery]:
         """Read from the source, retrying for `PATIENCE` seconds if it is unreachable."""
@@ -269,6 +275,17 @@ class _Run:
                 self._progress(self._queue, len(messages))
         finally:
             await subscription.close()
+
+
+async def _finishing(work: Awaitable[None]) -> None:
+    """Await work that gets a moment to finish when it is cancelled, so that a stored batch is also counted."""
+    task = asyncio.ensure_future(work)
+    try:
+        await asyncio.shield(task)
+    except asyncio.CancelledError:
+        with suppress(TimeoutError, OMSRuntimeException):  # the next run finds out what was stored
+            await asyncio.wait_for(task, FINISH)
+        raise
 
 
 def _first(failures: BaseExceptionGroup[BaseException]) -> BaseException:

@@ -55,7 +55,7 @@ def test_following_ends_with_ctrl_c(oms_cli: Oms, target: str) -> None:
     process.send_signal(signal.SIGINT)
     out, _ = process.communicate(timeout=60)
     assert process.returncode == 0
-    assert json.loads(out)["copied"] in (2, 3)  # the signal may come between storing the last one and counting it
+    assert json.loads(out)["copied"] == 3
 
 
 def test_a_bar_for_each_queue() -> None:

@@ -9,6 +9,7 @@ import pytest
 import openmessaging as oms
 import openmessaging.blocking as blocking
 from openmessaging.mirror import Mirror, compare
+from openmessaging.mirror.writer import Writer
 from openmessaging.model.errors import (
     OMSMessageFormatException,
     OMSRuntimeException,
@@ -308,3 +309,21 @@ async def into_a_namespace() -> None:
 
 def test_a_target_whose_namespaces_are_those_of_its_queues() -> None:
     asyncio.run(into_a_namespace())
+
+
+async def test_a_batch_that_is_stored_as_the_mirror_is_stopped_is_counted(tmp_path, monkeypatch) -> None:
+    write, counts = Writer.write, []
+
+    async def stopped_meanwhile(*arguments) -> None:
+        await write(*arguments)
+        running.cancel()
+        await asyncio.sleep(0.01)  # the answer of a target that is far away
+
+    monkeypatch.setattr(Writer, "write", stopped_meanwhile)
+    async with oms.connect(tmp_path / "from") as source, oms.connect(tmp_path / "to") as target:
+        await source.send("orders", b"one")
+        mirror = Mirror(source, target, name="m", state=tmp_path / "state.json", follow=True)
+        running = asyncio.ensure_future(mirror.run(await mirror.plan(["orders"]), lambda _, more: counts.append(more)))
+        with pytest.raises(asyncio.CancelledError):
+            await running
+    assert counts == [1]
