@@ -131,8 +131,11 @@ async def test_a_late_answer_is_dropped_and_counted_and_the_next_is_not_mixed_up
                 await go_on.wait_within(PATIENCE)
             return request.data
 
+        attempts = []
+
         async def times_out_in_the_handler() -> bool:
             """On a busy machine a request may expire before it gets there."""
+            attempts.append(1)
             with pytest.raises(OMSTimeOutException):
                 await case.producer.request(case.message(b"slow"), timeout=0.1)
             return begun.is_set()
@@ -141,7 +144,8 @@ async def test_a_late_answer_is_dropped_and_counted_and_the_next_is_not_mixed_up
             await until_async(times_out_in_the_handler)
             go_on.set()
             assert (await case.producer.request(case.message(b"next"))).data == b"next"
-        assert service.statistics.cancelled >= 1 or emulated  # there the news comes by a queue, late perhaps
+        # In an emulation the news comes by a queue, late perhaps.
+        assert 1 <= service.statistics.cancelled <= len(attempts) or emulated
 
 
 async def test_an_expired_request_never_reaches_a_handler(memory: str, emulated: bool) -> None:
