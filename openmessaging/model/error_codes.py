@@ -80,7 +80,7 @@ class ErrorKind(StrEnum):
     SNAPSHOT_EXPIRED = "snapshot_expired"
     """A table view or a backup was not read for too long; begin again."""
     FENCED = "fenced"
-    """A newer producer has taken over the name."""
+    """A newer producer or consumer has taken over the name."""
     TRANSACTION_STATE = "transaction_state"
     """The transaction has ended, or is unknown."""
     LIMIT_REACHED = "limit_reached"

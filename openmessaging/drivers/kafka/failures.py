@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from confluent_kafka import KafkaError, KafkaException
 
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 
 _LOST = "Send it again; the broker may have lost what it confirmed before: check its log"
 _ASSIGNOR = (
@@ -73,7 +73,7 @@ def translate_error(failure: KafkaError | KafkaException, what: str = "") -> OMS
     cause = failure if isinstance(failure, KafkaException) else KafkaException(failure)
     said: KafkaError = cause.args[0]
     code, step = _CODES.get(said.code(), (1500, "Check the broker's log"))
-    found = error(code, f"{what}: {said.str()}" if what else said.str(), next_step=step)
+    found = error(code, f"{what}: {said.str()}" if what else said.str(), next_step=step, kind=_KINDS.get(said.code()))
     found.__cause__ = cause
     return found
 
@@ -85,6 +85,7 @@ def is_retriable(failure: KafkaError) -> bool:
 
 REJOINING = frozenset((KafkaError.ILLEGAL_GENERATION, KafkaError.UNKNOWN_MEMBER_ID))
 """The errors that a member gets during a rebalance, or when it must rejoin."""
+_KINDS = dict.fromkeys(REJOINING, ErrorKind.REBALANCED) | {KafkaError.FENCED_INSTANCE_ID: ErrorKind.FENCED}
 
 IGNORED = frozenset((KafkaError.GROUP_AUTHORIZATION_FAILED,))
 """Errors about the placeholder `group.id` of a client that never joins a group."""

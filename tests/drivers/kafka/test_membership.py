@@ -1,5 +1,6 @@
 """A consumer's place in a group of a real Kafka."""
 
+import asyncio
 from typing import Any
 
 import pytest
@@ -96,11 +97,16 @@ def test_a_broadcast_has_all_partitions_and_nothing_to_tell(kafka: Any, queue: s
 
 
 def test_a_consumer_that_is_closed_while_it_joins_leaves_the_group(kafka: Any, queue: str) -> None:
+    """The race is narrow, so it is tried at many moments."""
+
+    async def join_and_move(access_point: Any, group: str, seconds: float) -> None:
+        async with access_point.create_pull_consumer(queue, group) as consumer:
+            await consumer.receive(seconds)
+        await access_point.resource_manager().seek_group(queue, group, "latest")
+
     async def test() -> None:
         async with opened(kafka, queue) as access_point:
-            for number, seconds in enumerate([0.0, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1]):
-                async with access_point.create_pull_consumer(queue, f"{queue}-{number}") as consumer:
-                    await consumer.receive(seconds)
-                await access_point.resource_manager().seek_group(queue, f"{queue}-{number}", "latest")
+            for turn in range(8):
+                await asyncio.gather(*(join_and_move(access_point, f"{queue}-{turn}-{n}", n / 50) for n in range(6)))
 
     run(test())
