@@ -14,7 +14,6 @@ from typing import Any, TypeVar
 import click
 
 from openmessaging import blocking as oms
-from openmessaging.drivers.embedded.endpoint import read_endpoint
 from openmessaging.model.access_point import resolve
 from openmessaging.model.errors import error
 from openmessaging.runtime.positions import no_position
@@ -85,9 +84,10 @@ def connection(url: str | None, create: bool) -> tuple[str, dict[str, Any], list
         step = "Give another --url or OMS_URL; `oms send` and `oms queue create` make a new store"
         raise error(10000, f"there is no store in {access_point.path}", next_step=step)
     options: dict[str, Any] = {"auto_create": create}
-    endpoint = read_endpoint(os.path.realpath(access_point.path or "")) if access_point.driver == "embedded" else None
-    if endpoint is not None:
-        options = endpoint.options  # of the process that has the store open
+    if access_point.driver == "embedded":
+        from openmessaging.drivers.embedded.factory import IF_OWNER
+
+        options = {IF_OWNER: options}
     shown = {name: value for name in ATTRIBUTES if (value := os.environ.get(f"OMS_{name}"))}
     return where, {**options, **shown}, os.environ.get("OMS_EMULATE", "").replace(",", " ").split()
 

@@ -4,8 +4,10 @@ from pathlib import Path
 import click
 import pytest
 
-from openmessaging.cli.options import default_url, duration, moment, position
+from openmessaging import blocking
+from openmessaging.cli.options import connection, default_url, duration, moment, position
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.testing.servers import OmsServer
 from tests.cli.conftest import Oms
 
 
@@ -115,3 +117,13 @@ def test_positions_and_what_is_none() -> None:
     for text in ("yesterday", "24.12.2026", "offset:x"):
         with pytest.raises(OMSRuntimeException, match="2026-03-01T08:30"):
             position(text)
+
+
+def test_a_command_joins_a_process_that_opens_the_store_just_before_it(oms_cli: Oms, caplog) -> None:
+    oms_cli("send", "orders", "a")
+    prepared = [connection(oms_cli.url, create)[:2] for create in (False, True)]
+    with OmsServer(arguments=["--store", str(oms_cli.directory)]):
+        for url, attributes in prepared:
+            with blocking.connect(url, attributes) as mq:
+                assert "default://orders" in mq.resource_manager().list_queues()
+    assert "does not know" not in caplog.text

@@ -33,6 +33,8 @@ from openmessaging.wire.bodies import software
 
 logger = logging.getLogger("openmessaging.store")
 _OPTIONS = frozenset(StoreOptions.__struct_fields__)
+IF_OWNER = "_if_owner"
+"""The attribute with options that give way to those of whoever has the store open. The command line's are such."""
 _SHARING = (
     "openmessaging.serving.native.server",
     "openmessaging.drivers.embedded.sharing_client",
@@ -144,7 +146,9 @@ class EmbeddedFactory(FactoryDefaults):
     def _enter(self, access_point: AccessPoint, attributes: dict[str, Any]) -> _SharedStore:
         """Add a user to a store, becoming its owner if it has none."""
         given = {name: attributes[name] for name in _OPTIONS if name in attributes}
-        options = _options(given)
+        # `dict`'s own lookup, so that the attribute is not listed among those that users may give.
+        preferred = attributes[IF_OWNER] if dict.__contains__(attributes, IF_OWNER) else {}
+        options = _options(preferred | given)
         memory = access_point.driver == "memory"
         path = access_point.path or ""
         key = f"memory:{path}" if memory else os.path.realpath(path)
