@@ -44,7 +44,9 @@ def test_its_thread_sleeps(tmp_path):
     others = set(threading.enumerate())
     before = hosts()
     one = driver.open_blocking(parse(f"oms:embedded://{tmp_path}"), {})
-    clocks = [time.pthread_getcpuclockid(each.ident) for each in set(threading.enumerate()) - others]
+    # Maintenance starts a thread of its own, which is listed before it has an id.
+    ids = until(lambda: [each.ident for each in set(threading.enumerate()) - others], all)
+    clocks = [time.pthread_getcpuclockid(each) for each in ids]
     assert clocks
     used = sum(map(time.clock_gettime, clocks))
     time.sleep(0.3)  # nothing happens: that is what is measured
