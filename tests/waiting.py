@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 PATIENCE = 60.0
-"""Seconds after which a test stops waiting. Only a failing test spends them, so they suit the busiest machine."""
+"""The timeout of a test's waits, in seconds. It is long, since only a failing test reaches it."""
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.001, 0.05
 
 

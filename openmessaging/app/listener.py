@@ -33,7 +33,7 @@ Rule = type[Reject] | type[Retry] | Reject | Retry | Callable[[Any, Any], Any] |
 listener's; or None to treat the message as handled."""
 Rules = Mapping[type[Exception], Rule]
 _NO_COROUTINE = "coroutine (object is|was|or an awaitable is) (required|expected)|be used in 'await'|can't be awaited"
-"""What Python says when it is given a value to run or to await."""
+"""Python's error texts for running or awaiting a value that is not a coroutine."""
 
 
 class Callee(msgspec.Struct, frozen=True, eq=False):

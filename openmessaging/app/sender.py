@@ -300,7 +300,7 @@ class Sender:
         return None
 
     def _is_paused(self) -> bool:
-        """Whether the app's loop stands still, as between two calls of `run_until_complete`."""
+        """Whether the app's event loop is not running, as between two calls of `run_until_complete`."""
         loop = self._own_loop()
         return loop is not None and not loop.is_running()
 

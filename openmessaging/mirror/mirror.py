@@ -278,7 +278,7 @@ class _Run:
 
 
 async def _finishing(work: Awaitable[None]) -> None:
-    """Await work that gets a moment to finish when it is cancelled, so that a stored batch is also counted."""
+    """Await a write. If cancelled, wait up to `FINISH` seconds for it, so that a stored batch is also counted."""
     task = asyncio.ensure_future(work)
     try:
         await asyncio.shield(task)

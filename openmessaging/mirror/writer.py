@@ -69,7 +69,7 @@ SKEW_MS = 10_000
 """Allowed clock skew between the target and this machine."""
 READ_MESSAGES = 1_000
 
-Placement = tuple[int, int | None]
+PartitionAndPriority = tuple[int, int | None]
 """Partition and priority of the messages of a batch."""
 
 
@@ -121,7 +121,7 @@ class Writer:
 
     def batches(self, messages: Sequence[Taken]) -> list[OutgoingBatch]:
         """Messages as batches: those of a partition in their order."""
-        placed: dict[Placement, list[Record]] = {}
+        placed: dict[PartitionAndPriority, list[Record]] = {}
         for each in messages:
             if len(each.record.data) > self._driver.max_body_bytes:
                 where = f"{self._queue}, partition {each.partition}, offset {each.offset}"
@@ -135,7 +135,7 @@ class Writer:
                 found.append(OutgoingBatch(self._queue, partition, encode_own(part, now_ms), priority, timing))
         return found
 
-    def _placement(self, message: Taken) -> Placement:
+    def _placement(self, message: Taken) -> PartitionAndPriority:
         key = message.record.message_key
         if self._like_source:
             partition = message.partition

@@ -18,7 +18,7 @@ class Intervals:
     poll: float = 1.0
     """A sink's longest wait for messages. A fetch is not cancelled, because that could reorder its messages."""
     quiet: float = 1.0
-    """Without a message for this long, a sink writes its last batch although more may come."""
+    """Idle seconds after which a sink writes its last batch, although more messages may come."""
     renewal: float = LEASE / 10
     """Between extensions of the leases that a sink holds."""
     backoff: Backoff = field(default_factory=lambda: Backoff(initial=0.3, maximum=30.0, jitter=0.3))

@@ -34,7 +34,7 @@ from openmessaging.wire.bodies import software
 logger = logging.getLogger("openmessaging.store")
 _OPTIONS = frozenset(StoreOptions.__struct_fields__)
 IF_OWNER = "_if_owner"
-"""The attribute with options that give way to those of whoever has the store open. The command line's are such."""
+"""The attribute for store options that apply only if the store is not open yet. The command line uses it."""
 _SHARING = (
     "openmessaging.serving.native.server",
     "openmessaging.drivers.embedded.sharing_client",

@@ -99,7 +99,7 @@ def validate_batch(data: bytes | memoryview, max_body_bytes: int, timing: Timing
 
 
 def _check_headers(header: BatchHeader, shared: dict[str, Any], records: list[Record], timing: Timing | None) -> None:
-    """A header of a wrong type would fail when its message is due, expires or is moved, and again at each replay."""
+    """Refuse headers of a wrong type: they would fail when the message is due or moved, and at each replay."""
     indexed_by_id = timing is not None and timing.dues is not None and header.attributes & OWN_IDS
     for headers in (shared, *[record.headers for record in records if record.headers]):
         check_types(headers)
