@@ -12,8 +12,9 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
+from openmessaging.app.callee import Callee, Middleware, Rule, Rules, Watch
 from openmessaging.app.injection import Call
-from openmessaging.app.listener import Callee, Listener, Middleware, Rule, Rules, Watch, queues_of
+from openmessaging.app.listener import Listener, queues_of
 from openmessaging.app.listener import listener as make_listener
 from openmessaging.app.outbox.relay import Outbox, Relay
 from openmessaging.app.route import AppRoute

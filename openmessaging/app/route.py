@@ -6,7 +6,8 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from openmessaging.app.listener import Callee, Watch, decoder_of, handler
+from openmessaging.app.callee import Callee, Watch, decoder_of
+from openmessaging.app.handler import handler
 from openmessaging.app.signature import bad, signature
 from openmessaging.model.codec import encode
 from openmessaging.model.errors import Code, OMSDestinationException, error

@@ -10,7 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from openmessaging.app.listener import Listener, Watch, apply_rules, handler
+from openmessaging.app.callee import Watch
+from openmessaging.app.handler import apply_rules, handler
+from openmessaging.app.listener import Listener
 from openmessaging.app.route import routing
 from openmessaging.app.service import Service, answering
 from openmessaging.model.codec import encode
@@ -25,7 +27,7 @@ from openmessaging.runtime.listener import ListenerContext, Reject, Retry
 
 if TYPE_CHECKING:
     from openmessaging.app.application import App
-    from openmessaging.app.listener import Callee
+    from openmessaging.app.callee import Callee
     from openmessaging.schemas import Registry
 
 POLL_INTERVAL = 0.1

@@ -7,7 +7,8 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, get_args
 
-from openmessaging.app.listener import Callee, Watch, apply_rules, decoder_of, handler
+from openmessaging.app.callee import Callee, Watch, decoder_of
+from openmessaging.app.handler import apply_rules, handler
 from openmessaging.app.signature import bad, signature
 from openmessaging.model.codec import encode
 from openmessaging.model.errors import error

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from openmessaging import App, OMSRuntimeException, Reject, Retry
-from openmessaging.app.listener import apply_rules
+from openmessaging.app.handler import apply_rules
 from openmessaging.testing import TestApp
 
 

@@ -1,0 +1,110 @@
+"""A decorated function of an app: which of its parameters get the body, and how that is decoded."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, get_args, get_origin
+
+import msgspec
+
+from openmessaging.app.injection import APP, CONTEXT, MESSAGE, Call
+from openmessaging.app.signature import Parameter, Signature, bad, name_of
+from openmessaging.model.codec import Codec, Decode, decoder
+from openmessaging.model.message import Message
+from openmessaging.runtime.listener import ListenerContext, Reject, Retry
+
+Handler = Callable[[Any, ListenerContext], Any]
+"""The coroutine function that middleware wraps. It takes a message (a list, for a batch) and its context."""
+Middleware = Callable[[Handler], Handler]
+"""A function that wraps a handler."""
+Watch = Callable[["Callee", Call], Call]
+"""Wraps a planned call, so that a test kit can record it."""
+Rule = type[Reject] | type[Retry] | Reject | Retry | Callable[[Any, Any], Any] | None
+"""`Reject` or `Retry`, as a class or an instance; a function of (exception, message) whose return value replaces the
+listener's; or None to treat the message as handled."""
+Rules = Mapping[type[Exception], Rule]
+
+
+class Callee(msgspec.Struct, frozen=True, eq=False):
+    """A decorated function: a listener, service or route."""
+
+    function: Callable[..., Any]
+    queues: tuple[str, ...]
+    group: str
+    codec: Codec
+    rules: Rules
+    middleware: tuple[Middleware, ...]
+    signature: Signature
+
+    @property
+    def name(self) -> str:
+        """The function's name."""
+        return name_of(self.function)
+
+    @property
+    def takes_batches(self) -> bool:
+        """Whether it is called with lists of messages."""
+        return False
+
+    @property
+    def bodies(self) -> list[Parameter]:
+        """The parameters that get the body: one gets all of it, several get its fields."""
+        return [parameter for parameter in self.signature.parameters if is_body(parameter)]
+
+    @property
+    def body(self) -> Any:
+        """The type of the body; None if the function does not take it."""
+        bodies = self.bodies
+        if len(bodies) > 1:
+            return _fields(self.function, bodies)
+        return bodies[0].kind if bodies else None
+
+    def refusal(self, why: str) -> Exception:
+        """The exception to raise for a body that cannot be decoded."""
+        raise NotImplementedError
+
+
+def decoder_of(of: Callee) -> Decode:
+    """The function's body decoder. Raises OMSRuntimeException 1418 for an unsupported type."""
+    kind = of.body
+    if kind is None:
+        return _unread
+    try:
+        return decoder(of.codec, kind)
+    except TypeError as cause:
+        step = f"Use a type that {of.codec.content_type} bodies can be read as"
+        raise bad(of.function, of.bodies[0].name, str(cause), step) from cause
+
+
+def _unread(body: bytes) -> None:
+    pass
+
+
+def _fields(function: Callable[..., Any], bodies: Sequence[Parameter]) -> type[msgspec.Struct]:
+    """A struct of several parameters."""
+    required = [(each.name, each.kind) for each in bodies if each.default is inspect.Parameter.empty]
+    optional = [(each.name, each.kind, each.default) for each in bodies if each.default is not inspect.Parameter.empty]
+    title = "".join(part.title() for part in name_of(function).split("_"))
+    return msgspec.defstruct(f"{title}Body", [*required, *optional])
+
+
+def given(parameter: Parameter) -> int | None:
+    """The slot of a parameter that is filled by type, or None."""
+    from openmessaging.app.application import App
+
+    kind = parameter.kind
+    if get_origin(kind) is list:
+        kind = (*get_args(kind), Any)[0]
+        return MESSAGE if isinstance(kind, type) and issubclass(kind, Message) else None
+    if not isinstance(kind, type):
+        return None
+    for known, slot in ((Message, MESSAGE), (ListenerContext, CONTEXT), (App, APP)):
+        if issubclass(kind, known):
+            return slot
+    return None
+
+
+def is_body(parameter: Parameter) -> bool:
+    """Whether a parameter gets the body or one of its fields."""
+    return parameter.depends is None and given(parameter) is None

@@ -1,0 +1,118 @@
+"""The handler that turns a message into a call of a function, and the rules for its exceptions."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from openmessaging.app.callee import Callee, Handler, Rule, Rules, Watch, decoder_of, given, is_body
+from openmessaging.app.injection import BODY, Call, Overrides, Planner, waits
+from openmessaging.model.codec import Decode
+from openmessaging.model.message import Message
+from openmessaging.runtime.aio.primitives import call
+from openmessaging.runtime.listener import ListenerContext, Reject, Retry
+
+if TYPE_CHECKING:
+    from openmessaging.app.application import App
+
+_NO_COROUTINE = "coroutine (object is|was|or an awaitable is) (required|expected)|be used in 'await'|can't be awaited"
+"""Python's error texts for running or awaiting a value that is not a coroutine."""
+
+
+def handler(of: Callee, app: App, overrides: Overrides, watch: Watch) -> Handler:
+    """Build the handler that decodes a message and calls the function, wrapped in middleware (the first outermost)."""
+    planner = Planner(given, overrides)
+    bodies = of.bodies
+    arguments = []
+    for parameter in of.signature.parameters:
+        if is_body(parameter):
+            at = BODY if len(bodies) == 1 else planner.add(_field(parameter.name), ("body", BODY))
+        else:
+            found = planner.slot(of.function, parameter)
+            if found is None:
+                continue
+            at = found
+        arguments.append((parameter.name, at))
+    call = planner.call(of.function, tuple(arguments), app)
+    call = watch(of, call if waits(of.function) else _without_repeated_requests(call, of))
+    decode = decoder_of(of)
+    made = _batch(call, decode, of) if of.takes_batches else _single(call, decode, of)
+    for middleware in reversed((*app.middlewares, *of.middleware)):
+        made = middleware(made)
+    return made
+
+
+def _without_repeated_requests(call: Call, of: Callee) -> Call:
+    """Refuse the message if a plain function hands a reply to asyncio in a way that `wants_coroutine` cannot follow.
+
+    The request was made by then, and every redelivery would make it again and fail again.
+    """
+
+    async def guarded(body: Any, message: Any, context: Any) -> Any:
+        try:
+            return await call(body, message, context)
+        except (TypeError, ValueError) as failure:
+            if not re.search(_NO_COROUTINE, str(failure)):
+                raise
+            raise of.refusal(f"{of.name}: {failure}. In a plain function, write app.request_sync(…)") from failure
+
+    return guarded
+
+
+def _single(call: Call, decode: Decode, of: Callee) -> Handler:
+    async def handle(message: Message, context: ListenerContext) -> Any:
+        try:
+            body = decode(message.record.data)
+        except Exception as failure:
+            raise of.refusal(_unreadable(of, failure)) from failure
+        return await call(body, message, context)
+
+    return handle
+
+
+def _batch(call: Call, decode: Decode, of: Callee) -> Handler:
+    async def handle(messages: Sequence[Any], context: ListenerContext) -> Any:
+        bodies, kept = [], []
+        for message in messages:
+            try:
+                bodies.append(decode(message.record.data))
+            except Exception as failure:
+                context.reject(message, _unreadable(of, failure))
+            else:
+                kept.append(message)
+        return await call(bodies, kept, context) if kept else None
+
+    return handle
+
+
+def _unreadable(of: Callee, failure: Exception) -> str:
+    return f"{of.name} cannot read the body: {failure}"
+
+
+def _field(name: str) -> Callable[..., Any]:
+    return lambda body: getattr(body, name)
+
+
+async def apply_rules(rules: tuple[Rules, ...], failure: Exception, message: object) -> Any:
+    """Apply the rule for the most specific class of the exception; re-raise it if there is none."""
+    for kind in type(failure).__mro__:
+        for table in rules:
+            if kind in table:
+                return await _follow(table[kind], failure, message)
+    raise failure
+
+
+async def _follow(rule: Rule, failure: Exception, message: object) -> Any:
+    reason = f"{type(failure).__name__}: {failure}"
+    if rule is None:
+        return None
+    if rule is Reject:
+        raise Reject(reason) from failure
+    if rule is Retry:
+        raise Retry(None, reason) from failure
+    if isinstance(rule, Reject):
+        raise Reject(rule.reason or reason) from failure
+    if isinstance(rule, Retry):
+        raise Retry(rule.delay, rule.reason) from failure
+    return await call(rule, failure, message)
