@@ -13,12 +13,11 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from functools import partial
 from random import Random
-from ssl import SSLContext
 
 from openmessaging.ledger.config import ClusterConfig, split_address
 from openmessaging.ledger.messages import CONTROL, ENTRIES, REPLIES
 from openmessaging.ledger.peers.frames import FrameReader, encode_frame
-from openmessaging.ledger.peers.handshake import Hello, Identity
+from openmessaging.ledger.peers.handshake import Hello, Identity, PeerTls
 from openmessaging.ledger.peers.listener import Incoming, Listener
 from openmessaging.ledger.peers.outgoing import Outgoing
 from openmessaging.ledger.peers.replies import Replies
@@ -54,7 +53,7 @@ class Node:
         directory: str,
         *,
         secret: bytes | None = None,
-        tls: tuple[SSLContext, SSLContext] | None = None,
+        tls: PeerTls | None = None,
         listen: str | None = None,
         segment_bytes: int = 64 << 20,
         disk: Disk | None = None,

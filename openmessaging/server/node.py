@@ -14,7 +14,7 @@ import msgspec
 from openmessaging.broker.maintenance.figures import StoreFigures
 from openmessaging.drivers import embedded
 from openmessaging.model.access_point import parse
-from openmessaging.model.errors import error
+from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.server import native, tracing
 from openmessaging.server.config import Config, address, join_address
 from openmessaging.server.disk_watch import DiskWatch
@@ -83,6 +83,10 @@ class Node:
         self.throttle = ReadThrottle()
         """What all listeners together may read from the store at once."""
         self.draining = False
+        self.failure: OMSRuntimeException | None = None
+        """Why the node is of no use until it is started again. Its process should then end with an error."""
+        self.failed = asyncio.Event()
+        """Set with `failure`."""
         self.disk_watch = DiskWatch(self._problems, self.notifier.alive, self.timing)
         self._watching: asyncio.Task[None] | None = None
         self._tracing: Tracing | None = None

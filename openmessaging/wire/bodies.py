@@ -100,6 +100,8 @@ class ClusterView(Body):
     leader: str | None
     nodes: dict[str, tuple[str, int]]
     """Host and port of each node: of HTTP if the connection is tunnelled, else of the native protocol."""
+    id: str = ""
+    """Tells apart clusters of one name. Empty from a node that has no log yet, or is of an earlier release."""
 
 
 class Welcome(Body):

@@ -27,7 +27,7 @@ class MemberStatus(msgspec.Struct, frozen=True, rename="camel"):
     """Whether it is receiving a snapshot."""
 
 
-class ClusterStatus(msgspec.Struct, frozen=True, rename="camel"):
+class ClusterStatus(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
     """One node's view of its cluster."""
 
     cluster: str
@@ -49,3 +49,5 @@ class ClusterStatus(msgspec.Struct, frozen=True, rename="camel"):
     problems: list[str]
     """Why this node is not ready and, on the leader, which members do not answer."""
     members: list[MemberStatus]
+    cluster_id: str = ""
+    """Drawn when the cluster is founded, restored or recovered. Empty while the node has no log."""

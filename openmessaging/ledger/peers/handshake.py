@@ -6,6 +6,7 @@ import hmac
 import secrets
 import socket
 import time
+from collections.abc import Callable
 from ssl import SSLContext
 from typing import NoReturn, TypeVar
 
@@ -13,6 +14,8 @@ import msgspec
 
 from openmessaging.ledger.peers.frames import FrameReader, PeerError, encode_frame
 
+PeerTls = tuple[SSLContext, SSLContext | Callable[[], SSLContext]]
+"""The contexts for accepting and for dialling. A function is called for each connection, so authorities can change."""
 VERSIONS = (1,)
 _MAX_FRAME_BYTES = 4096
 _OTHER_SECRET = "the secrets differ; give all nodes the same one"  # noqa: S105 - a message
@@ -25,8 +28,7 @@ class Identity(msgspec.Struct, frozen=True):
     node: str
     address: str
     secret: bytes = b""
-    tls: tuple[SSLContext, SSLContext] | None = None
-    """The contexts for accepting and for dialling."""
+    tls: PeerTls | None = None
     timeout: float = 3.0
     """Seconds for each step of a handshake."""
 

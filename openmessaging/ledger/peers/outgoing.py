@@ -120,7 +120,8 @@ class Outgoing:
         if hasattr(socket, "TCP_USER_TIMEOUT"):
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(_STALL_TIMEOUT * 1000))
         if own.tls is not None:
-            connection = self._socket = own.tls[1].wrap_socket(connection, server_hostname=host)
+            context = own.tls[1]() if callable(own.tls[1]) else own.tls[1]
+            connection = self._socket = context.wrap_socket(connection, server_hostname=host)
         handshake.introduce(connection, own, peer, channel)
         connection.setblocking(False)
         self._open = True

@@ -94,7 +94,8 @@ class Leadership:
         wanted = {node: each.http if http else each.tcp for node, each in self.members().items()}
         nodes = {node: address(where) for node, where in wanted.items() if where}
         term = self.replica.term if self.storage is None else self.storage.term
-        return ClusterView(self._file.name, term, self.serving, self.replica.leader, nodes)
+        cluster_id = self.replica.status().cluster_id
+        return ClusterView(self._file.name, term, self.serving, self.replica.leader, nodes, cluster_id)
 
     def refusal(self) -> OMSRuntimeException:
         """Build the error for a request that only the leader can serve."""

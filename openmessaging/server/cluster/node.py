@@ -112,6 +112,8 @@ class ClusterNode(Node):
         while True:
             for line in events.lines(replica.status(), time.monotonic()):
                 logger.info("%s", line)
+            if replica.failure is not None:
+                self._end_with(replica.failure)
             storage, store = replica.storage, self._store.store
             if store is not None and store.runner.storage is not storage:
                 store = None  # deposed; the thread has yet to notice
@@ -129,7 +131,13 @@ class ClusterNode(Node):
         """Stop taking part after an unexpected error, since a leader that cannot serve would block the cluster."""
         if not following.cancelled():
             logger.error("the leadership can no longer be followed", exc_info=following.exception())
-            self.leadership.replica.fail(error(1500, "the server failed", next_step="Start the node again"))
+            failure = error(1500, "the server failed", next_step="Start the node again")
+            self.leadership.replica.fail(failure)
+            self._end_with(failure)
+
+    def _end_with(self, failure: OMSRuntimeException) -> None:
+        self.failure = self.failure or failure
+        self.failed.set()
 
     def _driver_of(self, store: Store) -> Driver:
         if store.maintenance.disk_log is not None:  # a server reports disk problems itself
@@ -188,6 +196,7 @@ class ClusterNode(Node):
             users_digest=hashlib.sha256(users).hexdigest()[:8] if self.security.active else "",
             problems=problems,
             members=members,
+            cluster_id=status.cluster_id,
         )
 
     def _problems(self) -> dict[str, str]:
