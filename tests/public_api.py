@@ -65,7 +65,7 @@ def names_of(sources: Path) -> Iterator[str]:
 def members(kind: Any) -> set[str]:
     """The public attributes that the package's classes give to a class."""
     bases = [base for base in getattr(kind, "__mro__", ()) if base.__module__.startswith("openmessaging")]
-    return {name for base in bases for name in vars(base) if not name.startswith("_")}
+    return {name for base in bases for name in vars(base) if not name.startswith("_") and hasattr(kind, name)}
 
 
 def parameters(value: Any) -> list[tuple[str, str, bool]] | None:

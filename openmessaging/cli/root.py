@@ -68,6 +68,14 @@ class Root(click.Group):
         command: click.Command = module.command
         return command
 
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Find the command; the error for an unknown one names the one that was probably meant."""
+        if args[0] not in COMMANDS and not args[0].startswith("-") and not ctx.resilient_parsing:
+            ctx.fail(f"No such command {args[0]!r}. {_meant(args[0])}".strip())
+        return super().resolve_command(ctx, args)
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
         """List the commands without importing them."""
         with formatter.section("Commands"):
@@ -88,6 +96,16 @@ class Root(click.Group):
         _write_utf8()
         arguments = list(sys.argv[1:] if args is None else args)
         sys.exit(run(self, arguments))
+
+
+def _meant(word: str) -> str:
+    from difflib import get_close_matches
+
+    from openmessaging.model import other_words
+
+    if step := other_words.advice(other_words.COMMANDS, word):
+        return f"{step}."
+    return "".join(f"Did you mean {near!r}?" for near in get_close_matches(word, COMMANDS, 1))
 
 
 def _write_utf8() -> None:

@@ -36,6 +36,7 @@ from typing import (
 import msgspec
 
 from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.other_words import check_keywords
 
 T = TypeVar("T")
 
@@ -213,6 +214,7 @@ def converting(target: T) -> T:
     """Make a function, or every public method of a class, `convert` its named arguments to their declared types.
 
     None stands for a default that is empty or zero. Annotations are evaluated when their argument is first given.
+    The TypeError for an unknown keyword names the one that was probably meant.
     """
     if isinstance(target, type):
         for name, member in list(vars(target).items()):
@@ -228,6 +230,7 @@ def converting(target: T) -> T:
         if rule is None:
             parameter = inspect.signature(function).parameters.get(name)
             if parameter is None or parameter.kind in (parameter.VAR_KEYWORD, parameter.VAR_POSITIONAL):
+                check_keywords(function, [name])
                 return value
             rule = rules[name] = _parameter_rule(parameter, function.__globals__)
         return rule(value, name)

@@ -19,6 +19,7 @@ from openmessaging.model.conversion import convert
 from openmessaging.model.errors import OMSMessageFormatException, bad_format
 from openmessaging.model.headers import PROVIDER_FIELDS, ExtensionHeader, Header, check_header
 from openmessaging.model.key_value import KeyValue
+from openmessaging.model.other_words import explains_attributes
 
 VERSION = "1.0.0"
 """Version of the standard that messages follow."""
@@ -48,6 +49,7 @@ class Origin(Protocol):
 
 
 # gc=False: messages are in no reference cycles, and tracking them costs as much as creating them.
+@explains_attributes("message")
 class Message(msgspec.Struct, eq=False, gc=False):
     """One message. Create it with `producer.create_message`, or read it from a consumer.
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import secrets
 import socket
 import threading
 from collections.abc import Callable, Collection, Sequence
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 import msgspec
@@ -32,10 +34,9 @@ from openmessaging.model.destination import full_name
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, bad_format, error, unsupported
 from openmessaging.model.headers import DEFAULT_PRIORITY, FIELDS, NAMES, PROVIDER_FIELDS, check_header, plain_header
 from openmessaging.model.key_value import KeyValue, check_size
-from openmessaging.model.keywords import (
-    Properties,
-)
+from openmessaging.model.keywords import MessageFields, Properties
 from openmessaging.model.message import Message, Record, as_body, body_too_large, partition_of_key
+from openmessaging.model.other_words import keyword_advice
 from openmessaging.model.spi import (
     Capability,
     OutgoingBatch,
@@ -49,6 +50,8 @@ from openmessaging.runtime import clock
 from openmessaging.runtime.arguments import messages_of
 from openmessaging.runtime.result import SendResult, SentOrigin
 from openmessaging.runtime.timing import is_delayed, is_timed, set_times, timing_of, timing_of_delays
+
+logger = logging.getLogger("openmessaging")
 
 UNSUPPORTED_HEADERS = ("transactionId",)
 """Header fields that no driver provides; a message that sets one is refused, naming it."""
@@ -74,10 +77,12 @@ def new_message(
     message_key: str | None,
     properties: Properties | None,
     headers: dict[str, Any],
+    keywords: Collection[str] = tuple(MessageFields.__annotations__),
 ) -> Message:
     """A message with any of its fields set; `headers` by their names in Python.
 
-    Raises OMSMessageFormatException 1400 naming the field that is unknown or wrong.
+    Raises OMSMessageFormatException 1400 naming the field that is wrong. For an unknown one, it names the one among the
+    caller's `keywords` that was probably meant.
     """
     key = headers.pop("key", None)
     if key is not None:
@@ -100,8 +105,22 @@ def new_message(
         set_times(message, headers)
     for given, value in headers.items():
         name = NAMES.get(given, given)
+        if name not in FIELDS and (step := keyword_advice(given, keywords)):
+            raise bad_format(given, "there is no such option", next_step=step)
         message.set_header(name, plain_header(name, value))
+        if name == "priority" and value is not None and name not in (message.record.headers or ()):
+            _warn_of_priority(plain_header(name, value) > DEFAULT_PRIORITY)
     return message
+
+
+@lru_cache
+def _warn_of_priority(too_high: bool) -> None:
+    """The standard ignores a priority out of range, but Celery and RabbitMQ count from 0. Once for each side."""
+    logger.warning(
+        "a priority %s is ignored, and the message gets the default, %d. Give 1 (lowest) to 10 (highest)",
+        "over 10" if too_high else "under 1",
+        DEFAULT_PRIORITY,
+    )
 
 
 def checked_record(message: Message, max_body_bytes: int, once: bool = False) -> Record:

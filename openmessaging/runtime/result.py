@@ -12,6 +12,7 @@ from typing import Any, overload
 import msgspec
 
 from openmessaging.model.batch import make_id
+from openmessaging.model.other_words import explains_attributes
 from openmessaging.model.replay import Refused
 from openmessaging.model.spi import Durability, Placement
 
@@ -58,6 +59,7 @@ class SentOrigin(msgspec.Struct, gc=False, eq=False):
         return None
 
 
+@explains_attributes("result")
 class SendResult(msgspec.Struct, frozen=True, gc=False, eq=False):
     """The result of a send: the message's id and where it was stored."""
 

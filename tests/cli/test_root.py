@@ -121,3 +121,16 @@ def test_an_interrupt_ends_it_cleanly(oms_cli: Oms) -> None:
     assert process.returncode == 130
     assert err.strip() == ""
     assert oms_cli.json("group", "describe", "orders", "g")["lag"] == 0, "what was printed is acknowledged"
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [("worker", "`oms run module:app`"), ("tail", "`oms receive QUEUE --follow`"), ("queues", "Did you mean 'queue'?")],
+)
+def test_an_unknown_command_names_the_one_that_was_meant(oms_cli: Oms, typed: str, meant: str) -> None:
+    assert meant in oms_cli.error(typed, code=2)["reason"]
+
+
+def test_the_package_runs_as_a_module() -> None:
+    command = [sys.executable, "-m", "openmessaging", "--help"]
+    assert subprocess.run(command, capture_output=True, text=True, check=True, cwd=ROOT).stdout.startswith("Usage: oms")

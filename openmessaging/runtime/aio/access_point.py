@@ -23,6 +23,7 @@ from openmessaging.model.keywords import (
     SendHeaders,
 )
 from openmessaging.model.message import VERSION
+from openmessaging.model.other_words import explains_attributes, unknown_keyword
 from openmessaging.model.spi import Backoff, Capability, GroupConfig
 from openmessaging.model.timing import Seconds, seconds, wait_seconds
 from openmessaging.model.transaction import TransactionCheck
@@ -33,9 +34,9 @@ from openmessaging.runtime.aio.consuming.push import PushConsumer
 from openmessaging.runtime.aio.consuming.router import Function, Router
 from openmessaging.runtime.aio.consuming.stream import StreamingConsumer
 from openmessaging.runtime.aio.consuming.table import Table
-from openmessaging.runtime.aio.driver import open_driver
+from openmessaging.runtime.aio.driver import Openable, open_driver
 from openmessaging.runtime.aio.lifecycle import Service
-from openmessaging.runtime.aio.primitives import Driver, Entered, Lock, current_scope, finalize, with_usage_errors
+from openmessaging.runtime.aio.primitives import Driver, Lock, current_scope, finalize, with_usage_errors
 from openmessaging.runtime.aio.producing.producer import Producer
 from openmessaging.runtime.aio.requesting.service import ServiceEndpoint
 from openmessaging.runtime.arguments import count_of, queue_of
@@ -62,7 +63,7 @@ def connect(
     requires: Iterable[str] = (),
     emulate: Iterable[str] = (),
 ) -> AccessPoint:
-    """Connect to a directory or a broker. The connection opens on `async with` or on first use.
+    """Connect to a directory or a broker. The connection opens on entering or on first use.
 
     Args:
         url: a directory (`./orders`); `memory://`; a server (`oms://host`, `http://host`, `kafka://a,b`,
@@ -90,7 +91,8 @@ class _Scope:
         """The consumers of `AccessPoint.receive`, keyed by its arguments."""
 
 
-class AccessPoint(Entered):
+@explains_attributes("connection")
+class AccessPoint(Openable):
     """A connection to a messaging system, made by `connect`. Tasks and threads may share it.
 
     `send` and `receive` are enough for most programs; producers and consumers offer more.
@@ -219,7 +221,7 @@ class AccessPoint(Entered):
         """
         known = ReceiveOptions.__annotations__
         for name in options.keys() - known:
-            raise TypeError(f"receive() has no option {name!r}; it takes group, timeout, prefetch, {', '.join(known)}")
+            raise unknown_keyword("AccessPoint.receive", name, ["queue", "group", "timeout", "prefetch", *known])
         queues = tuple(map(self.full, [queue] if isinstance(queue, str) else queue))
         consumer = self.create_pull_consumer(queues, group, prefetch=prefetch, **options)
         key = None if options.get("broadcast") else (queues, consumer.group, prefetch, repr(sorted(options.items())))

@@ -2,14 +2,26 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Generator
+from typing import Any, Self
 
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Driver
+from openmessaging.runtime.aio.primitives import Entered
 from openmessaging.runtime.drivers import find_factory, not_opened
 from openmessaging.runtime.requirements import NOTHING, CheckedFactory, Requirements
 from openmessaging.runtime.timeouts import open_bounded
+
+
+class Openable(Entered):
+    """Base class of the access point, so that `await oms.connect(…)` opens it, as with other asyncio clients."""
+
+    async def __aenter__(self) -> Self:
+        raise NotImplementedError
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self.__aenter__().__await__()
 
 
 async def open_driver(

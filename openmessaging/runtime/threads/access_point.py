@@ -24,6 +24,7 @@ from openmessaging.model.keywords import (
     SendHeaders,
 )
 from openmessaging.model.message import VERSION
+from openmessaging.model.other_words import explains_attributes, unknown_keyword
 from openmessaging.model.spi import Backoff, Capability, GroupConfig
 from openmessaging.model.timing import Seconds, seconds, wait_seconds
 from openmessaging.model.transaction import TransactionCheck
@@ -42,9 +43,9 @@ from openmessaging.runtime.threads.consuming.push import PushConsumer
 from openmessaging.runtime.threads.consuming.router import Function, Router
 from openmessaging.runtime.threads.consuming.stream import StreamingConsumer
 from openmessaging.runtime.threads.consuming.table import Table
-from openmessaging.runtime.threads.driver import open_driver
+from openmessaging.runtime.threads.driver import Openable, open_driver
 from openmessaging.runtime.threads.lifecycle import Service
-from openmessaging.runtime.threads.primitives import Driver, Entered, Lock, current_scope, finalize, with_usage_errors
+from openmessaging.runtime.threads.primitives import Driver, Lock, current_scope, finalize, with_usage_errors
 from openmessaging.runtime.threads.producing.producer import Producer
 from openmessaging.runtime.threads.requesting.service import ServiceEndpoint
 from openmessaging.runtime.transaction_check import CheckFunction, TransactionStateCheckListener
@@ -63,7 +64,7 @@ def connect(
     requires: Iterable[str] = (),
     emulate: Iterable[str] = (),
 ) -> AccessPoint:
-    """Connect to a directory or a broker. The connection opens on `with` or on first use.
+    """Connect to a directory or a broker. The connection opens on entering or on first use.
 
     Args:
         url: a directory (`./orders`); `memory://`; a server (`oms://host`, `http://host`, `kafka://a,b`,
@@ -91,7 +92,8 @@ class _Scope:
         """The consumers of `AccessPoint.receive`, keyed by its arguments."""
 
 
-class AccessPoint(Entered):
+@explains_attributes("connection")
+class AccessPoint(Openable):
     """A connection to a messaging system, made by `connect`. Tasks and threads may share it.
 
     `send` and `receive` are enough for most programs; producers and consumers offer more.
@@ -218,7 +220,7 @@ class AccessPoint(Entered):
         """
         known = ReceiveOptions.__annotations__
         for name in options.keys() - known:
-            raise TypeError(f"receive() has no option {name!r}; it takes group, timeout, prefetch, {', '.join(known)}")
+            raise unknown_keyword("AccessPoint.receive", name, ["queue", "group", "timeout", "prefetch", *known])
         queues = tuple(map(self.full, [queue] if isinstance(queue, str) else queue))
         consumer = self.create_pull_consumer(queues, group, prefetch=prefetch, **options)
         key = None if options.get("broadcast") else (queues, consumer.group, prefetch, repr(sorted(options.items())))

@@ -10,6 +10,11 @@ from openmessaging.model.blocking_spi import BlockingDriver
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.runtime.drivers import find_factory, not_opened
 from openmessaging.runtime.requirements import NOTHING, CheckedFactory, Requirements
+from openmessaging.runtime.threads.primitives import Entered
+
+
+class Openable(Entered):
+    """Base class of the access point. Only the asyncio one can be awaited."""
 
 
 def open_driver(

@@ -24,6 +24,7 @@ from openmessaging.model.keywords import (
     Properties,
 )
 from openmessaging.model.message import Message, Record, body_too_large
+from openmessaging.model.other_words import explains_attributes
 from openmessaging.model.rpc import ServiceInfo
 from openmessaging.model.spi import Capability
 from openmessaging.model.timing import Seconds
@@ -57,6 +58,7 @@ _TRANSIENT = {1410, 1501, 1502}
 """Error codes of a system that is slow, unavailable or full."""
 
 
+@explains_attributes("producer")
 class Producer(Service):
     """Sends messages. Create it with `access_point.create_producer`, then call `start` or use `async with`."""
 

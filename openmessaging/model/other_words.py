@@ -1,0 +1,252 @@
+"""The words of Celery, Dramatiq, FastStream, RQ and arq, and the errors that answer them with ours.
+
+None of them is accepted: each has a meaning or a unit of its own there. Type checkers see nothing of this module's
+decorators, and correct calls of a hot path never reach it.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Collection, Mapping
+from functools import wraps
+from typing import Any, Literal, NoReturn, TypeAlias, TypeVar
+
+T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
+Owner: TypeAlias = Literal["package", "app", "connection", "producer", "message", "result"]
+
+_ATTEMPTS = "max_retries retries max_tries max_attempts max_deliver max_delivery"
+_PAUSES = "default_retry_delay retry_delay retry_backoff retry_backoff_max retry_jitter min_backoff max_backoff"
+_BACKOFF = "oms.Backoff(initial=1, factor=2, maximum=300, jitter=0.1), in seconds"
+_SEND = 'app.send_sync("queue", value), or await app.send("queue", value)'
+_LISTEN = f'Write @app.listener("queue"), and start a job with {_SEND}'
+_CRON = 'Write @app.cron("0 3 * * *"), or app.schedule(name, queue, value, every=seconds)'
+_CHAIN = 'A listener with sends_to="queue" passes its result on; one that returns a list of messages fans out'
+
+KEYWORDS: tuple[tuple[str, str, str], ...] = (
+    # Sending
+    ("countdown defer defer_by _defer_by defer_s", "delay", "Write delay=, in seconds"),
+    ("eta defer_until _defer_until run_at", "deliver_at", "Write deliver_at=, a datetime"),
+    ("expires _expires expiration expire max_age", "ttl", "Write ttl=, in seconds"),
+    ("at_front", "priority", "Write priority=10; the default is 5"),
+    ("headers meta", "properties", "Write properties="),
+    ("args kwargs", "properties", "The body holds the arguments: a dict fills a listener's parameters by name"),
+    (
+        "id task_id job_id _job_id unique",
+        "ttl",
+        "The id is assigned: read message_id of the result. To store a message only once, use send_once with a key",
+    ),
+    (
+        "cron every repeat schedule",
+        "ttl",
+        "A message is sent once. To repeat it, use app.schedule, or create_schedule of mq.resource_manager()",
+    ),
+    ("queue_name _queue_name routing_key topic subject channel exchange", "ttl", "The queue is the first argument"),
+    ("link on_success depends_on", "ttl", _CHAIN),
+    ("reply_to rpc", "ttl", "Use request in place of send, and answer with @app.service"),
+    (f"retry retry_policy {_ATTEMPTS}", "ttl", "Retries are the listener's: retry=oms.Backoff(max_delivery=3)"),
+    ("time_limit soft_time_limit job_timeout", "ttl", "The time limit is the listener's: max_processing=, in seconds"),
+    ("result_ttl ignore_result", "ttl", "The listener keeps results: keep_results=, in seconds"),
+    # Listeners and consumers
+    (_ATTEMPTS, "retry", "Write retry=oms.Backoff(max_delivery=4), which is the first attempt and 3 retries"),
+    (_ATTEMPTS, "backoff", "Write backoff=oms.Backoff(max_delivery=4), which is the first attempt and 3 retries"),
+    (f"{_PAUSES} retry_kwargs backoff", "retry", f"Write retry={_BACKOFF}"),
+    (f"{_PAUSES} retry", "backoff", f"Write backoff={_BACKOFF}"),
+    (
+        "autoretry_for dont_autoretry_for retry_when throws on_failure",
+        "on_error",
+        "Every exception is retried. To give up at once, raise oms.Reject, or write on_error={ValueError: oms.Reject}",
+    ),
+    ("time_limit soft_time_limit timeout job_timeout", "max_processing", "Write max_processing=, in seconds"),
+    ("visibility_timeout ack_wait", "invisible_time", "Write invisible_time=, in seconds"),
+    (
+        "ignore_result store_results result_ttl keep_result track_started",
+        "keep_results",
+        "Write keep_results=, in seconds. Without it, neither state nor result is kept",
+    ),
+    ("max_workers max_jobs workers threads", "concurrency", "Write concurrency="),
+    ("prefetch_count prefetch_multiplier", "prefetch", "Write prefetch=, in messages"),
+    ("group_id consumer_group durable", "group", "Write group="),
+    ("auto_offset_reset", "start", 'Write start="earliest" or start="latest"'),
+    ("queue_name name actor_name topic subject channel", "queue", "Jobs go by their queue, the first argument"),
+    ("serializer decoder parser", "codec", "Write codec="),
+    ("middlewares", "middleware", "Write middleware="),
+    ("link on_success", "sends_to", _CHAIN),
+    ("priority", "sends_to", "The sender sets it: priority=, from 1 (lowest) to 10"),
+    ("bind pass_context", "on_error", "Leave it out: a parameter of type oms.Message or oms.ListenerContext is filled"),
+    ("dependencies", "on_error", "Give the function a parameter with the default oms.Depends(function)"),
+    (
+        "acks_late reject_on_worker_lost ack_policy auto_ack no_ack auto_commit",
+        "invisible_time",
+        "Leave it out: a message is delivered again until it has been handled and acknowledged",
+    ),
+    # Schedules
+    ("schedule crontab minute hour day month weekday day_of_week", "cron", 'Write cron="0 3 * * *"'),
+    ("interval run_every seconds minutes hours days", "every", "Write every=, in seconds"),
+    ("timezone tz", "zone", 'Write zone="Europe/Berlin"'),
+    # Apps and connections
+    ("broker broker_url redis_settings connection bootstrap_servers host", "url", "The URL is the first argument"),
+    ("username user password", "attributes", 'Write the user into the URL, and attributes={"ACCOUNT_KEY": password}'),
+    ("backend result_backend", "lifespan", "Results are kept with the queues: give the listener keep_results="),
+    ("on_startup after_startup on_shutdown after_shutdown", "lifespan", "Write lifespan=, an async context manager"),
+    ("include imports", "lifespan", "Call app.include"),
+    ("main name", "title", "Write title="),
+)
+"""Their keywords, a keyword of ours, and the advice for a call that takes ours. The first row that fits counts."""
+
+ATTRIBUTES: dict[Owner, dict[str, str]] = {
+    "package": {
+        "Celery FastStream Broker Worker": 'Write app = oms.App("./jobs"), and run it with `oms run module:app`',
+        "task shared_task actor subscriber": _LISTEN,
+        "crontab": _CRON,
+        "chain chord group pipeline": _CHAIN,
+        "Queue Client Connection": 'Write oms.connect("./jobs"); a queue is created on first use',
+    },
+    "app": {
+        "task actor subscriber subscribe consumer": _LISTEN,
+        "publish send_task enqueue enqueue_job delay apply_async": f"Write {_SEND}",
+        "periodic_task add_periodic_task": _CRON,
+        "include_router autodiscover_tasks": "Call app.include",
+        "on_startup after_startup on_shutdown after_shutdown": "Write oms.App(url, lifespan=…)",
+        "conf config_from_object": "Settings are arguments of oms.App and of @app.listener",
+        "add_middleware": "Write @app.middleware",
+        "worker_main": "Write `oms run module:app`, or await app.run()",
+        "broker": "The app sends by itself, and its connection is app.access_point",
+    },
+    "connection": {
+        "publish produce put enqueue enqueue_job send_task": 'Write mq.send("queue", body)',
+        "subscribe consume get poll listen": 'Loop over mq.receive("queue")',
+        "task actor subscriber listener": f"That needs an app, oms.App(url). {_LISTEN}",
+        "request transaction send_once create_message": "A producer has it: enter mq.create_producer()",
+        "create_queue delete_queue purge_queue list_queues create_schedule": "mq.resource_manager() has it",
+        "declare_queue queue_declare": "A queue is created on first use, or by mq.resource_manager().create_queue",
+        "connect start": "It opens on first use, or with mq.startup()",
+        "disconnect stop": "Write mq.close()",
+    },
+    "producer": {"publish produce send_and_wait": 'Write producer.send("queue", body)'},
+    "message": {
+        "id task_id job_id": "Write message.message_id",
+        "payload value content": "Write message.body for bytes, message.text, or message.json()",
+        "decode": "Write message.text, or message.json()",
+        "headers": "Your own fields are in message.properties",
+        "topic subject channel routing_key queue_name": "Write message.queue",
+        "retries attempts job_try redelivered": "Write message.delivery_count, which is 1 the first time",
+        "timestamp": "Write message.header.born_timestamp, in ms",
+        "correlation_id": "Write message.extension_header.correlation_id",
+        "priority": "Write message.extension_header.priority",
+        "retry requeue nak": "Write message.nack(delay=seconds); in a listener, raise oms.Retry",
+    },
+    "result": {
+        "id task_id job_id": "Write result.message_id",
+        "get get_result result ready state status revoke abort": (
+            "Give the listener keep_results=, and ask app.job for the job of result.message_id"
+        ),
+    },
+}
+"""Their attributes, by the object of ours that they are tried on, with the advice."""
+
+COMMANDS = {
+    "worker": "Write `oms run module:app`",
+    "beat scheduler cron": "No process is needed: the store sends what `oms schedule` lists",
+    "publish produce enqueue call pub": "Write `oms send QUEUE BODY`",
+    "tail consume subscribe sub": "Write `oms receive QUEUE --follow` with --peek, or with --group to consume",
+    "inspect info stats": "Write `oms group list` for backlogs and consumers, or `oms status` for a server",
+    "flower dashboard ui events monitor": "`oms serve` has a dashboard at /ui/ of its HTTP port",
+    "server broker start": "Write `oms serve` for a broker, or `oms run module:app` for a worker",
+    "purge empty": "Write `oms queue purge QUEUE`",
+    "list ls topic topics": "Write `oms queue list`",
+    "dlq requeue retry": "Write `oms dead-letter list`, then `oms dead-letter redrive`",
+    "suspend pause resume control": "Write `oms group pause`, `oms group resume` or `oms group limit`",
+    "result revoke": "Write `oms job --help`",
+    "help": "Write `oms --help`",
+    "version": "Write `oms --version`",
+}
+"""Their commands, with the advice."""
+
+
+def advice(table: Mapping[str, str], word: str) -> str:
+    """The advice for a word in `COMMANDS` or a part of `ATTRIBUTES`; empty if there is none."""
+    return next((text for words, text in table.items() if word in words.split()), "")
+
+
+def keyword_advice(word: str, known: Collection[str]) -> str:
+    """What to write for an unknown keyword in a call that takes the `known` ones; empty if nothing is close."""
+    for theirs, ours, text in KEYWORDS:
+        if ours in known and word in theirs.split():
+            return text
+    from difflib import get_close_matches
+
+    return "".join(f"Did you mean {near}=?" for near in get_close_matches(word, known, 1, 0.75))
+
+
+def unknown_keyword(call: str, word: str, known: Collection[str]) -> TypeError:
+    """Python's error for an unknown keyword, with the advice or else the known keywords."""
+    step = keyword_advice(word, known) or f"It takes {', '.join(known) or 'none'}"
+    return TypeError(f"{call}() got an unexpected keyword argument {word!r}. {step}")
+
+
+def check_keywords(function: Callable[..., Any], given: Collection[str]) -> None:
+    """Raise `unknown_keyword` for a name that a function has no parameter for."""
+    parameters = inspect.signature(function).parameters
+    if all(each.kind is not each.VAR_KEYWORD for each in parameters.values()):
+        for word in given:
+            if word not in parameters:
+                known = [name for name in parameters if name != "self"]
+                raise unknown_keyword(function.__qualname__.removesuffix(".__init__"), word, known)
+
+
+def explains_keywords(function: F) -> F:
+    """Decorate a plain function so that its error for an unknown keyword names ours. It adds a frame to the stack."""
+
+    @wraps(function)
+    def call(*arguments: Any, **named: Any) -> Any:
+        try:
+            return function(*arguments, **named)
+        except TypeError as failure:
+            unexplained = failure
+        check_keywords(function, named)
+        raise unexplained
+
+    return call  # type: ignore[return-value]
+
+
+def explains_attributes(owner: Owner) -> Callable[[type[T]], type[T]]:
+    """Decorate a class so that its AttributeError for one of their words names ours.
+
+    Each word becomes a descriptor, because a `__getattr__` would slow down every lookup on the class. The price is
+    that `dir` of the class, though not of an instance, lists the words.
+    """
+
+    def decorate(kind: type[T]) -> type[T]:
+        for words, text in ATTRIBUTES[owner].items():
+            for word in words.split():
+                if not hasattr(kind, word):
+                    setattr(kind, word, _Missing(word, text))
+        kind.__dir__ = _dir  # type: ignore[assignment,method-assign]
+        return kind
+
+    return decorate
+
+
+def missing_from_package(module: str, word: str) -> AttributeError:
+    """The error for a module's `__getattr__` to raise."""
+    step = advice(ATTRIBUTES["package"], word)
+    return AttributeError(f"module {module!r} has no attribute {word!r}{step and f'. {step}'}")
+
+
+class _Missing:
+    """An attribute that is not there. An instance or a subclass may still set it."""
+
+    def __init__(self, word: str, step: str) -> None:
+        self._word = word
+        self._step = step
+        self.__doc__ = f"Not an attribute. {step}."  # for `help`
+
+    def __get__(self, instance: object, kind: type) -> NoReturn:
+        text = f"{kind.__name__!r} object has no attribute {self._word!r}. {self._step}"
+        raise AttributeError(text, name=self._word)  # without `obj`, Python adds no guess of its own
+
+
+def _dir(instance: object) -> list[str]:
+    names = object.__dir__(instance)
+    return [name for name in names if not isinstance(inspect.getattr_static(instance, name, None), _Missing)]
