@@ -93,6 +93,8 @@ CALLS: list[tuple[str, list[Any], Any]] = [
     ("peek", [ORDERS, "kitchen", 100, 1 << 20], [DELIVERY]),
     ("seek_group", [ORDERS, "kitchen", [1, None]], None),
     ("seek_group", [ORDERS, "kitchen", "earliest"], None),
+    ("pause_group", [ORDERS, "kitchen", False], GROUP | {"paused": False, "rate_limit": None}),
+    ("limit_group", [ORDERS, "kitchen", 50.0], GROUP | {"paused": False, "rate_limit": 50.0}),
     ("move", [1, 1, None, None, 3], [{"offset": 0, "reason": "it is no dead letter"}]),
     ("move", [1, 99, [0], COPIES, 3], Error(NO_LEASE)),
     ("flush", [1], None),

@@ -8,13 +8,18 @@ from msgspec import inspect
 from openmessaging.broker import entry, snapshot
 from openmessaging.model.settings import GroupConfig, QueueConfig
 
+ADDED = {"Throttle", "_State.throttles", "Skip.reserved", "_State.reserved"}
+"""Added since the last release. The first two raise the format; the others a release may pass over."""
+
 
 def shape(kind: Any) -> Any:
     """What decides how a type is stored: tags and the types of fields, and their names only where those are stored."""
     if isinstance(kind, inspect.StructType):
-        return [kind.tag, [[None if kind.array_like else each.encode_name, shape(each.type)] for each in kind.fields]]
+        fields = [each for each in kind.fields if f"{kind.cls.__name__}.{each.name}" not in ADDED]
+        return [kind.tag, [[None if kind.array_like else each.encode_name, shape(each.type)] for each in fields]]
     if isinstance(kind, inspect.UnionType):
-        return sorted(map(shape, kind.types), key=str)
+        members = [each for each in kind.types if getattr(each, "cls", object).__name__ not in ADDED]
+        return sorted(map(shape, members), key=str)
     if isinstance(kind, inspect.Type):
         return [type(kind).__name__, *(shape(getattr(kind, name)) for name in kind.__struct_fields__ if name != "cls")]
     if isinstance(kind, inspect.Field):

@@ -94,7 +94,8 @@ def test_released_examples_print_what_they_printed(then: Path, tmp_path: Path) -
 
 def test_a_store_keeps_the_shapes_of_the_last_release() -> None:
     """A release passes over fields that it does not know. So whoever stores more raises the format, which it does
-    refuse: entries and snapshots that hold something new say a format above the released one."""
+    refuse: entries and snapshots that hold something new say a format above the released one. `stored_shapes.py` names
+    what was added since, and `tests/broker/receiving/test_released_readers.py` shows what a release makes of it."""
     script = str(Path(__file__).parent / "stored_shapes.py")
     first, second, now = (json.loads(run(each, script)) for each in (released(FIRST), released(SECOND), ROOT))
     assert now == second

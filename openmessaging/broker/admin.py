@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from openmessaging.broker.engine import Engine
-from openmessaging.broker.entry import Entry, Trim
+from openmessaging.broker.entry import Entry, Throttle, Trim
 from openmessaging.broker.group import Cursor, Group
 from openmessaging.broker.maintenance.statistics import QueueTotals, totals
 from openmessaging.broker.queue import Queue
@@ -242,6 +242,21 @@ class Admin(RouteAdmin):
         offsets = self._offsets(queue, to) if isinstance(to, str) else to
         self.runner.change(lambda engine, now_ms: engine.decide_seek(now_ms, engine.group(queue, group), offsets))
 
+    def pause_group(self, queue: str, group: str, paused: bool) -> GroupInfo:
+        """Pause or resume a group. Raises 1404 if it is missing, 1418 for a route's group."""
+        return self._throttle(queue, group, lambda engine, now: engine.decide_pause_group(now, queue, group, paused))
+
+    def limit_group(self, queue: str, group: str, rate_limit: float | None) -> GroupInfo:
+        """Set or remove a group's rate limit. Raises 1404 if it is missing, 1418."""
+        return self._throttle(
+            queue, group, lambda engine, now_ms: engine.decide_limit_group(now_ms, queue, group, rate_limit)
+        )
+
+    def _throttle(self, queue: str, group: str, decide: Callable[[Engine, int], Entry | None]) -> GroupInfo:
+        self.runner.flush()  # raises if the log has failed, where a `Throttle` would only be held in memory
+        self.runner.change(decide)
+        return self.describe_group(queue, group)
+
     def delete_group(self, queue: str, group: str) -> None:
         """Delete a group. Raises 1404 if it is missing."""
         self.runner.change(lambda engine, now_ms: engine.decide_delete_group(now_ms, queue, group))
@@ -295,15 +310,19 @@ def describe_group(group: Group, contents: Contents) -> GroupInfo:
         if floor < cursor.partition.visible
     ]
     oldest = min((contents.store_ms(partition_id, floor) for partition_id, floor in behind), default=None)
+    lag = group.lag() - sum(_gone(cursor, contents) for cursor in group.cursors)
+    throttle = group.throttle or Throttle(group.id)
     return GroupInfo(
         group.name,
         group.queue.name,
-        group.lag() - sum(_gone(cursor, contents) for cursor in group.cursors),
+        lag,
         group.in_flight(),
         group.retrying(),
         floors,
         group.dead_letter_queue,
-        oldest,
+        oldest if lag else None,
         group.config,
         group.expired,
+        throttle.paused,
+        throttle.rate_limit,
     )

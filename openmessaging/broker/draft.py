@@ -23,7 +23,9 @@ from openmessaging.broker.entry import (
     Placed,
     RecordDeduplication,
     Routed,
+    Skip,
 )
+from openmessaging.broker.group import Group
 from openmessaging.broker.queue import Partition, Queue, check_config
 from openmessaging.broker.state import Contents, State
 from openmessaging.model.batch import (
@@ -92,6 +94,11 @@ class Draft:
     def has_queue(self, name: str) -> bool:
         """Whether a queue exists in the state or in this draft."""
         return name in self._state.queues or name in self._created
+
+    def groups(self, name: str) -> dict[str, Group]:
+        """The groups of a queue by name; none if the queue is missing or new."""
+        queue = self._state.queues.get(name)
+        return {} if queue is None else queue.groups
 
     def count_dead(self, group_id: int, count: int) -> None:
         """Count dead letters for the group's route, if it has one."""
@@ -164,9 +171,12 @@ class Draft:
             return number
         return queue.partitions[number].base
 
-    def place(self, name: str, number: int | None, batch: Batch, priority: int | None = None) -> None:
+    def place(
+        self, name: str, number: int | None, batch: Batch, priority: int | None = None, only_for: int | None = None
+    ) -> None:
         """Add a batch to a partition (None: round robin), or to its priority partition for a `priority` from 1 to 10.
-        Other priorities are ignored, also those of a wrong type that an earlier release let into a header.
+        Other priorities are ignored, also those of a wrong type that an earlier release let into a header. `only_for`
+        is the id of the one group that is to get the messages.
 
         Raises 1418 for a number that the queue does not have.
         """
@@ -181,6 +191,9 @@ class Draft:
             partition_id = queue.partitions[number].id
         for piece in divided(batch):
             self.put(partition_id, piece)
+        if only_for is not None and not compact:  # it replaces an older message there, so no group may skip it
+            end = self._ends[partition_id]
+            self.operations.append(Skip(only_for, partition_id, [], (end - batch.count, end)))
 
     def place_delayed(self, name: str, number: int | None, batch: Batch, dues: Sequence[int]) -> None:
         """As `place`, for delayed messages: they go to the delayed partition, which is created if missing."""

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from heapq import heappop, heappush
+from math import inf
 from typing import Any, Protocol
 
 import msgspec
@@ -27,7 +28,7 @@ from openmessaging.broker.entry import AnyOperation, Entry, Expire, Extend, Leas
 from openmessaging.broker.group import Cursor, Group, HeldLease, held_ranges
 from openmessaging.broker.queue import Queue
 from openmessaging.broker.queue import check_config as check_queue_config
-from openmessaging.broker.receiving import dead_letter, filter_scan
+from openmessaging.broker.receiving import dead_letter, filter_scan, reserved, throttle
 from openmessaging.broker.receiving.filter_scan import FilterScan
 from openmessaging.broker.receiving.key_order import InFlight, KeyOrder
 from openmessaging.broker.state import Contents, State, merged
@@ -160,16 +161,43 @@ class Engine(State):
 
     def decide_receive(self, now_ms: int, group: Group, max_messages: int, bound: Bound, remote: bool = False) -> Entry:
         """Lease up to `max_messages`: due retries first, then new messages. Partitions are served round robin,
-        priorities as in `openmessaging.broker.receiving.priority`.
+        priorities as in `openmessaging.broker.receiving.priority`. A pause allows none, a rate limit perhaps fewer.
 
         The entry has no operations if nothing is available. Raises 1404 if the group was deleted.
         """
-        plan = self.receive(now_ms, group, max_messages, bound, remote)
-        if not plan.expired_runs:
-            return Entry(now_ms, plan.operations)
-        draft = Draft(self, self.limits, now_ms)
+        group = self.groups.get(group.id) or self._current(group)
+        if group.throttle is None:
+            plan = self.receive(now_ms, group, max_messages, bound, remote)
+            return self._with_expired(plan) if plan.expired_runs else Entry(now_ms, plan.operations)
+        entry, delivered = Entry(now_ms), 0
+        if allowed := throttle.allowance(group.throttle, now_ms, max_messages):
+            plan = self.receive(now_ms, group, allowed, bound, remote)
+            entry, delivered = self._with_expired(plan), allowed - plan.messages
+        entry.operations = [*entry.operations, *throttle.after(group.throttle, now_ms, delivered)]
+        return entry
+
+    def decide_peek(self, now_ms: int, group: Group, max_messages: int, bound: Bound) -> Entry:
+        """As `decide_receive`, regardless of a pause or a rate limit. Apply the entry only if it has no leases."""
+        turn = group.turn
+        entry = self._with_expired(self.receive(now_ms, group, max_messages, bound))
+        group.turn = turn  # a peek does not advance the round robin
+        return entry
+
+    def _with_expired(self, plan: FetchPlan) -> Entry:
+        """The entry of a plan, with the copies of its expired messages."""
+        draft = Draft(self, self.limits, plan.now_ms)
         draft.operations += expiry.add_copies(self, draft, plan.operations, plan.group)
         return draft.entry()
+
+    def hold_back(self, now_ms: int, group: Group) -> bool:
+        """Whether a pause or a rate limit forbids a delivery now. If so, the group is woken when that ends."""
+        until_ms = None if group.throttle is None else throttle.closed_until(group.throttle, now_ms)
+        if until_ms is None:
+            return False
+        if until_ms != inf and self._turns.get(group.id) != until_ms and group.may_have_more():
+            self._turns[group.id] = int(until_ms)
+            self.wake_at(int(until_ms), group.id, now_ms)
+        return True
 
     def receive(self, now_ms: int, group: Group, max_messages: int, bound: Bound, remote: bool = False) -> FetchPlan:
         """Plan a receive, without copying expired messages. Raises 1404 if the group was deleted."""
@@ -342,7 +370,9 @@ class Engine(State):
         """End expired leases, roll back overdue transactions, and wake groups with due retries. None if there is
         nothing to log."""
         while self._wakes and self._wakes[0][0] <= now_ms:
-            self.woken.add(heappop(self._wakes)[1])
+            group_id = heappop(self._wakes)[1]
+            self._turns.pop(group_id, None)
+            self.woken.add(group_id)
         expired: dict[int, HeldLease] = {}
         draft = Draft(self, self.limits, now_ms)
         dead_letters = 0
@@ -558,6 +588,19 @@ class Engine(State):
             raise error(1418, text, next_step="Delete the group and create it again", field="order")
         return Entry(now_ms, (ops.UpdateGroup(group.id, config),))
 
+    def decide_pause_group(self, now_ms: int, queue: str, name: str, paused: bool) -> Entry | None:
+        """Pause or resume a group; None if nothing changes. Raises 1404 if missing, 1418 for a route's group."""
+        group = self.group(queue, name)
+        self.routes.check_free(group.id, next_step="Pause the route: oms route pause")
+        return throttle.decide_pause(now_ms, group, paused)
+
+    def decide_limit_group(self, now_ms: int, queue: str, name: str, rate_limit: float | None) -> Entry | None:
+        """Set or remove a group's rate limit; None if nothing changes. Raises 1404 if missing, 1418 for a rate out of
+        range and for a route's group."""
+        group = self.group(queue, name)
+        self.routes.check_free(group.id, next_step="Limit the groups of its targets")
+        return throttle.decide_limit(now_ms, group, rate_limit)
+
     def decide_delete_group(self, now_ms: int, queue: str, name: str) -> Entry:
         """Delete a group but not its dead-letter queue. Raises 1404 if missing, 1418 for a route's group."""
         group = self.group(queue, name)
@@ -620,7 +663,7 @@ class Engine(State):
 
 
 class FetchPlan:
-    """Collects the `operations` of one receive: leases, and settlements of filtered, expired or compacted messages."""
+    """Collects the `operations` of one receive: leases, and settlements of the messages that it passes over."""
 
     __slots__ = (
         "_bound",
@@ -672,6 +715,13 @@ class FetchPlan:
                 stop, holes = self._contents.live(partition_id, start, end, self.messages)
             else:
                 stop = min(end, start + self.messages)
+            if cursor.partition.reserved:
+                others = next(reserved.for_others(cursor.partition.reserved, self.group.name, start, end), None)
+                if others is not None and others[0] == start:
+                    self.skip(cursor, [others])
+                    start = others[1]
+                    continue
+                stop = stop if others is None else min(stop, others[0])
             stop = self._bound(partition_id, start, stop)
             if stop <= start:
                 self.open = False

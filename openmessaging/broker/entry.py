@@ -7,7 +7,8 @@ Integers are big-endian. A plain send has no operations: one fixed header, one p
 came. A batch whose base offset is below the partition's end is a copy made when a segment was reclaimed: it moves the
 stored bytes and changes nothing else. Times and ids that matter are in the entry, so a replay needs no clock.
 
-Operations are read back before they are logged, see `openmessaging.storage.readable`.
+An entry has the lowest version that can express it, so that a store or a cluster which uses nothing new stays readable
+for the release before. Operations are read back before they are logged, see `openmessaging.storage.readable`.
 """
 
 from __future__ import annotations
@@ -31,6 +32,9 @@ PLACE = struct.Struct(">IQqI")
 PLAIN = struct.Struct(">BHIqIQqI")
 """HEAD and PLACE of an entry with one batch and no operations."""
 FORMAT = 1
+"""The version of an entry that every release reads."""
+NEWEST_FORMAT = 2
+"""The version of an entry with a `Throttle`."""
 
 
 class Placed(msgspec.Struct, gc=False):
@@ -300,12 +304,26 @@ class Select(Operation, tag=40, frozen=True):
     """As in `Lease`."""
 
 
-class Skip(Operation, tag=41, frozen=True):
-    """Settle unleased messages that do not match a group's filter; `ranges` are [start, end)."""
+class Skip(Operation, tag=41, frozen=True, omit_defaults=True):
+    """Settle unleased messages that miss a group's filter or are another group's; `ranges` are [start, end)."""
 
     group_id: int
     partition_id: int
     ranges: list[tuple[int, int]]
+    reserved: tuple[int, int] | None = None
+    """Messages of this entry that all other groups are to skip. It is a field, not an operation, because a redrive must
+    work during a rolling upgrade: releases up to 0.2 pass over it, and deliver to every group as they always did."""
+
+
+class Throttle(Operation, tag=42, frozen=True):
+    """Replace a group's pause and rate limit. Needs `NEWEST_FORMAT`."""
+
+    group_id: int
+    paused: bool = False
+    rate_limit: float | None = None
+    """Messages per second."""
+    next_ms: float = 0.0
+    """When the limit allows the next delivery."""
 
 
 class CreateLane(Operation, tag=45, frozen=True):
@@ -459,13 +477,14 @@ AnyOperation = (
     | EndCopy
     | Select
     | Skip
+    | Throttle
     | DeliverDirect
     | CreateRoute
     | DeleteRoute
     | PauseRoute
     | Routed
 )
-HELD_IN_MEMORY = (Lease, Settle, Retry, Extend, Select, Skip)
+HELD_IN_MEMORY = (Lease, Settle, Retry, Extend, Select, Skip, Throttle)
 """Operations that are still applied, in memory only, after the log has failed."""
 
 
@@ -521,10 +540,12 @@ def encode(entry: Entry) -> tuple[list[bytes], list[tuple[int, int]]]:
     The entry's operations are replaced by those read back from the body, so that the writer applies what a replay will.
     Raises OMSRuntimeException 1418 for a value that would not be read back as it is.
     """
-    operations = b""
+    operations, version = b"", FORMAT
     if entry.operations:
         operations, entry.operations = _OPERATIONS.encode([*entry.operations])
-    parts = [HEAD.pack(FORMAT, len(entry.placed), len(operations), entry.now_ms)]
+        if entry.operations[-1].__class__ is Throttle:  # it is always the last
+            version = NEWEST_FORMAT
+    parts = [HEAD.pack(version, len(entry.placed), len(operations), entry.now_ms)]
     if operations:
         parts.append(operations)
     if not entry.placed:
@@ -560,7 +581,7 @@ def decode(body: bytes, note: Note = log_once) -> tuple[Entry, list[tuple[int, i
     if len(body) < HEAD.size:
         raise damaged("the entry ends inside its header")
     version, count, operations_bytes, now_ms = HEAD.unpack_from(body)
-    if version != FORMAT:
+    if not FORMAT <= version <= NEWEST_FORMAT:
         raise OMSRuntimeException(1101, f"entry format {version} is not known", next_step="Upgrade openmessaging")
     at = HEAD.size + operations_bytes
     if at > len(body):

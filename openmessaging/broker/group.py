@@ -12,7 +12,9 @@ from heapq import heapify, heappop, heappush
 from typing import TYPE_CHECKING
 
 from openmessaging.broker import ranges
+from openmessaging.broker.entry import Throttle
 from openmessaging.broker.queue import Partition
+from openmessaging.broker.receiving import reserved
 from openmessaging.broker.receiving.key_order import KeyOrder
 from openmessaging.broker.receiving.priority import PriorityScheduler
 from openmessaging.filters import Condition, compile_condition
@@ -251,6 +253,7 @@ class Group:
         "name",
         "priorities",
         "queue",
+        "throttle",
         "turn",
     )
 
@@ -265,6 +268,8 @@ class Group:
         """Messages that expired before they were delivered."""
         self.is_route = False
         """Whether the group belongs to a route."""
+        self.throttle: Throttle | None = None
+        """Its pause and rate limit; None without either. They are no part of `config`, which consumers replace."""
         self.turn = 0  # the partition that is served first; soft state
         self.priorities = PriorityScheduler()
         """Fairness between priorities; soft state."""
@@ -319,4 +324,15 @@ class Group:
         """Messages not settled yet, those in flight included; not durable ones do not count."""
         fresh = sum(max(0, cursor.partition.visible - cursor.next) for cursor in self.cursors)
         touched = sum(end - start for cursor in self.cursors for start, end in cursor.unsettled())
-        return fresh + touched
+        return fresh + touched - sum(map(self._for_others, self.cursors))
+
+    def _for_others(self, cursor: Cursor) -> int:
+        """Count a cursor's unsettled messages that are reserved for other groups."""
+        partition = cursor.partition
+        if not partition.reserved:
+            return 0
+        return sum(
+            last - first
+            for start, end in [*cursor.unsettled(), (cursor.next, partition.visible)]
+            for first, last in reserved.for_others(partition.reserved, self.name, start, end)
+        )

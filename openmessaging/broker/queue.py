@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from openmessaging.broker.receiving import reserved
 from openmessaging.filters import compile_condition
 from openmessaging.model.destination import DEFAULT_NAMESPACE, full_name
 from openmessaging.model.errors import error
@@ -45,6 +46,7 @@ class Partition:
         "number",
         "priority",
         "queue",
+        "reserved",
         "start",
         "visible",
     )
@@ -63,6 +65,8 @@ class Partition:
         self.id = partition_id
         self.expiring = 0
         """The offset after the last message with an expiry time."""
+        self.reserved: reserved.Reserved = []
+        """The messages that are for one group only."""
         self.base = number if base is None else base
         self.priority = priority
         self.number = number
@@ -89,6 +93,7 @@ class Partition:
     def trim(self, start: int) -> None:
         """Delete the messages below an offset."""
         self.start = start
+        reserved.trim(self.reserved, start)
         if start >= self.compacted:
             self.holes = 0
 

@@ -436,17 +436,35 @@ class Runner:
                 leases[:] = entry.leases()
                 self.stage_locked(entry)
                 if group.id in self.receivers.waiting and group.may_have_more():
-                    self.receivers.call(group.id)
+                    self._call_receiver(group, now_ms)
             if leases:
                 return self.contents.found(leases, self.engine, budget)
             if entry.operations:
                 return None
             if wake is not None:
                 self.receivers.add(group.id, wake)
+                self._is_held_back(group, now_ms)  # sets the alarm for its turn
         except BaseException as cause:
             self._recover(cause)
             raise
         return []
+
+    def _call_receiver(self, group: Group, now_ms: int) -> None:
+        """Wake a group's longest-waiting consumer, unless it would get nothing and only lose its place in the line."""
+        if not self._is_held_back(group, now_ms):
+            self.receivers.call(group.id)
+
+    def _is_held_back(self, group: Group, now_ms: int) -> bool:
+        """Whether a pause or a rate limit forbids a delivery now; maintenance then wakes the group in time."""
+        engine = self.engine
+        group = engine.groups[group.id]  # the state may have been rebuilt
+        if group.throttle is None:
+            return False
+        before = engine.next_deadline()
+        held = engine.hold_back(now_ms, group)
+        if engine.next_deadline() != before:
+            self.alarm.on_soon()
+        return held
 
     def _retry_damaged(self, damaged: Damaged) -> None:
         """Release unreadable messages for a later retry, so that they block no consumer."""
@@ -624,10 +642,13 @@ class Runner:
         engine = self.engine
         if self.receivers.waiting:
             for group_id in engine.woken:
-                if group_id in engine.groups:
+                group = engine.groups.get(group_id)
+                if group is None:
+                    self.receivers.fire((group_id,))  # deleted: wake all its consumers
+                elif group.throttle is None:
                     self.receivers.call(group_id)
                 else:
-                    self.receivers.fire((group_id,))  # deleted: wake all its consumers
+                    self._call_receiver(group, self.clock.now_ms())
         if self.readers.waiting:
             self.readers.fire(engine.grown)
         engine.woken.clear()

@@ -1,4 +1,7 @@
-"""The hard state as bytes: one byte of format version, then MessagePack. Same state, same bytes."""
+"""The hard state as bytes: one byte of format version, then MessagePack. Same state, same bytes.
+
+As with entries, a snapshot has the lowest version that can express it.
+"""
 
 from __future__ import annotations
 
@@ -9,8 +12,10 @@ import msgspec
 
 from openmessaging.broker.atomic.idempotent import Named, Place
 from openmessaging.broker.atomic.prepared_partition import Prepared
+from openmessaging.broker.entry import Throttle
 from openmessaging.broker.group import Group, HeldLease
 from openmessaging.broker.queue import Partition, Queue
+from openmessaging.broker.receiving.reserved import Reserved
 from openmessaging.broker.replay.copy_state import Copy
 from openmessaging.broker.routes import state as route
 from openmessaging.broker.state import State
@@ -20,6 +25,9 @@ from openmessaging.model.spi import GroupConfig
 from openmessaging.storage.readable import Format, Note, log_once
 
 FORMAT = 1
+"""The version of a snapshot that every release reads."""
+NEWEST_FORMAT = 2
+"""The version of a snapshot with a paused or limited group."""
 
 
 class _Cursor(msgspec.Struct, array_like=True, gc=False):
@@ -105,6 +113,9 @@ class _State(msgspec.Struct, array_like=True, gc=False):
     compactions: list[_Compaction] = []
     copies: list[Copy] = []
     routes: list[route.Dumped] = []
+    reserved: list[tuple[int, Reserved]] = []
+    """By partition id. Releases up to 0.2 pass over it, as they do over `Skip.reserved`."""
+    throttles: list[Throttle] = []
 
 
 _STATE = Format(_State)
@@ -113,7 +124,8 @@ _STATE = Format(_State)
 def dump(state: State) -> bytes:
     """The hard state of a broker as bytes; `check` them before they are stored. Raises OMSRuntimeException 1501."""
     try:
-        return bytes((FORMAT,)) + msgspec.msgpack.encode(_dump(state))
+        stored = _dump(state)
+        return bytes((NEWEST_FORMAT if stored.throttles else FORMAT,)) + msgspec.msgpack.encode(stored)
     except (TypeError, ValueError, OverflowError) as cause:
         raise _unreadable(cause) from cause
 
@@ -148,6 +160,8 @@ def _dump(state: State) -> _State:
         [_Compaction(x.id, x.generation, x.compacted, x.holes, x.first_index) for x in compacted],
         [copy for _, copy in sorted(state.copies.items())],
         route.dump(state.routes),
+        [(each.id, each.reserved) for queue in queues for each in queue.partitions if each.reserved],
+        [group.throttle for _, group in sorted(state.groups.items()) if group.throttle is not None],
     )
 
 
@@ -223,7 +237,7 @@ def load(state: State, data: bytes, note: Note = log_once) -> None:
 
     Raises OMSRuntimeException 1101 for a newer format, 1501 for damaged bytes; the state is then unchanged.
     """
-    if data and data[0] > FORMAT:
+    if data and data[0] > NEWEST_FORMAT:
         raise OMSRuntimeException(1101, f"snapshot format {data[0]} is not known", next_step="Upgrade openmessaging")
     try:
         stored = _STATE.decode(memoryview(data)[1:], note)
@@ -244,6 +258,10 @@ def _load(state: State, stored: _State) -> None:
         _load_time(state, stored.time)
     state.copies = {copy.name: copy for copy in stored.copies}
     route.load(state, stored.routes)
+    for partition_id, reserved in stored.reserved:
+        state.partitions[partition_id].reserved = reserved
+    for throttle in stored.throttles:
+        state.groups[throttle.group_id].throttle = throttle
     for compaction in stored.compactions:
         partition = state.partitions[compaction.partition_id]
         partition.generation = partition.indexed = compaction.generation

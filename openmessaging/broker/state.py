@@ -67,6 +67,7 @@ class State:
         self._following: deque[tuple[int, HeldLease, KeyOrder, list[tuple[int, int]]]] = deque()  # (index, …, settled)
         self._deadlines: list[tuple[int, int]] = []  # (ms, lease id), including stale ones
         self._wakes: list[tuple[int, int]] = []  # (ms, group id): a retry becomes due
+        self._turns: dict[int, int] = {}  # by group id, the wake-up in `_wakes` for its rate limit
 
     def apply(self, entry: Entry, index: int) -> list[bool]:
         """Apply the log entry at an index; return which of its batches are new. Never fails for an entry decided on
@@ -180,6 +181,9 @@ class State:
     def _update_queue(self, operation: ops.UpdateQueue, _: int) -> None:
         if (queue := self._queues_by_id.get(operation.queue_id)) is not None:
             queue.configure({**queue.config, **operation.config})
+            if queue.compact:  # any message may replace an older one now, so no group may skip it
+                for partition in queue.partitions:
+                    partition.reserved.clear()
             for group in queue.groups.values():
                 filter_scan.changed(self, group, operation.config)
 
@@ -210,6 +214,13 @@ class State:
         if (group := self.groups.get(operation.group_id)) is not None:
             group.config = merged(group.config, operation.config)
             filter_scan.changed(self, group, operation.config)
+
+    def _throttle(self, operation: ops.Throttle, _: int) -> None:
+        if (group := self.groups.get(operation.group_id)) is not None:
+            before = group.throttle
+            group.throttle = operation if operation.paused or operation.rate_limit else None
+            if before is not None and (before.paused or before.rate_limit != operation.rate_limit):
+                self.woken.add(group.id)
 
     def _delete_group(self, operation: ops.DeleteGroup, _: int) -> None:
         if (group := self.groups.get(operation.group_id)) is not None:
@@ -297,13 +308,17 @@ class State:
             heappush(self._wakes, (due_ms, group_id))
 
     def set_back(self, by_ms: int) -> None:
-        """Move lease deadlines and retries earlier after the clock was set back, preserving their durations."""
+        """Move lease deadlines, retries and rate limits earlier after the clock was set back, preserving durations."""
         for lease in self.leases.values():
             lease.deadline_ms = max(lease.deadline_ms - by_ms, 0)
         self._deadlines = [(lease.deadline_ms, lease.id) for lease in self.leases.values()]
         heapify(self._deadlines)
         self._wakes = [(due_ms - by_ms, group_id) for due_ms, group_id in self._wakes]
+        self._turns.clear()
         for group in self.groups.values():
+            if group.throttle is not None:
+                next_ms = max(group.throttle.next_ms - by_ms, 0.0)
+                group.throttle = msgspec.structs.replace(group.throttle, next_ms=next_ms)
             for cursor in group.cursors:
                 if len(cursor.waiting):
                     cursor.waiting.set_back(by_ms)
@@ -425,6 +440,7 @@ _APPLY: dict[type[ops.Operation], Any] = {
     ops.DeleteQueue: State._delete_queue,
     ops.CreateGroup: State._create_group,
     ops.UpdateGroup: State._update_group,
+    ops.Throttle: State._throttle,
     ops.DeleteGroup: State._delete_group,
     ops.Lease: State._lease,
     ops.Settle: State._settle,

@@ -6,11 +6,13 @@ import click
 
 from openmessaging.cli.options import confirm, connected, position, store_options, yes_option
 from openmessaging.cli.output import as_time, print_fields, print_json, print_table
+from openmessaging.model.rate import per_second, rate_text
+from openmessaging.model.spi import GroupInfo
 
 
 @click.group("group")
 def command() -> None:
-    """List, describe, seek and delete consumer groups."""
+    """List, describe, pause, limit, seek and delete consumer groups."""
 
 
 @command.command("list")
@@ -24,9 +26,10 @@ def list_groups(queue: str | None, url: str | None, as_json: bool) -> None:
         print_json(groups)
     else:
         rows = [
-            (info.name, info.queue, info.lag, info.in_flight, info.retrying, as_time(info.oldest_ms)) for info in groups
+            (info.name, info.queue, info.lag, info.in_flight, info.retrying, as_time(info.oldest_ms), _state(info))
+            for info in groups
         ]
-        print_table(("group", "queue", "behind", "in flight", "retrying", "oldest"), rows)
+        print_table(("group", "queue", "behind", "in flight", "retrying", "oldest", "state"), rows)
 
 
 @command.command("describe")
@@ -47,6 +50,9 @@ def describe(queue: str, group: str, url: str | None, as_json: bool) -> None:
         "behind": info.lag,
         "in flight": info.in_flight,
         "retrying": info.retrying,
+        "expired": info.expired,
+        "paused": "yes" if info.paused else "no",
+        "rate limit": "none" if info.rate_limit is None else rate_text(info.rate_limit),
         "oldest": as_time(info.oldest_ms),
         "settled below": ", ".join(map(str, info.committed_offsets)),
         "dead letters": info.dead_letter_queue,
@@ -56,6 +62,48 @@ def describe(queue: str, group: str, url: str | None, as_json: bool) -> None:
         "deliveries": f"{backoff.max_delivery}, {backoff.initial:g} s apart and then {backoff.factor:g} times as long",
     }
     print_fields(fields)
+
+
+@command.command("pause")
+@click.argument("queue")
+@click.argument("group")
+@store_options
+def pause(queue: str, group: str, url: str | None, as_json: bool) -> None:
+    """Stop delivering to GROUP of QUEUE until it is resumed, through restarts too.
+
+    Sending goes on, and messages that consumers have already fetched are still handled.
+    """
+    with connected(url) as access_point:
+        info = access_point.resource_manager().pause_group(queue, group)
+    _print_result(info, f"paused {info.name} of {info.queue}: {info.in_flight:,} messages still in flight", as_json)
+
+
+@command.command("resume")
+@click.argument("queue")
+@click.argument("group")
+@store_options
+def resume(queue: str, group: str, url: str | None, as_json: bool) -> None:
+    """Resume GROUP of QUEUE after a pause."""
+    with connected(url) as access_point:
+        info = access_point.resource_manager().resume_group(queue, group)
+    _print_result(info, f"resumed {info.name} of {info.queue}: {info.lag:,} messages behind", as_json)
+
+
+@command.command("limit")
+@click.argument("queue")
+@click.argument("group")
+@click.argument("rate")
+@store_options
+def limit(queue: str, group: str, rate: str, url: str | None, as_json: bool) -> None:
+    """Limit the messages that all consumers of GROUP of QUEUE get together. Retries count.
+
+    RATE is a number per second, a text such as 50/s, 100/m, 10/h or 500/d, or none to remove the limit.
+    """
+    rate_limit = None if rate.lower() == "none" else per_second(rate)
+    with connected(url) as access_point:
+        info = access_point.resource_manager().limit_group(queue, group, rate_limit)
+    what = "has no rate limit" if rate_limit is None else f"is limited to {rate_text(rate_limit)}"
+    _print_result(info, f"{info.name} of {info.queue} {what}", as_json)
 
 
 @command.command("seek")
@@ -77,10 +125,7 @@ def seek(queue: str, group: str, to: str, partition: int | None, url: str | None
         manager = access_point.resource_manager()
         manager.seek_group(queue, group, position(to) if partition is None else {partition: _offset(to)})
         info = manager.describe_group(queue, group)
-    if as_json:
-        print_json(info)
-    else:
-        print(f"moved {info.name} of {info.queue} to {to}: {info.lag:,} messages behind")
+    _print_result(info, f"moved {info.name} of {info.queue} to {to}: {info.lag:,} messages behind", as_json)
 
 
 @command.command("delete")
@@ -99,6 +144,19 @@ def delete(queue: str, group: str, yes: bool, url: str | None, as_json: bool) ->
         print_json({"queue": info.queue, "group": info.name, "deleted": True})
     else:
         print(f"deleted the group {info.name} of {info.queue}")
+
+
+def _print_result(info: GroupInfo, text: str, as_json: bool) -> None:
+    if as_json:
+        print_json(info)
+    else:
+        print(text)
+
+
+def _state(info: GroupInfo) -> str:
+    if info.paused:
+        return "paused"
+    return "" if info.rate_limit is None else f"at most {rate_text(info.rate_limit)}"
 
 
 def _offset(text: str) -> int:

@@ -53,8 +53,9 @@ def complete_driver(driver: T) -> T:
         _add(driver, "in_process", lambda old: old.hand_over is not None)
     if not hasattr(driver, "deliver_direct"):
         _add(driver, "deliver_direct", lambda _: None)
-    if not hasattr(driver, "describe_queues"):
-        _add(driver, "describe_queues", lambda _: partial(refuse, "describe_queues"))
+    for method in ("describe_queues", "pause_group", "limit_group"):
+        if not hasattr(driver, method):
+            _add(driver, method, partial(_refusing, method))
     return _complete(driver, DriverDefaults)
 
 
@@ -66,6 +67,10 @@ def complete_subscription(subscription: T) -> T:
 def refuse(method: str, /, *_: Any, **__: Any) -> NoReturn:
     """Stand in for a method that a driver does not have. Raises OMSUnsupportException."""
     raise unsupported(method, next_step="Use a system that has this capability")
+
+
+def _refusing(method: str, _: object) -> Callable[..., NoReturn]:
+    return partial(refuse, method)
 
 
 def _complete(target: T, defaults: type) -> T:

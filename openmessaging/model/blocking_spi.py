@@ -99,6 +99,14 @@ class BlockingSeeking(Protocol):
     def seek_group(self, queue: str, group: str, to: str | Sequence[int | None]) -> None: ...
 
 
+class BlockingPausing(Protocol):
+    def pause_group(self, queue: str, group: str, paused: bool) -> GroupInfo: ...
+
+
+class BlockingRateLimits(Protocol):
+    def limit_group(self, queue: str, group: str, rate_limit: float | None) -> GroupInfo: ...
+
+
 class BlockingTransactions(Protocol):
     def commit(self, batches: Sequence[OutgoingBatch], settlements: Sequence[Settlement]) -> list[Placement]: ...
 
@@ -170,6 +178,8 @@ class BlockingDriver(
     BlockingAdministration,
     BlockingBrowsing,
     BlockingSeeking,
+    BlockingPausing,
+    BlockingRateLimits,
     BlockingTransactions,
     BlockingNamedProducers,
     BlockingPreparedMessages,

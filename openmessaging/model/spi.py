@@ -85,6 +85,12 @@ class Capability(StrEnum):
     """Routes lead from a queue through operators to other queues. Those without functions run in the broker."""
     BACKUP = "backup"
     """A consistent snapshot of the whole store can be read while it runs."""
+    PAUSE = "pause"
+    """A group can be paused for all its consumers, until it is resumed."""
+    RATE_LIMIT = "rate-limit"
+    """A group can have a limit of messages per second, which all its consumers share."""
+    GROUP_REDRIVE = "group-redrive"
+    """A redriven dead letter is delivered only to the group that failed on it."""
 
 
 class Durability(StrEnum):
@@ -212,6 +218,10 @@ class GroupInfo(msgspec.Struct, frozen=True):
     config: GroupConfig
     expired: int = 0
     """Messages that expired before delivery."""
+    paused: bool = False
+    """Whether deliveries are stopped until the group is resumed."""
+    rate_limit: float | None = None
+    """Messages per second that its consumers get together; None: no limit."""
 
     @property
     def committed_offsets(self) -> list[int]:
@@ -318,7 +328,8 @@ class Subscription(SubscriptionDefaults, Protocol):
         """Redrive dead letters: send them to `target` (None: each one's original queue) and acknowledge them here.
 
         The move is atomic, keeps message ids, and is durable on return. Messages of unknown origin, or already redriven
-        `max_redrives` times, stay leased and are returned. Raises as `ack`, and 1404. Needs REDRIVE.
+        `max_redrives` times, stay leased and are returned. With GROUP_REDRIVE and no `target`, only the group that
+        failed on a message gets it again, unless its queue is compacted. Raises as `ack`, and 1404. Needs REDRIVE.
         """
 
     async def flush(self) -> None:
@@ -398,6 +409,23 @@ class Seeking(Protocol):
     async def seek_group(self, queue: str, group: str, to: str | Sequence[int | None]) -> None:
         """Move a group to `earliest`, `latest`, `offset:<n>` (in every partition), `ts:<ms>`, or one offset per
         partition (None: unchanged). Its leases in the affected partitions end."""
+
+
+class Pausing(Protocol):
+    """Stopping a group's deliveries (PAUSE)."""
+
+    async def pause_group(self, queue: str, group: str, paused: bool) -> GroupInfo:
+        """Pause a group, or resume it. Open leases go on, and `subscribe` never changes this. Raises 1404."""
+
+
+class RateLimits(Protocol):
+    """Limiting a group's deliveries (RATE_LIMIT)."""
+
+    async def limit_group(self, queue: str, group: str, rate_limit: float | None) -> GroupInfo:
+        """Limit a group to a number of deliveries per second (None: no limit). `subscribe` never changes this.
+
+        Raises 1404, and 1418 for less than one a year or more than a million a second.
+        """
 
 
 class Transactions(Protocol):
@@ -570,6 +598,8 @@ class Driver(
     Administration,
     Browsing,
     Seeking,
+    Pausing,
+    RateLimits,
     Transactions,
     NamedProducers,
     PreparedMessages,
@@ -612,6 +642,8 @@ def missing_capability(capability: Capability, field: str) -> OMSUnsupportExcept
 def next_step_for(capability: Capability) -> str:
     """Return the next step to suggest when a capability is missing."""
     other = f"use a system that has {capability.value!r}, as embedded, oms and http do"
+    if capability in (Capability.PAUSE, Capability.RATE_LIMIT):  # a server of an earlier release lacks them too
+        return f"Use a system that has {capability.value!r}: the embedded store, or an `oms serve` that is up to date"
     if capability in EMULATIONS:
         return f"Allow an emulation, connect(…, emulate=[{capability.value!r}]), or {other}"
     return other.capitalize()

@@ -65,6 +65,8 @@ OPERATIONS = {
     "read_before": Operation(errors=(1404,)),
     "find_time": Operation(errors=(1404,)),
     "seek_group": Operation(writes=True, blocks=True, idempotent=True, errors=(1404,)),
+    "pause_group": Operation(writes=True, blocks=True, idempotent=True, errors=(1404,)),
+    "limit_group": Operation(writes=True, blocks=True, idempotent=True, errors=(1404,)),
     "open_producer": Operation(writes=True, blocks=True, idempotent=True),
     "prepare": Operation(writes=True, blocks=True, done_before=(1418, "transactionId"), errors=(1404, 1405, 1416)),
     "end_transaction": Operation(writes=True, blocks=True, idempotent=True, errors=(1404,)),

@@ -64,7 +64,7 @@ def test_a_cut_entry_is_damaged(cut):
 
 def test_left_over_bytes_and_newer_formats():
     assert code_of(decode, BODY + b"x") == 1501
-    assert code_of(decode, bytes((ops.FORMAT + 1,)) + BODY[1:]) == 1101
+    assert code_of(decode, bytes((ops.NEWEST_FORMAT + 1,)) + BODY[1:]) == 1101
 
 
 def test_every_dict_of_an_operation_says_what_it_holds():

@@ -58,7 +58,7 @@ def test_a_newer_format_and_damage():
     broker = busy()
     state = broker.engine.snapshot()
     engine = broker.engine
-    assert code_of(engine.restore, bytes((snapshot.FORMAT + 1,)) + state[1:]) == 1101
+    assert code_of(engine.restore, bytes((snapshot.NEWEST_FORMAT + 1,)) + state[1:]) == 1101
     for damaged in (b"", state[:-1], state[:1], state[:1] + b"\xc1", b"\x01\x90"):
         assert code_of(engine.restore, damaged) == 1501
     assert engine.snapshot() == state, "a refused snapshot changes nothing"

@@ -76,6 +76,15 @@ def untagged(value):
     return list(map(untagged, value)) if isinstance(value, list) else value
 
 
+def as_old_as(then, now):
+    """A value without the fields that its maps have gained since a vector was written."""
+    if isinstance(then, dict) and isinstance(now, dict):
+        return {name: as_old_as(then[name], each) for name, each in now.items() if name in then}
+    if isinstance(then, list) and isinstance(now, list) and len(then) == len(now):
+        return list(map(as_old_as, then, now))
+    return now
+
+
 def frame_of(text: str):
     (frame,) = FrameReader(1 << 20).feed(bytes.fromhex(text))
     return frame
@@ -104,7 +113,8 @@ def test_a_vector_has_the_declared_types_and_is_read_and_written_the_same(vector
     else:
         assert fits(untagged(vector["result"]), declared["result"])
         result = codec.read_result(decode_body(Kind.RESULT, answer.body).value)
-        assert msgspec.msgpack.encode([result]) == bytes(answer.body)
+        written = as_old_as(untagged(vector["result"]), msgspec.msgpack.decode(msgspec.msgpack.encode(result)))
+        assert msgspec.msgpack.encode([written]) == bytes(answer.body)
 
 
 def test_the_frames_of_the_conversation_have_the_declared_types() -> None:

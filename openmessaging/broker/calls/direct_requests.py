@@ -59,7 +59,8 @@ class DirectRequests:
     def give(self, request: DirectRequest) -> bool:
         """Choose a request's partition and deliver it to an idle service.
 
-        False if it must be sent normally: there are other groups, rules that inspect it, a backlog, or no idle service.
+        False if it must be sent normally: there are other groups, rules that inspect it, a pause, a rate limit, a
+        backlog, or no idle service.
         """
         runner = self._runner
         sinks = self._mailboxes.sinks(request.destination)
@@ -135,7 +136,7 @@ class DirectRequests:
 
     def _is_next(self, queue: Queue, group: Group, request: DirectRequest) -> bool:
         """Choose the request's partition, and check that it would be the group's next message."""
-        if queue.priority_partitions or queue.compact or queue.config.get("filter"):
+        if queue.priority_partitions or queue.compact or queue.config.get("filter") or group.throttle is not None:
             return False
         config = group.config
         if config is not self._plain[0]:

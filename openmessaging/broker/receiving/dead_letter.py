@@ -98,16 +98,17 @@ def move(
     max_redrives: int,
     allowed: Callable[[str], bool] | None = None,
 ) -> list[Refused]:
-    """Redrive dead letters to `target` (None: each one's original queue).
+    """Redrive dead letters to `target` and all its groups, or (None) each to its own queue and group.
 
     They keep id, priority and, if possible, partition, and lose the dead-letter properties except the redrive count.
-    Returns the refused ones: of unknown origin, redriven `max_redrives` times, or for a queue that is not `allowed`.
+    Returns the refused ones: of unknown origin, redriven `max_redrives` times, for a queue that is not `allowed`, or
+    for a group that is gone while others would get them.
 
     Raises what `Draft.require_queue` raises.
     """
     refused: list[Refused] = []
     partition = lease.cursor.partition
-    found: dict[tuple[str, int | None, int | None], list[Record]] = {}
+    found: dict[tuple[str, int | None, int | None, int | None], list[Record]] = {}
     for start, end in spans:
         for offset in _offsets(contents, partition, start, end):
             record = original(contents, partition.id, offset)
@@ -124,6 +125,11 @@ def move(
             if times >= max_redrives:
                 refused.append(Refused(offset, f"it was sent back {times} times and failed again each time"))
                 continue
+            failed_in = None if target else properties.get(f"{PREFIX}group")
+            group = draft.groups(name).get(failed_in) if isinstance(failed_in, str) else None
+            if failed_in is not None and group is None and draft.groups(name):
+                refused.append(Refused(offset, f"{name} has no group {failed_in} any more"))
+                continue
             number = properties.get(f"{PREFIX}partition")
             kept = {key: value for key, value in properties.items() if not key.startswith(PREFIX)}
             record.properties = {**kept, REDRIVES: times + 1}
@@ -133,10 +139,11 @@ def move(
             fits = isinstance(number, int) and 0 <= number < draft.partitions(name)
             given = (record.headers or {}).get("priority")
             priority = given if isinstance(given, int) else None
-            found.setdefault((name, number if fits else None, priority), []).append(record)
-    for (name, number, priority), records in found.items():
+            only_for = None if group is None else group.id
+            found.setdefault((name, number if fits else None, priority, only_for), []).append(record)
+    for (name, number, priority, only_for), records in found.items():
         for batch in batches(records, draft.now_ms):
-            draft.place(name, number, batch, priority)
+            draft.place(name, number, batch, priority, only_for)
     return refused
 
 

@@ -83,7 +83,7 @@ _Leased = list[tuple[WaitingFetch, Lease]]
 
 
 def _lease(runner: Runner, count: int, loop: object, leased: _Leased, partition: Partition) -> list[Lease]:
-    """Lease a partition's next messages to waiting fetches of groups without backlog, filter or key order."""
+    """Lease a partition's next messages to waiting fetches of groups without backlog, filter, key order or throttle."""
     leases: list[Lease] = []
     queue, start, waiting = partition.queue, partition.end, runner.receivers.waiting
     if queue.priority_partitions or queue.config.get("filter"):
@@ -91,6 +91,8 @@ def _lease(runner: Runner, count: int, loop: object, leased: _Leased, partition:
     for group in queue.groups.values():
         config, fetches = group.config, waiting.get(group.id)
         if not fetches or config.order == "key" or config.filter or group.by_partition[partition.id].next != start:
+            continue
+        if group.throttle is not None:
             continue
         for fetch in fetches:
             if fetch.__class__ is WaitingFetch and fetch.found.get_loop() is loop and not fetch.found.done():

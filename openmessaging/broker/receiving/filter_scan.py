@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from openmessaging.broker import ranges
 from openmessaging.broker.entry import Select, Skip
 from openmessaging.broker.group import HeldLease
+from openmessaging.broker.receiving import reserved
 from openmessaging.filters import Condition
 
 if TYPE_CHECKING:
@@ -77,7 +78,9 @@ def serve(plan: FetchPlan, cursors: Iterable[Cursor], scan: FilterScan) -> None:
     for cursor in cursors:
         if not (plan.open and scan.open and cursor.next < cursor.partition.visible):
             continue
-        if cursor.next < cursor.partition.expiring:  # matches may have expired: lease them run by run
+        partition = cursor.partition
+        if cursor.next < partition.expiring or (partition.reserved and cursor.next < partition.reserved[-1][1]):
+            # Matches may have expired, or be another group's: lease them run by run.
             lease_matching(plan, cursor, scan, cursor.next, cursor.partition.visible, 0)
         else:
             found, reached = scan.scan(cursor.partition, cursor.next, cursor.partition.visible, plan.messages)
@@ -128,9 +131,11 @@ def apply_select(state: State, operation: Select, _: int) -> None:
 
 
 def apply_skip(state: State, operation: Skip, _: int) -> None:
-    """Settle unleased messages."""
+    """Settle unleased messages, and reserve new ones."""
     group = state.groups[operation.group_id]
     cursor = group.by_partition[operation.partition_id]
+    if operation.reserved is not None:
+        reserved.add(cursor.partition.reserved, *operation.reserved, group.name)
     for start, end in operation.ranges:
         cursor.skip(start, end)
         if cursor.keys is not None:

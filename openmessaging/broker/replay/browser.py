@@ -90,9 +90,7 @@ class Browser:
                     runner.stage_locked(entry)
                 now_ms = runner.tick_locked()
                 found = runner.engine.group(queue, group)
-                turn = found.turn
-                entry = runner.engine.decide_receive(now_ms, found, max_messages, runner.contents.budget(max_bytes))
-                found.turn = turn  # a peek does not advance the round robin
+                entry = runner.engine.decide_peek(now_ms, found, max_messages, runner.contents.budget(max_bytes))
                 leases = [replace(each, lease_id=0) for each in entry.leases()]
             return runner.contents.found(leases, runner.engine)
 

@@ -91,12 +91,12 @@ class StoredRoutes:
                 step = f"Delete the route first: oms route delete {name}"
                 raise error(1400, f"{queue} is used by the route {name}", next_step=step)
 
-    def check_free(self, group_id: int, *, joining: bool = False) -> None:
+    def check_free(self, group_id: int, *, joining: bool = False, next_step: str = "") -> None:
         """Raises OMSRuntimeException 1418 for a route's group; that of a route with functions may be joined."""
         route = self.by_group.get(group_id)
         if route is not None and not (joining and route.definition.functions):
             text = f"{route.definition.group} is the group of the route {route.definition.name}"
-            raise error(1418, text, next_step="Use another group, or delete the route", field="group")
+            raise error(1418, text, next_step=next_step or "Use another group, or delete the route", field="group")
 
 
 class Dumped(msgspec.Struct, array_like=True, gc=False):

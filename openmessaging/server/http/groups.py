@@ -1,14 +1,15 @@
-"""Endpoints for consumer groups: list, describe, create, update, seek, delete."""
+"""Endpoints for consumer groups: list, describe, create, update, pause, limit, seek, delete."""
 
 from __future__ import annotations
 
 from typing import Annotated
 
 import msgspec
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from openmessaging.model.destination import DEFAULT_NAMESPACE, check_name
 from openmessaging.model.errors import error
+from openmessaging.model.rate import per_second
 from openmessaging.model.settings import GroupConfig
 from openmessaging.model.spi import GroupInfo, SubscriptionSpec
 from openmessaging.server.http.messages import BodyForm, MessageView, to_view
@@ -38,12 +39,26 @@ class GroupView(msgspec.Struct, rename="camel"):
     """Per partition, including priority partitions, the offset below which everything is settled."""
     dead_letter_queue: str
     config: GroupConfig
+    paused: bool
+    """Whether deliveries are stopped until it is resumed."""
+    rate_limit: float | None
+    """Messages per second that its consumers get together; null without a limit."""
 
 
 class GroupList(msgspec.Struct):
     """Consumer groups."""
 
     groups: list[GroupView]
+
+
+class GroupChange(msgspec.Struct, forbid_unknown_fields=True, rename="camel"):
+    """Changes to a group's pause and rate limit. What is left out stays."""
+
+    paused: bool | UnsetType = UNSET
+    rate_limit: Annotated[
+        float | str | UnsetType | None,
+        Meta(description="Messages per second, or a text such as `50/s`, `100/m` or `10/h`; null removes the limit."),
+    ] = UNSET
 
 
 class Seek(msgspec.Struct, forbid_unknown_fields=True):
@@ -80,7 +95,7 @@ def view_of(info: GroupInfo) -> GroupView:
     """Convert a group to its API representation."""
     return GroupView(
         info.name, info.queue, info.lag, info.in_flight, info.retrying, info.expired, info.oldest_ms, info.floors,
-        info.dead_letter_queue, info.config,
+        info.dead_letter_queue, info.config, info.paused, info.rate_limit,
     )  # fmt: skip
 
 
@@ -115,6 +130,20 @@ async def put(request: Request) -> GroupView:
     subscription = await request.driver.subscribe(SubscriptionSpec(queue, group, config, update=True))
     await subscription.close()
     request.app.clients.forget(queue, group)
+    return view_of(await request.driver.describe_group(queue, group))
+
+
+async def change(request: Request) -> GroupView:
+    """PATCH …/groups/{group}"""
+    queue, group = queue_of(request), group_of(request)
+    wanted: GroupChange = request.input
+    rate_limit = UNSET if wanted.rate_limit is UNSET else per_second(wanted.rate_limit)
+    if wanted.paused is True:
+        await request.driver.pause_group(queue, group, True)
+    if rate_limit is not UNSET:
+        await request.driver.limit_group(queue, group, rate_limit)
+    if wanted.paused is False:  # last, so that the backlog meets the new limit
+        await request.driver.pause_group(queue, group, False)
     return view_of(await request.driver.describe_group(queue, group))
 
 
@@ -168,6 +197,11 @@ ROUTES: list[Route] = tagged(
             method="PUT", path=GROUP, handler=put, query=InNamespace, input=GroupConfig, answer=GroupView,
             errors=(1404, 1405, 1416), summary="Create a group, or change its settings",
             description="`start` counts when the group is created. A missing queue is created if `auto_create` is on.",
+        ),
+        Route(
+            method="PATCH", path=GROUP, handler=change, query=InNamespace, input=GroupChange, answer=GroupView,
+            errors=(1404,), summary="Pause or resume a group, or limit its rate",
+            description="Both hold for all its consumers and through restarts. Fetched messages are still handled.",
         ),
         Route(
             method="DELETE", path=GROUP, handler=delete, query=InNamespace, status=204, errors=(1404,),

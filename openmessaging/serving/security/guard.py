@@ -127,7 +127,8 @@ class Guard(DriverDefaults):
             given = signature.bind(*arguments, **named)
             given.apply_defaults()
             for action, resource in rule.needs(self.lookup, given.arguments):
-                self.need(name, action, resource, audited=rule.audited)
+                enough = rule.instead and self.may(rule.instead, resource)
+                self.need(name, rule.instead if enough else action, resource, audited=rule.audited)
             if name in _STORING and self._usage is not None:
                 self._usage.check()
             result = method(*arguments, **named)

@@ -33,6 +33,8 @@ class Rule(NamedTuple):
     """Filters a returned list: the required action, and a function that gives an item's resource."""
     audited: bool = False
     """Whether to audit every call, not only the first per identity and resource."""
+    instead: int = 0
+    """An action that is enough in place of the required one."""
 
 
 def _on(action: int, name: str = "destination", *, audited: bool = False) -> Rule:
@@ -149,6 +151,9 @@ TABLE: dict[str, Rule] = {
     "list_groups": Rule(_free, keep=(LOOK, lambda each: f"{each.queue}/{each.name}")),
     "describe_group": _on_group(LOOK),
     "seek_group": _on_group(MANAGE, audited=True),
+    "pause_group": _on_group(MANAGE, audited=True),
+    # Consumers set their group's other settings too, and an application declares the limit beside those.
+    "limit_group": _on_group(MANAGE, audited=True)._replace(instead=RECEIVE),
     "delete_group": _on_group(MANAGE, audited=True),
     # delays and schedules
     "cancel_delayed": _on(SEND, audited=True),

@@ -61,7 +61,7 @@ def test_a_snapshot_that_cannot_be_loaded(tmp_path, client):
 
 def test_an_entry_of_a_newer_release_is_no_damage(tmp_path, client):
     client.send("a")
-    client.runner.storage.append([ops.HEAD.pack(ops.FORMAT + 1, 0, 0, 0)])
+    client.runner.storage.append([ops.HEAD.pack(ops.NEWEST_FORMAT + 1, 0, 0, 0)])
     client.runner.flush()
     assert code_of(verify, str(tmp_path)) == 1101
 

@@ -2,7 +2,7 @@ import pytest
 
 from openmessaging.broker import draft
 from openmessaging.broker.draft import Limits
-from openmessaging.broker.entry import CreateQueue, Retry, Settle
+from openmessaging.broker.entry import CreateQueue, Retry, Settle, Skip
 from openmessaging.model.batch import KEYED, OWN_IDS, decode
 from openmessaging.model.dead_letter import REDRIVES
 from openmessaging.model.message import Record
@@ -112,7 +112,7 @@ def test_redrive_goes_back_under_the_old_id():
     broker, entry = buried(Record(b"0", "k"), Record(b"1", None, {"p": 1}))
     dead = stored(entry)
     entry = redrive(broker)
-    assert [type(operation) for operation in entry.operations] == [Settle]
+    assert [type(operation) for operation in entry.operations] == [Skip, Settle]
     back = stored(entry)
     once = {REDRIVES: 1}
     assert back == [Record(b"0", "k", once, dead[0].headers), Record(b"1", None, {"p": 1, **once}, dead[1].headers)]

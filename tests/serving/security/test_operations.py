@@ -55,6 +55,8 @@ EXAMPLES: dict[str, tuple[dict[str, Any], list[str]]] = {
     "describe_queue": ({"name": Q}, [f"look {Q}"]),
     "describe_group": ({"queue": Q, "group": G}, [f"look {Q}/{G}"]),
     "seek_group": ({"queue": Q, "group": G, "to": "latest"}, [f"manage {Q}/{G}"]),
+    "pause_group": ({"queue": Q, "group": G, "paused": True}, [f"manage {Q}/{G}"]),
+    "limit_group": ({"queue": Q, "group": G, "rate_limit": 5.0}, [f"manage {Q}/{G}"]),
     "delete_group": ({"queue": Q, "group": G}, [f"manage {Q}/{G}"]),
     "cancel_delayed": ({"destination": Q, "message_id": "m"}, [f"send {Q}"]),
     "reschedule_delayed": ({"destination": Q, "message_id": "m", "due_ms": 1}, [f"send {Q}"]),
@@ -184,6 +186,13 @@ def test_allowed_with_the_grants_it_needs(operation: str) -> None:
     assert driver.called == [operation]
 
 
+def test_a_worker_may_limit_its_own_group_only() -> None:
+    guard = guarded(Anything(), [f"receive {Q}/{G}"])
+    do(guard, "limit_group", {"queue": Q, "group": G, "rate_limit": 5.0})
+    with pytest.raises(OMSSecurityException):
+        do(guard, "limit_group", {"queue": Q, "group": "other", "rate_limit": 5.0})
+
+
 @pytest.mark.parametrize(
     ("operation", "missing"), [(name, grant) for name, (_, grants) in EXAMPLES.items() for grant in grants]
 )
@@ -193,6 +202,7 @@ def test_forbidden_without_one_of_them(operation: str, missing: str) -> None:
     action, _, resource = missing.partition(" ")
     others = [name for name in ("send", "receive", "browse", "look", "manage", "admin") if name != action]
     others = [name for name in others if action != "look"]  # which all others bring
+    others = [name for name in others if (operation, name) != ("limit_group", "receive")]  # which is enough too
     rest = [grant for grant in grants if grant != missing]
     if operation != "partition_count":  # for which any other will do
         rest += [f"{name} {resource}" for name in others if name != "admin"]

@@ -32,6 +32,7 @@ from openmessaging.model.keywords import (
     ScheduleHeaders,
 )
 from openmessaging.model.message import Message
+from openmessaging.model.rate import per_second
 from openmessaging.model.replay import CopyInfo
 from openmessaging.model.routing import Explanation, Operator, Route, RouteInfo
 from openmessaging.model.schedule import ScheduleInfo
@@ -181,6 +182,39 @@ class ResourceManager:
         """Delete a group. Raises OMSDestinationException 1404 when missing."""
         driver = await self._access_point.get_driver()
         await driver.delete_group(self._access_point.full(queue), group)
+
+    async def pause_group(self, queue: str, group: str) -> GroupInfo:
+        """Stop delivering to all consumers of a group until `resume_group`, through restarts too. Sending goes on.
+
+        Messages that consumers have already fetched are still handled. Pausing twice is allowed.
+
+        Raises OMSDestinationException 1404 when missing; OMSUnsupportException where the system cannot do it.
+        """
+        driver = await self._driver_with(Capability.PAUSE)
+        return await driver.pause_group(self._access_point.full(queue), group, True)
+
+    async def resume_group(self, queue: str, group: str) -> GroupInfo:
+        """Resume a paused group; its waiting consumers go on at once. Raises as `pause_group`."""
+        driver = await self._driver_with(Capability.PAUSE)
+        return await driver.pause_group(self._access_point.full(queue), group, False)
+
+    async def limit_group(self, queue: str, group: str, rate_limit: float | str | None) -> GroupInfo:
+        """Limit how many messages the consumers of a group get together, through restarts too. Retries count.
+
+        Deliveries are spread evenly: `"60/m"` is one a second. After idle time a group gets one message at once, and
+        what the limit allows in a tenth of a second.
+
+        Args:
+            queue: bare or full name.
+            group: the consumer group.
+            rate_limit: messages per second, or a text such as `50/s`, `100/m`, `10/h` or `500/d`; None removes it.
+
+        Raises OMSDestinationException 1404 when missing; OMSRuntimeException 1418 for an invalid rate;
+        OMSUnsupportException where the system cannot do it.
+        """
+        rate = per_second(rate_limit)
+        driver = await self._driver_with(Capability.RATE_LIMIT)
+        return await driver.limit_group(self._access_point.full(queue), group, rate)
 
     async def list_delayed(self, queue: str, maximum: Limit = 100) -> list[DelayedInfo]:
         """Delayed messages of a queue that are not due yet, at most `maximum`, in the order of sending per partition.
@@ -384,15 +418,16 @@ class ResourceManager:
         max_redrives: Limit = MAX_REDRIVES,
         progress: Callable[[int], object] | None = None,
     ) -> RedriveReport:
-        """Move dead letters back to their queue. Each move is atomic, so a crash loses and duplicates nothing.
+        """Move dead letters back to their queue, for this group only. A crash loses and duplicates nothing.
 
         Messages keep their id, key, body and own properties. The `dead-letter.*` properties are removed, except the
-        counter `dead-letter.redrives`. A message that cannot be moved is skipped.
+        counter `dead-letter.redrives`. A message that cannot be moved is skipped. Where the queue's other groups get
+        them too, as in a compacted queue, a warning names those groups.
 
         Args:
             queue: the queue that the group consumes.
             group: the consumer group.
-            to: send them to this queue instead of the one each came from.
+            to: send them to this queue instead, for all its groups.
             where: selects messages: an SQL condition, a predicate, or a mapping of required property values (`key`
                 stands for the message key).
             rate: maximum messages per second.
