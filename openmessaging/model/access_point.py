@@ -25,6 +25,7 @@ import msgspec
 
 from openmessaging.model.destination import check_namespace
 from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.other_words import SCHEMES, advice
 from openmessaging.model.timing import FOREVER
 
 DEFAULT_PORT = 80
@@ -58,6 +59,8 @@ _MAX_PORT = 65535
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+._-]+(?=:)")
 """At least two characters: `C:` begins a path."""
 _ADDRESS = re.compile(r"(?:localhost|\d+(?:\.\d+){3}|\[[\w:]+\]|\w[\w.-]+(?=:\d))(?::(\d+))?(?:[,/].*)?")
+_RABBITMQ = re.compile(r"(amqps?|pyamqp|librabbitmq|rabbitmq)://(?:([^:/@]*)(:.*)?@)?([^/?@]*)/?([^?@]*)(?:\?.*)?")
+"""A URL as RabbitMQ's clients take it: scheme, user, password, hosts and virtual host."""
 _PASSWORD = re.compile(r"(?<=://)([^:/@]*):.*@")
 
 
@@ -120,11 +123,34 @@ def resolve(where: str | PathLike) -> AccessPoint:
         return parse(f"oms:embedded://{where.__fspath__()}")
     if not isinstance(where, str) or not where.strip():
         return parse(where)
-    full = _expand(where)
+    full = where
     try:
+        full = _expand(where)
         return parse(full)
     except OMSRuntimeException as failure:
-        raise error(10001, failure.reason.replace(full, where, 1), next_step=failure.next_step) from None
+        scheme = where.partition("://")[0]
+        step = _for_rabbitmq(where) or advice(SCHEMES, scheme) or failure.next_step
+        if scheme in (*DEFAULT_PORTS, "http"):
+            step = step.replace(SERVER_EXAMPLE, f"{scheme}://localhost")
+        raise error(10001, failure.reason.replace(full, where, 1), next_step=step) from None
+
+
+def _for_rabbitmq(url: str) -> str:
+    """The call for a URL that was written for a client of RabbitMQ, such as Celery; empty for any other."""
+    found = _RABBITMQ.fullmatch(url)
+    if found is None or not (found[3] or found[5] == "/"):
+        return ""
+    scheme, user, password, hosts, vhost = found.groups("")
+    vhost = re.sub("%2[fF]", "/", vhost)
+    attributes = {
+        "'ACCOUNT_KEY': password": password,
+        f"'vhost': {vhost!r}": vhost.strip("/"),
+        "'TLS': True": scheme == "amqps",
+    }
+    given = ", ".join(text for text, needed in attributes.items() if needed)
+    call = f"connect('rabbitmq://{user and f'{user}@'}{hosts or 'localhost'}'{given and f', {{{given}}}'})"
+    step = f"For RabbitMQ, write {call}{password and '; the command line reads OMS_ACCOUNT_KEY'}"
+    return f"{step}. `amqp://` is AMQP 1.0 here, for ActiveMQ Artemis" if scheme.startswith("amqp") else step
 
 
 def _expand(text: str) -> str:
@@ -153,6 +179,8 @@ def _expand(text: str) -> str:
         return f"oms:embedded:{rest}"
     _refuse_password(text)
     hosts, _, path = rest[2:].partition("/")
+    if not hosts:
+        raise error(10001, f"[{text}] a host is missing", next_step=f"A right one is `{driver}://localhost`")
     # Where the system's own clients give the path a meaning, taking it for a region would use the wrong data.
     if driver == "redis" and path.isdecimal() and path != "0":
         raise error(10001, f"[{text}] only database 0 is used", next_step=f"Write `redis://{hosts}`, with a namespace")

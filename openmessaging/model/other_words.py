@@ -163,9 +163,21 @@ COMMANDS = {
 }
 """Their commands, with the advice."""
 
+SCHEMES = {
+    "sqlite sqla+sqlite db+sqlite filesystem": "A store is a directory, with no database: write `./queues`",
+    "postgres postgresql mysql db+postgresql db+mysql sqla+postgresql sqla+mysql django": (
+        "Queues are not kept in a database: write a directory such as `./queues`, or `oms://host` for `oms serve`. "
+        "To send with a commit of yours, use the outbox"
+    ),
+    "amqps pyamqp librabbitmq": "RabbitMQ is `rabbitmq://user@host`, with the attributes ACCOUNT_KEY, vhost and TLS",
+    "confluentkafka": "Write `kafka://host`",
+    "rpc cache+memcached": "No result backend is needed: give the listener keep_results=",
+}
+"""Schemes of their URLs that are no driver here, with the advice."""
+
 
 def advice(table: Mapping[str, str], word: str) -> str:
-    """The advice for a word in `COMMANDS` or a part of `ATTRIBUTES`; empty if there is none."""
+    """The advice for a word in `COMMANDS`, `SCHEMES` or a part of `ATTRIBUTES`; empty if there is none."""
     return next((text for words, text in table.items() if word in words.split()), "")
 
 

@@ -14,6 +14,7 @@ from typing import Any, cast
 
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.other_words import SCHEMES, advice
 from openmessaging.model.spi import DriverFactory
 from openmessaging.runtime.interceptor import logger
 
@@ -65,7 +66,9 @@ def find_factory(name: str, implementation: str = "", url: str = "") -> DriverFa
 
     names = sorted({*BUILT_IN, *installed.names})
     step = f"Installed are: {', '.join(names)}"
-    if url and (close := get_close_matches(name, names, 1)):
+    if meant := advice(SCHEMES, name):
+        step = f"{meant}. {step}"
+    elif url and (close := get_close_matches(name, names, 1)):
         tls = " with the attribute TLS=True" if name in (f"{close[0]}s", f"{close[0]}+ssl") else ""
         step = f"Did you mean `{url.replace(f':{name}:', f':{close[0]}:', 1)}`{tls}? {step}"
     raise error(10000, f"there is no driver {name!r}", next_step=step)
