@@ -18,7 +18,15 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.system.text import lines as text_lines
 
 
-@click.command("send")
+class _Command(click.Command):
+    """Notes whether the line has `--`, after which `-` is text like any other."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        ctx.meta["literal"] = "--" in args
+        return super().parse_args(ctx, args)
+
+
+@click.command("send", cls=_Command)
 @click.argument("queue")
 @click.argument("body", nargs=-1)
 @click.option("--key", help="Message key: messages of one key keep their order.")
@@ -60,7 +68,8 @@ def command(
 ) -> None:
     """Send messages to a queue.
 
-    Each BODY is a message; with --stdin, each line of standard input. QUEUE is created when it is missing.
+    Each BODY is a message; with --stdin, each line of standard input. With `-` as the only BODY, all of standard input
+    is one message (`-- -` sends a hyphen). QUEUE is created when it is missing.
 
     Messages are stored in batches. A batch is stored whole or not at all, and synced before the next one is read. A
     line of JSON is {"body": "text", "key": "k", "properties": {…}, "headers": {"correlationId": …}}; only the body is
@@ -70,6 +79,7 @@ def command(
     oms send orders pizza salad --key alice
     oms send orders "ambulance needs fuel" --priority 9
     oms send reminders "call Alice" --delay 10m
+    oms send photos - < cat.jpg
     seq 100000 | oms send numbers --stdin
     oms receive orders --peek --json | oms send copies --jsonl
     """
@@ -85,6 +95,7 @@ def command(
     if delay is not None and deliver_at is not None:
         raise click.UsageError("Give --delay or --at, not both.")
     warn_if_past(deliver_at)
+    bodies = _bodies(body)
     common: dict[str, Any] = {
         "message_key": key,
         "properties": dict(map(as_property, properties)),
@@ -98,10 +109,17 @@ def command(
         elif lines:
             messages = _from_lines(producer, queue, common)
         else:
-            messages = (
-                producer.create_message(queue, text.encode(errors="surrogateescape"), **common) for text in body
-            )
+            messages = (producer.create_message(queue, data, **common) for data in bodies)
         _send(producer, messages, batch, access_point.full(queue), as_json)
+
+
+def _bodies(arguments: tuple[str, ...]) -> list[bytes]:
+    if arguments != ("-",) or click.get_current_context().meta["literal"]:
+        return [text.encode(errors="surrogateescape") for text in arguments]
+    data = sys.stdin.buffer.read()
+    if not data:  # mostly the program before the pipe has failed, and an empty body deletes a key of a table
+        raise click.UsageError("Standard input is empty. Give '' for an empty body, or `-- -` for a hyphen.")
+    return [data]
 
 
 def _stdin_lines() -> Iterator[tuple[int, bytes]]:

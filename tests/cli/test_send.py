@@ -148,3 +148,10 @@ def test_delayed_and_expiring(oms_cli: Oms) -> None:
 def test_a_time_that_is_past_is_told(oms_cli: Oms) -> None:
     assert "is past" in oms_cli("send", "orders", "a", "--at", "2020/01/02 08:30").stderr
     assert oms_cli("receive", "orders", "--group", "g", "--timeout", "0").stdout == "a\n"
+
+
+def test_a_hyphen_is_all_of_standard_input(oms_cli: Oms) -> None:
+    oms_cli("send", "orders", "-", "--key", "alice", input="two\nlines\n")
+    oms_cli("send", "orders", "--", "-", input="not read")
+    assert "is empty" in oms_cli("send", "orders", "-", input="", code=2).stderr
+    assert [message["body"] for message in oms_cli.lines("receive", "orders", "--peek")] == ["two\nlines\n", "-"]
