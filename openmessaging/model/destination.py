@@ -17,6 +17,9 @@ DEFAULT_NAMESPACE = "default"
 
 MAX_NAME_BYTES = 255
 """Longest name of a namespace, queue or consumer group, in bytes of UTF-8."""
+DEAD_LETTER_SUFFIX = ".dead-letter"
+_MAX_DEAD_LETTER_BYTES = 2 * MAX_NAME_BYTES + 1 + len(DEAD_LETTER_SUFFIX)
+"""A dead-letter queue is named `<queue>.<group>.dead-letter`, and must be readable whatever their lengths."""
 _BETWEEN = "://"
 
 
@@ -54,17 +57,21 @@ def check_namespace(text: str) -> str:
 def check_name(text: str, kind: str) -> str:
     """A name of a queue, namespace or consumer group (`kind` says which, for the error).
 
-    Not empty, at most `MAX_NAME_BYTES` of UTF-8, printable, no blank at either end, neither `/` nor `\\`, not `.` or
-    `..`: so no name can be taken for a path. Raises OMSRuntimeException 1418 with the kind as its field.
+    Not empty, at most `MAX_NAME_BYTES` of UTF-8 (more for a dead-letter queue), printable, no blank at either end,
+    neither `/` nor `\\`, not `.` or `..`: so no name can be taken for a path. Raises OMSRuntimeException 1418 with the
+    kind as its field.
     """
     if type(text) is not str:
         text = _plain(text, kind)
     if why := why_invalid(text):
-        raise _invalid(kind, text, why)
+        if kind == "queue" and text.endswith(DEAD_LETTER_SUFFIX):
+            why = why_invalid(text, _MAX_DEAD_LETTER_BYTES)
+        if why:
+            raise _invalid(kind, text, why)
     return text
 
 
-def why_invalid(text: str) -> str | None:
+def why_invalid(text: str, max_bytes: int = MAX_NAME_BYTES) -> str | None:
     """Why a name is invalid, or None."""
     if not text:
         return "it is empty"
@@ -74,8 +81,8 @@ def why_invalid(text: str) -> str | None:
         return "it looks like a path"
     if text[0] == " " or text[-1] == " ":
         return "it begins or ends with a blank"
-    if len(text) * 4 > MAX_NAME_BYTES and len(text.encode()) > MAX_NAME_BYTES:
-        return f"it has {len(text.encode()):,} bytes, the limit is {MAX_NAME_BYTES}"
+    if len(text) * 4 > max_bytes and len(text.encode()) > max_bytes:
+        return f"it has {len(text.encode()):,} bytes, the limit is {max_bytes}"
     return None
 
 

@@ -1,3 +1,4 @@
+from openmessaging import blocking as oms
 from tests.cli.conftest import Oms
 
 LETTERS = ("orders", "billing")
@@ -86,3 +87,13 @@ def test_where_and_the_guard_against_loops(oms_cli: Oms) -> None:
     assert [each["offset"] for each in oms_cli.json(*redrive)["refused"]] == [2]
     assert oms_cli.error(*redrive, "--where", "price >")["field"] == "filter"
     assert "price = 'high'" in oms_cli(*redrive, "--where", "price=high", code=2).stderr
+
+
+def test_the_dead_letters_of_the_longest_names_can_be_received_and_redriven(oms_cli: Oms) -> None:
+    queue, group = "q" * 255, "g" * 255
+    with oms.connect(oms_cli.url) as mq:
+        mq.send(queue, "x")
+        next(mq.receive(queue, group)).reject("no")
+    assert oms_cli("receive", f"{queue}.{group}.dead-letter", "--group", group, "--max", "1").stdout == "x\n"
+    oms_cli("dead-letter", "redrive", queue, group)
+    assert oms_cli("receive", queue, "--group", group, "--max", "1").stdout == "x\n"
