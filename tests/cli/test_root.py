@@ -134,3 +134,24 @@ def test_an_unknown_command_names_the_one_that_was_meant(oms_cli: Oms, typed: st
 def test_the_package_runs_as_a_module() -> None:
     command = [sys.executable, "-m", "openmessaging", "--help"]
     assert subprocess.run(command, capture_output=True, text=True, check=True, cwd=ROOT).stdout.startswith("Usage: oms")
+
+
+def test_every_command_loads_without_any_extra() -> None:
+    """So its help shows, and a missing extra is reported by name when the command runs."""
+    script = """
+import sys
+from openmessaging.cli.root import COMMANDS, main
+
+CORE = {"openmessaging", "msgspec", "google_crc32c", "click", "rich", "markdown_it", "mdurl", "pygments"}
+CORE |= {"platformdirs", "sqlglot", *sys.stdlib_module_names}
+
+class Bare:
+    def find_spec(self, name, *_):
+        if name.partition(".")[0] not in CORE and not name.startswith("_"):
+            raise ModuleNotFoundError(name, name=name)
+
+sys.meta_path.insert(0, Bare())
+for name in COMMANDS:
+    main.get_command(None, name)
+"""
+    subprocess.run([sys.executable, "-c", script], check=True, cwd=ROOT)

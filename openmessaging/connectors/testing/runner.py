@@ -12,7 +12,6 @@ from unittest.mock import patch
 
 import msgspec
 
-from openmessaging.connectors.expressions import predicate
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.pipeline import Pipeline, parse
 from openmessaging.connectors.pipeline.cases import Case, parse_cases
@@ -71,6 +70,8 @@ def pipeline_tests(file: str | os.PathLike[str]) -> list[PipelineTest]:
 
 
 def _compare(case: Case, records: list[Record], errors: dict[int, str]) -> Iterator[str]:
+    from openmessaging.connectors.expressions import predicate  # needs the extra, which `oms connect --help` does not
+
     for index, error in errors.items():
         if case.error is None or case.error not in error:
             yield f"input[{index}] failed: {error}"
