@@ -9,15 +9,15 @@ import msgspec
 from msgspec import Meta
 
 from openmessaging.broker.maintenance.statistics import QueueTotals
-from openmessaging.model.destination import DEFAULT_NAMESPACE, full_name
+from openmessaging.model.destination import DEAD_LETTER_SUFFIX, DEFAULT_NAMESPACE, full_name
+from openmessaging.model.errors import OMSDestinationException
+from openmessaging.runtime.aio.admin.replay import GROUP as REDRIVE_GROUP
 from openmessaging.server.http.auth import require
 from openmessaging.server.http.request import Request, Response
 from openmessaging.server.http.router import Route, tagged
 from openmessaging.server.rates import RateSampler, Sample, Series
 from openmessaging.serving.security import Action
 from openmessaging.wire import software
-
-_LETTERS = ".dead-letter"
 
 
 class Overview(msgspec.Struct, rename="camel"):
@@ -66,15 +66,20 @@ async def overview(request: Request) -> Overview:
         sum(each.delayed for each in seen),
         sum(each.lag for each in seen),
         sum(each.in_flight for each in seen),
-        sum(map(_letters, seen)),
+        sum(
+            [await _letters(request, each) for each in seen if each.name.endswith(DEAD_LETTER_SUFFIX) and each.messages]
+        ),
     )
 
 
-def _letters(totals: QueueTotals) -> int:
-    """Count a queue's dead letters that the redrive group has not consumed."""
-    if not totals.name.endswith(_LETTERS):
+async def _letters(request: Request, totals: QueueTotals) -> int:
+    """Count what `dead_letters` lists: only a redrive takes a dead letter away, not a group that reads it."""
+    try:
+        queue = await request.driver.describe_queue(totals.name)
+        redriven = REDRIVE_GROUP in queue.groups
+        return (await request.driver.describe_group(queue.name, REDRIVE_GROUP)).lag if redriven else queue.messages
+    except OMSDestinationException:  # deleted meanwhile
         return 0
-    return totals.lag if totals.settled or totals.lag else totals.messages
 
 
 async def rates(request: Request) -> Series | Response:

@@ -240,7 +240,9 @@ def bad_message(cause: Exception) -> OMSMessageFormatException:
     """The error for a message that cannot be read, naming the field where the cause names one."""
     place = _FIELD_PATH.search(str(cause)) or _UNKNOWN.search(str(cause))
     field = place[1] if place else "body"
-    return bad_format(field, str(cause), next_step="See /v1/openapi.json")
+    own_json = _UNKNOWN.search(str(cause)) or "`object`, got" in str(cause)
+    step = 'To send JSON of your own, wrap it as {"json": …}, or give another content type. ' if own_json else ""
+    return bad_format(field, str(cause), next_step=f"{step}See /v1/openapi.json")
 
 
 def sent_view(result: SendResult) -> Sent:

@@ -66,7 +66,9 @@ def test_sums_over_all_queues(node: Serving, client: httpx.Client, queue: str) -
     assert busy <= {f"default://{queue}", f"default://{queue}.g.dead-letter"}
 
 
-def test_dead_letters_that_were_sent_back_do_not_count(node: Serving, client: httpx.Client, queue: str) -> None:
+def test_dead_letters_count_until_they_are_sent_back_whoever_reads_them(
+    node: Serving, client: httpx.Client, queue: str
+) -> None:
     fresh(client)
     before = client.get("/v1/overview").json()["deadLetters"]
     with oms.connect(node.url) as access_point, access_point.create_producer() as producer:
@@ -76,6 +78,12 @@ def test_dead_letters_that_were_sent_back_do_not_count(node: Serving, client: ht
             consumer.flush()
         fresh(client)
         assert client.get("/v1/overview").json()["deadLetters"] == before + 1
+        with access_point.create_pull_consumer(f"{queue}.g.dead-letter", group="alerts") as reader:
+            reader.receive(timeout=PATIENCE).ack()
+            reader.flush()
+        assert len(access_point.resource_manager().dead_letters(queue, "g")) == 1
+        assert client.get("/v1/overview").json()["deadLetters"] == before + 1
+        access_point.create_pull_consumer(f"{queue}.g.dead-letter", group="behind").start()
         access_point.resource_manager().redrive(queue, "g")
     fresh(client)
     assert client.get("/v1/overview").json()["deadLetters"] == before

@@ -30,6 +30,13 @@ def test_a_raw_body_is_a_message(client: httpx.Client, queue: str) -> None:
     assert len(sent["messageId"]) == 32
 
 
+@pytest.mark.parametrize("own", [{"to": "alice"}, [1, 2]])
+def test_json_of_ones_own_is_told_how_to_get_in(client: httpx.Client, queue: str, own: object) -> None:
+    refused = client.post(f"/v1/queues/{queue}/messages", json=own)
+    assert (refused.status_code, "wrap it as" in refused.text) == (400, True)
+    assert client.post(f"/v1/queues/{queue}/messages", json={"json": own}).is_success
+
+
 def test_a_document_and_a_list(client: httpx.Client, queue: str) -> None:
     path = f"/v1/queues/{queue}/messages"
     one = client.post(path, json={"text": "a", "messageKey": "k", "properties": {"n": 1}, "priority": 7})
