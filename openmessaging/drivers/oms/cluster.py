@@ -8,9 +8,10 @@ from typing import Any, Self
 
 import msgspec
 
+from openmessaging.drivers.oms.binding import Address
 from openmessaging.drivers.oms.channel import in_doubt
 from openmessaging.drivers.oms.factory import hosts_of, tcp_dial, unreachable
-from openmessaging.drivers.oms.hosts import PROBE_PAUSE, Address
+from openmessaging.drivers.oms.hosts import PROBE_PAUSE
 from openmessaging.drivers.oms.link import plain_link, settle
 from openmessaging.model.access_point import resolve
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMSSecurityException, error
@@ -18,7 +19,6 @@ from openmessaging.wire import Kind, Result
 from openmessaging.wire.cluster import ClusterStatus
 
 SLOW_NODE = 2.0
-"""Seconds to wait for the status of the other nodes once the leader has answered."""
 
 
 class ClusterAdmin:
@@ -31,9 +31,11 @@ class ClusterAdmin:
     Args:
         url: an `oms`, `http` or `https` URL with one or more nodes.
         attributes: as for `connect`.
+        slow_node: seconds to wait for the status of the other nodes once the leader has answered.
     """
 
-    def __init__(self, url: str, attributes: dict[str, Any] | None = None) -> None:
+    def __init__(self, url: str, attributes: dict[str, Any] | None = None, slow_node: float | None = None) -> None:
+        self._slow_node = SLOW_NODE if slow_node is None else slow_node
         self._access_point = access_point = resolve(url)
         attributes = attributes or {}
         self.denied_by: list[str] = []
@@ -60,12 +62,12 @@ class ClusterAdmin:
         return (await self.statuses())[0]
 
     async def statuses(self) -> list[ClusterStatus]:
-        """Return the views of all nodes that answer, the best informed first.
+        """Return the views of all nodes that answer, the best informed first, and those of other clusters last.
 
         Raises OMSRuntimeException 10000 if none answers, 1401 for wrong credentials, 1418 for a single server.
         """
         asked: dict[Address, asyncio.Task[ClusterStatus]] = {}
-        views: dict[str, ClusterStatus] = {}
+        views: dict[Address, ClusterStatus] = {}
         failures: list[OMSRuntimeException] = []
         waiting: set[asyncio.Task[ClusterStatus]] = set()
         try:
@@ -75,18 +77,20 @@ class ClusterAdmin:
                     waiting.add(asked[address])
                 if not waiting:
                     break
-                timeout = SLOW_NODE if any(each.serving for each in views.values()) else None
+                timeout = self._slow_node if any(each.serving for each in views.values()) else None
                 done, waiting = await asyncio.wait(waiting, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
                 if not done:
                     break
-                for task in done:
+                for address in (address for address, task in asked.items() if task in done):
                     try:
-                        views[task.result().node] = task.result()
+                        views[address] = asked[address].result()
                     except OMSRuntimeException as failure:
                         failures.append(failure)
         finally:
             for task in waiting:
                 task.cancel()
+            for address in asked:
+                self._hosts.binding.silent(address)
             await asyncio.gather(*waiting, return_exceptions=True)
         self.denied_by = [
             f"{host}:{port}"
@@ -101,7 +105,14 @@ class ClusterAdmin:
                     each.code != Code.CANNOT_BUILD_AN_ACCESS_POINT,
                 ),
             )
-        return sorted(views.values(), key=lambda each: (each.role != "leader", -each.term, -each.last_index, each.node))
+
+        def rank(address: Address) -> tuple[bool, bool, int, int, str]:
+            view, foreign = views[address], self._hosts.binding.objection(address) is not None
+            return foreign, view.role != "leader", -view.term, -view.last_index, view.node
+
+        # A node may have answered at two addresses.
+        ranked = [views[address] for address in sorted(views, key=rank)]
+        return list({(each.cluster, each.cluster_id, each.node): each for each in ranked}.values())
 
     async def transfer(self, node: str | None = None) -> ClusterStatus:
         """Make `node` the leader; with None, the most advanced follower."""

@@ -1,7 +1,8 @@
 """Chooses the host to connect to: the first that answers, or the leader of a cluster.
 
 To find a leader, all nodes are probed at once. Each holds its probe until it serves, so the client learns of an
-election as it ends, and a node that hangs delays nothing. See "Clusters" in `spec/protocol.md`.
+election as it ends, and a node that hangs delays nothing. `binding.py` decides which hosts are of its cluster. See
+"Clusters" in `spec/protocol.md`.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from openmessaging.drivers.oms.binding import Address, Binding
 from openmessaging.drivers.oms.link import Link, plain_link, settle
 from openmessaging.model.access_point import is_loopback
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, OMSSecurityException, error
@@ -22,7 +24,6 @@ from openmessaging.wire import Hello
 from openmessaging.wire.bodies import NOT_LEADER, ClusterView
 
 logger = logging.getLogger("openmessaging.driver")
-Address = tuple[str, int]
 Dial = Callable[[Callable[[], Link], Hello, str, int], Awaitable[Link]]
 """Connects to a host and port and opens the link. Raises OSError or the server's error."""
 
@@ -34,6 +35,10 @@ PROBE_PAUSE = 0.2
 """Least seconds between the starts of two probes of one node."""
 SLOW_HOST = 0.5
 """Seconds without an answer from a host after which the others are asked whether they lead."""
+STRANGER_PAUSE = 2.0
+"""Seconds between probes of a host that is not of the cluster: its node may come back."""
+SURVEY_TIMEOUT = 4.0
+"""Seconds for which a first connection waits for the URL's silent hosts, if the others leave doubt."""
 
 
 class Hosts:
@@ -58,22 +63,27 @@ class Hosts:
         self._key = key
         self._dial = dial
         self._verified = verified
-        self._cluster: ClusterView | None = None
-        """What a node reported last."""
+        self.binding = Binding(listed)
         self._single_server = False
-        """Whether the last host that answered was no node. It would log a probe as a failed sign-in."""
+        """Whether the client has connected to a single server. That would log a probe as a failed sign-in."""
+        self._strangers: dict[Address, str] = {}
+        """The objections that have been logged."""
         self._successor: Address | None = None
         """A new leader that was found while the connection to the old one was still open."""
 
     async def __call__(self, make: Callable[[], Link]) -> Link:
         """Connect. Raises OSError or a server's error; 1503 of the kind `not_leader` if a cluster has no leader."""
-        if self._cluster is None:
+        leader, self._successor = self._successor, None
+        deadline = asyncio.get_running_loop().time() + self.timeout
+        if len(self.listed) > 1 and not self._single_server and not self.binding.clustered:
+            leader = await self._find()  # the first host that answers may be a stranger
+        if not self.binding.clustered:
             try:
-                return await self._first_that_answers(make)
+                async with asyncio.timeout_at(deadline):
+                    return await self._first_that_answers(make)
             except OMSRuntimeException as refusal:
                 if refusal.kind != ErrorKind.NOT_LEADER:
                     raise
-        leader, self._successor = self._successor, None
         leader = leader or await self.leader()
         try:
             return await self._connect_unless_slow(make, leader)
@@ -84,19 +94,21 @@ class Hosts:
             ) from cause
 
     async def open(self, make: Callable[[], Link], address: Address, *, admin: bool = False) -> Link:
-        """Connect and sign in to one host. Raises OSError or its error."""
+        """Connect and sign in to one host, whichever cluster it is of. Raises OSError or its error."""
         self._first.key = self._key()  # it may have been rotated
-        async with asyncio.timeout(self.timeout / len(self.listed)):
-            link = await self._dial(make, replace(self._first, admin=admin), *address)
-        self._cluster = link.welcome.cluster
-        self._single_server = self._cluster is None
+        try:
+            async with asyncio.timeout(self.timeout / len(self.listed)):
+                link = await self._dial(make, replace(self._first, admin=admin), *address)
+        except (OSError, OMSRuntimeException):
+            self.binding.silent(address)
+            raise
+        self.binding.hear(address, link.welcome.cluster)
         return link
 
     @property
     def addresses(self) -> list[Address]:
         """The hosts of the URL, and the other nodes that may be trusted."""
-        named = filter(self.trusts, self._cluster.nodes.values()) if self._cluster else ()
-        return list(dict.fromkeys([*self.listed, *named]))
+        return list(dict.fromkeys([*self.listed, *filter(self.trusts, self.binding.members)]))
 
     def trusts(self, address: Address) -> bool:
         """Whether to use a host that a node has named. A key leaves the URL's machines only over verified TLS."""
@@ -107,11 +119,19 @@ class Hosts:
 
     async def leader(self) -> Address:
         """Find the node that serves. Raises OMSRuntimeException 1503 if none does in time."""
-        known, failures = self._cluster, dict[Address, str]()
+        found = await self._find()
+        if found is None:
+            step = "Try again; if it lasts, see `oms cluster status`"
+            raise error(1503, "no host of the URL answers as a node any more", next_step=step, field=NOT_LEADER)
+        return found
+
+    async def _find(self) -> Address | None:
+        """Like `leader`, but return None if no host of the URL is a node."""
+        known, failures = self.binding.view, dict[Address, str]()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(min(SEARCH_TIMEOUT, self.timeout)):
-                return await self._search(None, failures)
-        cluster = self._cluster
+                return await self._search(0, failures)
+        cluster = self.binding.view
         leader = cluster.nodes.get(cluster.leader or "") if cluster and cluster is not known else None
         if leader is not None and leader not in self.addresses:
             step = "Add it to the URL's hosts, or use TLS"
@@ -122,13 +142,15 @@ class Hosts:
             )
         found = "; ".join(f"{host}:{port}: {failures.get((host, port), 'no answer')}" for host, port in self.addresses)
         step = "A majority of the nodes must run and reach each other; see `oms cluster status`"
+        if self._strangers:
+            step += ". A cluster that was restored or recovered has a new id: connect again, or restart the program"
         raise error(1503, f"no leader was found ({found})", next_step=step, field=NOT_LEADER)
 
     async def _first_that_answers(self, make: Callable[[], Link]) -> Link:
         failure: OSError | OMSRuntimeException = ConnectionError("no host was given")
         for _ in range(len(self.listed)):
             try:
-                return await self._connect_unless_slow(make, self.listed[0])
+                return await self._connect(make, self.listed[0])
             except OMSSecurityException:
                 raise  # all hosts have the same users
             except (OSError, OMSRuntimeException) as cause:  # TimeoutError is an OSError
@@ -139,18 +161,18 @@ class Hosts:
         raise failure
 
     async def _connect_unless_slow(self, make: Callable[[], Link], address: Address) -> Link:
-        """Connect to a host, or to the leader of a cluster if another host turns out to be that first."""
-        if self._single_server or len(self.addresses) == 1:
+        """Connect to a leader, or to its successor if that turns up first."""
+        if len(self.addresses) == 1:
             return await self._connect(make, address)
 
         async def search() -> Address:
             await asyncio.sleep(SLOW_HOST)
-            leader = await self._search(term, {})
+            leader = await self._successor_of(term)
             if leader != address:
                 patience.reschedule(0)
             return leader
 
-        term = self._cluster.term if self._cluster else 0
+        term = self.binding.view.term if self.binding.view else 0
         searching = asyncio.create_task(search())
         try:
             async with asyncio.timeout(None) as patience:
@@ -164,55 +186,91 @@ class Hosts:
 
     async def _connect(self, make: Callable[[], Link], address: Address) -> Link:
         link = await self.open(make, address)
+        if objection := self._objection(address):  # since the probe, or behind a load balancer
+            link.abort()
+            step = "Try again; if it lasts, see `oms cluster status`"
+            raise error(1503, f"{address[0]}:{address[1]} is {objection}", next_step=step, field=NOT_LEADER)
+        self.binding.bind(address)
+        self._single_server = link.welcome.cluster is None
         if link.welcome.cluster is not None:
             link.while_silent(partial(self._leave_if_deposed, link, link.welcome.cluster.term))
         return link
 
     async def _leave_if_deposed(self, link: Link, term: int) -> None:
         """End a connection once a later term has a leader. Silence alone may be a busy leader, which stays."""
-        self._successor = await self._search(term, {})
+        self._successor = await self._successor_of(term)
         logger.info("the leader of term %d does not answer, and %s:%d leads now", term, *self._successor)
         link.abort()
 
-    async def _search(self, after_term: int | None, failures: dict[Address, str]) -> Address:
-        """Probe all nodes until one serves in a term above `after_term`. With None, any host that serves will do."""
-        found: asyncio.Future[Address] = asyncio.get_running_loop().create_future()
-        probes: dict[Address, asyncio.Task[Any]] = {}
+    async def _successor_of(self, term: int) -> Address:
+        leader = await self._search(term, {})
+        assert leader is not None  # a node has answered before
+        return leader
 
-        def probe_new_nodes() -> None:
+    def _objection(self, address: Address) -> str | None:
+        """Return why a host that has answered must not be used, and log a stranger once."""
+        objection = self.binding.objection(address)
+        if objection is None:
+            self._strangers.pop(address, None)
+        elif self.binding.bound and self._strangers.get(address) != objection:
+            self._strangers[address] = objection
+            logger.warning("%s:%d is not used: it is %s", *address, objection)
+        return objection
+
+    async def _search(self, after_term: int, failures: dict[Address, str]) -> Address | None:
+        """Probe all nodes until one serves in a term above `after_term`. Returns None if no host is a node."""
+        loop, binding = asyncio.get_running_loop(), self.binding
+        found: asyncio.Future[Address | None] = loop.create_future()
+        probes: dict[Address, asyncio.Task[Any]] = {}
+        views: dict[Address, ClusterView | None] = {}
+
+        def decide() -> None:
+            for address, view in views.items():
+                if objection := self._objection(address):
+                    failures[address] = objection
+                elif view is not None:
+                    failures[address] = f"follows {view.leader}" if view.leader else "knows no leader"
+                    if view.serving and view.term > after_term:
+                        settle(found, address, None)
+            if not binding.clustered and failures.keys() | views.keys() >= set(self.listed):
+                self.listed.sort(key=lambda each: each not in views)
+                settle(found, None, None)
             for address in self.addresses:
-                if address not in probes:
+                if address not in probes and not found.done():
                     probes[address] = asyncio.create_task(probe(address))
 
+        def stop_waiting() -> None:
+            for address in self.listed:
+                binding.silent(address)
+                failures.setdefault(address, "no answer")
+            decide()
+
         async def probe(address: Address) -> None:
-            clock, wait_ms = asyncio.get_running_loop().time, 0  # the first answer names the other nodes at once
+            wait_ms = 0  # the first answer names the other nodes at once
             while not found.done():
-                again = clock() + PROBE_PAUSE
+                began, pause = loop.time(), PROBE_PAUSE
                 try:
-                    view = await self._probe(address, wait_ms)
+                    view = views[address] = await self._probe(address, wait_ms)
                 except (OSError, OMSRuntimeException) as cause:
                     failures[address] = str(cause) or "no answer"
+                    views.pop(address, None)
+                    binding.silent(address)
                 else:
-                    if view is None or (self._cluster is not None and view.name != self._cluster.name):
-                        failures[address] = "not a node of this cluster"
-                        if view is None and after_term is None and address in self.listed:
-                            settle(found, address, None)
-                        return
-                    self._cluster = view
-                    if view.serving and view.term > (after_term or 0):
-                        settle(found, address, None)
-                        return
-                    failures[address] = f"follows {view.leader}" if view.leader else "knows no leader"
-                    probe_new_nodes()
-                    if not wait_ms:
-                        wait_ms = PROBE_WAIT_MS
-                        continue
-                await asyncio.sleep(again - clock())
+                    binding.hear(address, view)
+                    if view is None or (binding.bound and binding.objection(address)):
+                        pause = STRANGER_PAUSE
+                    elif not wait_ms:
+                        wait_ms, pause = PROBE_WAIT_MS, 0
+                decide()
+                await asyncio.sleep(began + pause - loop.time())
 
+        impatient = loop.call_later(min(SURVEY_TIMEOUT, self.timeout / len(self.listed)), stop_waiting)
         try:
-            probe_new_nodes()
+            for address in self.addresses:
+                probes[address] = asyncio.create_task(probe(address))
             return await found
         finally:
+            impatient.cancel()
             for task in probes.values():
                 task.cancel()
 

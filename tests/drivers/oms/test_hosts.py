@@ -26,11 +26,12 @@ class Scripted:
     """A node that answers HELLO and nothing else, like a leader that hangs afterwards."""
 
     def __init__(self) -> None:
-        self.view = ClusterView("orders", 1, False, None, {})
+        self.view: Any = ClusterView("orders", 1, False, None, {})
         self.now_ms = 100 * HOUR_MS
         self.probes: asyncio.Queue[Any] = asyncio.Queue()
         self.sends: asyncio.Queue[Any] = asyncio.Queue()
         self.address = ""
+        self.sign_ins = 0
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         frames = FrameReader(1 << 20)
@@ -46,7 +47,9 @@ class Scripted:
     def greet(self, hello: Any) -> tuple[int, Body]:
         if hello.probe_ms is not None:
             self.probes.put_nowait(hello)
-        elif not self.view.serving:
+        else:
+            self.sign_ins += 1
+        if hello.probe_ms is None and self.view is not None and not self.view.serving:
             return Kind.ERROR, Refusal(1503, "OMSRuntimeException", "not the leader", field="leader")
         return Kind.WELCOME, Welcome(1, "", [], 1 << 20, 1 << 20, HOUR_MS, self.now_ms, self.view)
 
@@ -78,6 +81,45 @@ async def test_a_silent_leader_is_left_only_for_a_later_term_and_resends_cover_e
         await channel.close()
 
 
+STRANGERS = [None, ClusterView("billing", 9, True, "s", {}, "02"), ClusterView("orders", 9, True, "s", {}, "02")]
+
+
+@pytest.mark.parametrize("view", STRANGERS)
+async def test_a_stranger_is_passed_over_at_first_contact_and_at_a_fail_over(view, caplog) -> None:
+    async with scripted() as stranger, scripted() as a, scripted() as b:
+        stranger.view = view
+        a.view, b.view = ClusterView("orders", 1, True, "a", {}, "01"), ClusterView("orders", 1, False, "a", {}, "01")
+        point, attributes = resolve(f"oms://{stranger.address},{a.address},{b.address}"), {"OPERATION_TIMEOUT": 1e6}
+        channel = await connect(point, attributes, tcp_dial(point, attributes))
+        channel.send(PendingSend((), lambda *_: None))
+        await a.sends.get()
+
+        a.view.serving = False
+        channel.link.abort()
+        while f"{stranger.address} is not used" not in caplog.text:
+            await b.probes.get()
+        b.view.term, b.view.serving = 2, True
+        await b.sends.get()
+        assert stranger.sign_ins == 0
+        await channel.close()
+
+
+async def test_a_running_client_refuses_a_restored_cluster_and_says_what_to_do(caplog) -> None:
+    async with scripted() as a:
+        a.view = ClusterView("orders", 1, True, "a", {}, "01")
+        point = resolve(f"oms://{a.address}")
+        hosts = hosts_of(point, {"OPERATION_TIMEOUT": 1e6}, tcp_dial(point, {}))
+        (await hosts(plain_link)).abort()
+        a.view = ClusterView("orders", 2, True, "a", {}, "02")
+        searching = asyncio.ensure_future(hosts(plain_link))
+        while "is not used" not in caplog.text:  # noqa: ASYNC110 - a log has no event
+            await asyncio.sleep(0.001)
+        skip(SEARCH_TIMEOUT)
+        with pytest.raises(OMSRuntimeException, match=r"with the id 02, not of .* 01.*restart the program"):
+            await searching
+        assert caplog.text.count("is not used") == 1
+
+
 async def test_without_a_leader_the_error_names_the_hosts() -> None:
     async with scripted() as a:
         point = resolve(f"oms://{a.address}")
@@ -101,9 +143,11 @@ async def test_slow_single_servers_are_not_probed_on_a_reconnect() -> None:
     probes: list[int | None] = []
     hosts = hosts_of(resolve("oms://a.invalid,b.invalid"), {}, slow_dial)
     await hosts(plain_link)
-    assert probes == [None, 0, 0]
+    assert probes[:2] == [0, 0]
+    assert probes[-1] is None
+    probes.clear()
     await hosts(plain_link)
-    assert probes[3:] == [None]
+    assert probes == [None]
 
 
 def unverified() -> ssl.SSLContext:
