@@ -39,7 +39,7 @@ would add tens of ms to a request while maintenance reads a segment."""
 @click.option(
     "--log-level", type=click.Choice(["debug", "info", "warning", "error"]), help="Lowest level that is logged."
 )
-@click.option("--check", is_flag=True, help="Only check the configuration.")
+@click.option("--check", is_flag=True, help="Only check the configuration, and the certificate.")
 @click.option("--json", "as_json", is_flag=True, help='Print {"url": …} to standard output once it answers.')
 def command(file: str | None, check: bool, as_json: bool, **given: Any) -> int:
     """Serve a store to other processes and machines, until SIGTERM or Ctrl-C.
@@ -52,11 +52,9 @@ def command(file: str | None, check: bool, as_json: bool, **given: Any) -> int:
     """
     import asyncio
 
-    config = configured(file, **given)
+    config = configured(file, **given, needs_store=not check)
     if check:
-        from openmessaging.server.node import check as check_config
-
-        check_config(config)
+        _check(config)
         click.echo(f"oms serve: {file or config.cluster.file or 'the configuration'} is valid", err=True)
         return 0
     try:
@@ -70,6 +68,30 @@ def command(file: str | None, check: bool, as_json: bool, **given: Any) -> int:
     return 0
 
 
+def _check(config: Config) -> None:
+    import tempfile
+    import time
+
+    from msgspec.structs import replace
+
+    from openmessaging.model.errors import OMSRuntimeException, error
+    from openmessaging.server.node import node_for
+    from openmessaging.server.preflight import check_certificate
+
+    with tempfile.TemporaryDirectory() as empty:
+        node = node_for(replace(config, store=replace(config.store, path=config.store.path or empty)))
+        try:
+            node.check()
+        except OMSRuntimeException as failure:
+            if empty not in failure.next_step:
+                raise
+            step = "Name their file in security.users, or add --store DIR if they are kept there"
+            raise error(1418, failure.reason, next_step=step, field=failure.field) from None
+    check_certificate(node, time.time())
+    for text in node.cluster.file.other_ports(node.config) if node.cluster else ():
+        click.echo(f"oms serve: warning: {text}", err=True)
+
+
 def configured(
     file: str | None,
     store: str | None,
@@ -81,6 +103,8 @@ def configured(
     log_level: str | None = None,
     cluster: str | None = None,
     node: str | None = None,
+    *,
+    needs_store: bool = True,
 ) -> Config:
     """Merge the configuration file, the environment and the options."""
     import os
@@ -102,9 +126,10 @@ def configured(
     stored: dict[str, Any] = {"path": store} if store else {}
     stored |= {"flush": flush} if flush else {}
     if not (store or config.store.path):
-        if cluster or config.cluster.file:  # the default store would stop working for this user's other programs
+        if not (cluster or config.cluster.file):
+            stored["path"] = default_url()
+        elif needs_store:  # the default store would stop working for this user's other programs
             raise error(1418, "a node needs its own store", next_step="Add --store DIR", field="store.path")
-        stored["path"] = default_url()
     listening: dict[str, Any] = {"tcp": join_address(listen)} if listen else {}
     listening |= {"unix": unix} if unix else {}
     logged = {"format": log_format or config.log.format, "level": log_level or config.log.level}
@@ -159,11 +184,18 @@ async def _serve(config: Config, as_json: bool) -> None:
             at = " and ".join(filter(None, (config.listen.unix, url)))
             role = f" as node {config.cluster.node} of {node.cluster.file.name}" if node.cluster else ""
             say(f"serving {node.store_url}{role}; programs connect to {at}")
+            for text in node.cluster.file.other_ports(node.config) if node.cluster else ():
+                logging.getLogger("openmessaging.server").warning("%s", text)
             if node.http_url:
                 say(f"the dashboard, for a browser: {node.http_url}/ui/")
             else:
                 say("no dashboard: --http 7668 opens one")
-            await signals.came.wait()
+            ends = [asyncio.ensure_future(each.wait()) for each in (signals.came, node.failed)]
+            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+            for each in ends:
+                each.cancel()
+            if node.failure is not None:
+                raise node.failure
             say("stopping")
             await node.drain()
         finally:

@@ -17,6 +17,7 @@ from typing import Any
 
 from openmessaging.model.access_point import is_loopback
 from openmessaging.model.errors import error
+from openmessaging.transport.reloading import ReloadingContext
 
 _FILES = ("TLS_AUTHORITY", "TLS_CERTIFICATE", "TLS_KEY")
 ATTRIBUTES = ("ACCOUNT_KEY", "TLS", *_FILES, "ALLOW_CLEARTEXT")
@@ -56,6 +57,19 @@ def tls_of(attributes: Mapping[str, Any], *, always: bool = False) -> ssl.SSLCon
         text = f"TLS: {', '.join(filter(None, files))}: {reason}"
         raise error(1418, text, next_step="Give PEM files", field="TLS") from failure
     return context
+
+
+def tls_source(attributes: Mapping[str, Any], *, always: bool = False) -> Callable[[], ssl.SSLContext] | None:
+    """Like `tls_of`, but return a function to call for each connection, which reads changed files again."""
+    if not (always or wants_tls(attributes)):
+        return None
+
+    def read() -> ssl.SSLContext:
+        context = tls_of(attributes, always=True)
+        assert context is not None
+        return context
+
+    return ReloadingContext([str(attributes.get(name) or "") for name in _FILES], read)
 
 
 def check_cleartext(hosts: Iterable[str], tls: object, attributes: Mapping[str, Any]) -> None:

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import logging
 import secrets
-import ssl
 from base64 import b64encode
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
@@ -18,7 +17,7 @@ from openmessaging.drivers.oms.link import Link
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import FactoryDefaults
-from openmessaging.transport.credentials import check_cleartext, key_of, tls_of
+from openmessaging.transport.credentials import check_cleartext, key_of, tls_source
 from openmessaging.transport.tunnel import Tunnel
 from openmessaging.wire import Hello
 
@@ -89,7 +88,7 @@ class _Dial:
         self._transports = transports
         self._scheme = access_point.driver
         secure = self._scheme == "https"
-        self._tls: ssl.SSLContext | bool = (secure and tls_of(attributes, always=True)) or True
+        self._tls = tls_source(attributes, always=True) if secure else None
         check_cleartext([host for host, _ in access_point.hosts], secure, attributes)
         self._account, self._key = access_point.account_id, key_of(attributes)
         self._plain: set[tuple[str, int]] = set()
@@ -122,7 +121,7 @@ class _Dial:
     def _session(self, host: str) -> aiohttp.ClientSession:
         timeout = self._aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT)
         session: aiohttp.ClientSession = self._aiohttp.ClientSession(
-            connector=self._aiohttp.TCPConnector(ssl=self._tls),
+            connector=self._aiohttp.TCPConnector(ssl=self._tls() if self._tls else True),
             headers=self._auth_headers(),
             timeout=timeout,
             proxy=proxy_for(self._scheme, host),

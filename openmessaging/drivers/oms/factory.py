@@ -17,7 +17,7 @@ from openmessaging.drivers.oms.link import Link, hello
 from openmessaging.model.access_point import AccessPoint, operation_timeout
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.model.spi import FactoryDefaults
-from openmessaging.transport.credentials import check_cleartext, key_of, tls_of, wants_tls
+from openmessaging.transport.credentials import check_cleartext, key_of, tls_source, wants_tls
 from openmessaging.wire import Hello
 
 CONNECT_TIMEOUT = 5.0
@@ -39,13 +39,13 @@ class OmsFactory(FactoryDefaults):
 
 def tcp_dial(access_point: AccessPoint, attributes: dict[str, Any]) -> Dial:
     """Return the function that connects to one host. Raises OMSRuntimeException 1418 as `OmsFactory.open`."""
-    tls = tls_of(attributes)
+    tls = tls_source(attributes)
     check_cleartext([host for host, _ in access_point.hosts], tls, attributes)
 
     async def dial(make: Callable[[], Link], first: Hello, host: str, port: int) -> Link:
         loop = asyncio.get_running_loop()
         async with asyncio.timeout(CONNECT_TIMEOUT):
-            _, link = await loop.create_connection(make, host, port, ssl=tls)
+            _, link = await loop.create_connection(make, host, port, ssl=tls() if tls else None)
         await link.open(first)
         return link
 

@@ -52,6 +52,7 @@ class ClusterConnection(Connection):
             self._beat_every(self._limits.heartbeat)
             return
         await leadership.elected()
+        await security.measure_first(identity)  # it may have signed in before this node had a store
         if not leadership.serving:
             raise leadership.refusal()
         self._welcome(request, identity, hello.channel)

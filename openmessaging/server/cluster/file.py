@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import ssl
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Annotated
 
@@ -14,7 +15,7 @@ from msgspec.structs import replace
 from openmessaging.ledger.config import ELECTION_TIMEOUT, ClusterConfig
 from openmessaging.model.access_point import is_loopback
 from openmessaging.model.errors import OMSRuntimeException, error
-from openmessaging.server.config import Config, ListenSection, address, join_address, parse_toml
+from openmessaging.server.config import PREFIX, Config, ListenSection, address, join_address, parse_toml
 from openmessaging.serving.security import Security
 from openmessaging.system.text import decoded
 
@@ -84,6 +85,23 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             cluster=replace(config.cluster, listen=_full("cluster.listen", config.cluster.listen or own.peer)),
         )
 
+    def other_ports(self, config: Config) -> Iterator[str]:
+        """Describe each port of this node that an option overrides. That is right only behind a port mapping."""
+        node = config.cluster.node
+        own = self.addresses_of(node)
+        for option, bound, kind, named in (
+            ("listen.tcp", config.listen.tcp, "tcp", own.tcp),
+            ("http.listen", config.http.listen, "http", own.http),
+            ("cluster.listen", config.cluster.listen, "peer", own.peer),
+        ):
+            if bound and named and address(bound)[1] != address(named)[1]:
+                variable = PREFIX + option.replace(".", "_").upper()
+                wanted = join_address((address(bound)[0], address(named)[1]))
+                yield (
+                    f"{option} is {bound}, but others connect to {named} (nodes.{node}.{kind}). "
+                    f"Unless that port is mapped to this one, set {variable}={wanted}"
+                )
+
     def check_peer(self, peer: str, config: Config) -> None:
         """Raise OMSRuntimeException 1418 if the log would go to or from another machine unprotected."""
         if is_loopback(address(peer)[0]):
@@ -104,21 +122,22 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             return None
         try:
             secret = Path(path).read_bytes().strip()
+        except PermissionError as cause:
+            step = f"Give it to the user that runs the server: chown USER {path}"
+            raise _invalid("secret_file", f"{path} cannot be read: {cause.strerror}", step) from cause
         except OSError as cause:
             raise _invalid("secret_file", f"{path} cannot be read: {cause.strerror}", _MAKE_ONE) from cause
         if len(secret) < MIN_SECRET_BYTES:
             raise _invalid("secret_file", f"{path} has less than {MIN_SECRET_BYTES} characters", _MAKE_ONE)
         return secret
 
-    def tls(self, config: Config, security: Security) -> tuple[ssl.SSLContext, ssl.SSLContext] | None:
-        """Return the contexts for accepting and for dialling peers. Raises OMSRuntimeException 1418."""
+    def tls(self, config: Config, security: Security) -> tuple[ssl.SSLContext, Callable[[], ssl.SSLContext]] | None:
+        """Return the context for accepting peers, and what gives the one for each dial. Both follow their files.
+
+        Raises OMSRuntimeException 1418.
+        """
         accepting = security.tls(replace(config.tls, client_authority=""))  # the secret proves who dials
-        if accepting is None:
-            return None
-        try:
-            return accepting, ssl.create_default_context(cafile=self.authority_file or None)
-        except OSError as cause:
-            raise _invalid("authority_file", f"{self.authority_file}: {cause.strerror}", "Give a PEM file") from cause
+        return None if accepting is None else (accepting, security.authorities(self.authority_file))
 
 
 def read_cluster_file(path: str) -> ClusterFile:

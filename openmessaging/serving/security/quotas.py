@@ -42,6 +42,8 @@ class Usage:
         self.connections = 0
         self.stored = 0
         """Bytes in the queues the user may send to: measured once a second, plus the bytes sent since."""
+        self.measured = False
+        """Whether `stored` has been measured in the store that is served now."""
         self.refused = 0
         """Sends and connections that were refused."""
         self.quota = quota

@@ -30,8 +30,9 @@ from openmessaging.serving.security.identity import Credentials, Disconnect, Ide
 from openmessaging.serving.security.issuer import LEEWAY, Issuer
 from openmessaging.serving.security.passwords import SignInThrottle, matches, token_id
 from openmessaging.serving.security.quotas import Usage
-from openmessaging.serving.security.tls import Tls, stamp
+from openmessaging.serving.security.tls import Authorities, Tls, expiries
 from openmessaging.serving.security.users import User, Users, read_users
+from openmessaging.transport.reloading import stamp
 
 logger = logging.getLogger("openmessaging.server")
 _CACHE_SIZE = 10_000
@@ -70,7 +71,8 @@ class Security:
         self._throttle = SignInThrottle(time.monotonic)
         self._secret = secrets.token_bytes(32)
         self._hashing = asyncio.Semaphore(_HASHING)
-        self._tls: list[Tls] = []
+        self._tls: list[Tls | Authorities] = []
+        self._measuring = asyncio.Lock()
         self._issuer = Issuer(self.config) if self.config.jwt_issuer else None
         self._seen = stamp(self.path) if self.path is not None else None
         self._users = read_users(self.path) if self.path is not None else None
@@ -114,8 +116,19 @@ class Security:
         """
         if not config.certificate:
             return None
-        self._tls.append(Tls(config, alpn))
-        return self._tls[-1].context
+        tls = Tls(config, alpn)
+        self._tls.append(tls)
+        return tls.context
+
+    def authorities(self, path: str) -> Callable[[], ssl.SSLContext]:
+        """Return what gives the context for each dial of another node. Raises as `Authorities`."""
+        found = Authorities(path)
+        self._tls.append(found)
+        return lambda: found.newest
+
+    def expiries(self) -> dict[str, float]:
+        """Return when the `certificate`, `authority` and `client_authority` in use expire, in seconds since 1970."""
+        return expiries({option: found for tls in self._tls for option, found in tls.in_use.items()})
 
     # ---- authentication ----------------------------------------------------------------------------------------------
 
@@ -125,18 +138,23 @@ class Security:
         Raises OMSSecurityException 1401, with the same text whatever was wrong, or 1503 while the client's address is
         throttled.
         """
-        known = self.recognise(credentials)
-        if known is not None:
-            return known
-        try:
-            identity = await self._checked(credentials)
-        except OMSRuntimeException as failure:
-            raise self._reject(credentials, failure) from None
-        self._remember(credentials, identity)
+        identity = self._recognise(credentials)
+        if identity is None:
+            try:
+                identity = await self._checked(credentials)
+            except OMSRuntimeException as failure:
+                raise self._reject(credentials, failure) from None
+            self._remember(credentials, identity)
+        await self.measure_first(identity)
         return identity
 
     def recognise(self, credentials: Credentials) -> Identity | None:
-        """Authenticate without waiting. Returns None for a password or JWT that is not cached yet."""
+        """Authenticate without waiting. Returns None if that takes `authenticate`: for a password or JWT that is not
+        cached yet, or a user whose stored bytes have yet to be measured."""
+        identity = self._recognise(credentials)
+        return None if identity is None or self._is_unmeasured(identity.usage) else identity
+
+    def _recognise(self, credentials: Credentials) -> Identity | None:
         if not self.active:
             if credentials.local:
                 return Identity("local", "local", peer=credentials.peer, everything=True)
@@ -257,7 +275,9 @@ class Security:
         return guard
 
     def drop_guards(self) -> None:
-        """Forget the guards, mailboxes and views of a driver that is no longer served."""
+        """Forget the guards, mailboxes, views and stored bytes of a driver that is no longer served."""
+        for usage in self._usages.values():
+            usage.measured = False
         self._open_resources = OpenResources()
         for identity in self._identities:
             identity.guards.clear()
@@ -380,11 +400,28 @@ class Security:
 
     async def measure(self) -> None:
         """Measure the stored bytes of users who have a storage quota."""
-        for name, user in self.users.users.items():
-            usage = self._usages.get(name)
-            if usage is not None and user.quota.stored_bytes is not None and self.stored_bytes is not None:
-                wanted = partial(_may_send, self.users.grants_of(user))
-                usage.stored = await asyncio.to_thread(self.stored_bytes, wanted)
+        async with self._measuring:
+            for name, usage in list(self._usages.items()):
+                await self._measure(name, usage)
+
+    async def measure_first(self, identity: Identity) -> None:
+        """Measure a user's stored bytes unless they are known, so that its quota holds from its first send on."""
+        if identity.usage is not None and self._is_unmeasured(identity.usage):
+            with contextlib.suppress(OMSRuntimeException):  # a follower has no store, and takes no sends
+                async with self._measuring:
+                    if self._is_unmeasured(identity.usage):
+                        await self._measure(identity.name, identity.usage)
+
+    def _is_unmeasured(self, usage: Usage | None) -> bool:
+        if usage is None or usage.measured:
+            return False
+        return usage.quota.stored_bytes is not None and self.stored_bytes is not None
+
+    async def _measure(self, name: str, usage: Usage) -> None:
+        user, stored_bytes = self.users.users.get(name), self.stored_bytes
+        if user is not None and user.quota.stored_bytes is not None and stored_bytes is not None:
+            usage.stored = await asyncio.to_thread(stored_bytes, partial(_may_send, self.users.grants_of(user)))
+            usage.measured = stored_bytes is self.stored_bytes
 
     def close(self) -> None:
         """Close the audit log."""

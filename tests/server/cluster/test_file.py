@@ -2,9 +2,11 @@
 
 import subprocess
 import sys
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
+import trustme
 
 from openmessaging.cli.serve import configured
 from openmessaging.server.node import node_for
@@ -63,7 +65,8 @@ def test_mistakes_are_named(tmp_path: Path, text: str, said: str) -> None:
 def test_options_that_cannot_work_are_refused(tmp_path: Path) -> None:
     assert "a majority has synced" in check(tmp_path, FILE, "--flush", "never")
     assert "Give a directory" in check(tmp_path, FILE, "--store", "oms:memory:x")
-    assert "--store DIR" in check(tmp_path, FILE, "--store", "")
+    file = str(tmp_path / "cluster.toml")
+    assert "--store DIR" in Oms(tmp_path)("serve", "--cluster", file, "--node", "a", code=1).stderr
     assert "--node is missing" in check(tmp_path, FILE, "--node", "")
     assert "--cluster FILE" in check(tmp_path, FILE, "--cluster", "")
     assert "cannot be read" in check(tmp_path, FILE, "--cluster", str(tmp_path))
@@ -80,6 +83,34 @@ def test_users_need_a_secret_on_loopback_too(tmp_path: Path) -> None:
     assert "could pass for a node" in check(tmp_path, FILE)
     (tmp_path / "secret").write_text("short")
     assert "less than 32" in check(tmp_path, 'secret_file = "secret"\n' + FILE)
+
+
+def test_a_check_needs_no_store_and_warns_of_ports_that_are_not_the_files(tmp_path: Path) -> None:
+    said = check(tmp_path, FILE, "--store", "", "--http", "8080", code=0)
+    assert said.count("warning") == 1
+    assert "others connect to 127.0.0.1:7003" in said
+    assert "OMS_SERVE_HTTP_LISTEN=127.0.0.1:7003" in said
+    assert "or add --store DIR" in check(tmp_path, FILE, "--store", "", "--http", "0.0.0.0:7003")
+
+
+@pytest.mark.parametrize(
+    ("host", "years", "trusted", "said"),
+    [
+        ("127.0.0.1", (2001, 2999), True, "is valid"),
+        ("127.0.0.1", (2001, 2002), True, "expired on 2002-01-01"),
+        ("127.0.0.1", (2998, 2999), True, "not valid before 2998-01-01"),
+        ("other.invalid", (2001, 2999), True, "not valid for 127.0.0.1, the host of nodes.a.peer"),
+        ("127.0.0.1", (2001, 2999), False, "the other nodes would refuse"),
+    ],
+)
+def test_a_certificate_that_others_would_refuse_is_named(tmp_path, monkeypatch, host, years, trusted, said) -> None:
+    authority = trustme.CA()
+    begins, ends = (datetime(year, 1, 1, tzinfo=UTC) for year in years)
+    issued = authority.issue_cert(host, not_before=begins, not_after=ends)
+    issued.private_key_and_cert_chain_pem.write_to_path(tmp_path / "node.pem")
+    (authority if trusted else trustme.CA()).cert_pem.write_to_path(tmp_path / "authority.pem")
+    monkeypatch.setenv("OMS_SERVE_TLS_CERTIFICATE", str(tmp_path / "node.pem"))
+    assert said in check(tmp_path, 'authority_file = "authority.pem"\n' + FILE, code=int(said != "is valid"))
 
 
 def test_a_single_server_does_not_import_the_ledger() -> None:

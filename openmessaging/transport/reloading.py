@@ -1,0 +1,54 @@
+"""TLS contexts that follow their files, so that certificates and authorities change without a restart."""
+
+from __future__ import annotations
+
+import logging
+import os
+import ssl
+from collections.abc import Callable, Iterable
+
+from openmessaging.model.errors import OMSRuntimeException
+
+logger = logging.getLogger("openmessaging.transport")
+
+
+class ReloadingContext:
+    """A context that is built again when its files change. Call it for each connection.
+
+    Args:
+        files: the files; empty names are skipped.
+        read: builds the context. Raises OMSRuntimeException, which the constructor passes on.
+    """
+
+    def __init__(self, files: Iterable[str], read: Callable[[], ssl.SSLContext]) -> None:
+        self._files = list(filter(None, files))
+        self._read = read
+        self._seen = list(map(stamp, self._files))
+        self.newest = read()
+        """The last context that could be built."""
+
+    def reload(self) -> bool:
+        """Read the files if they have changed, and return whether they had. Raises as `read`, once per change."""
+        stamps = list(map(stamp, self._files))
+        if stamps == self._seen:
+            return False
+        self._seen = stamps
+        self.newest = self._read()
+        return True
+
+    def __call__(self) -> ssl.SSLContext:
+        """Return the context for a new connection. Files that cannot be read are logged, and change nothing."""
+        try:
+            self.reload()
+        except OMSRuntimeException as failure:
+            logger.error("the certificates stay as they were: %s", failure)
+        return self.newest
+
+
+def stamp(path: str) -> tuple[int, int, int] | None:
+    """Return a file's modification time, size and inode, or None if it is missing."""
+    try:
+        found = os.stat(path)
+    except OSError:
+        return None
+    return found.st_mtime_ns, found.st_size, found.st_ino
