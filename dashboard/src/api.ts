@@ -69,8 +69,8 @@ export function query(values: Record<string, string | number | undefined>): stri
   return text ? `?${text}` : "";
 }
 
-export async function get<T>(path: string, signal?: AbortSignal): Promise<T> {
-  return document<T>(await ask("GET", path, { headers: headers({ Accept: "application/json" }), signal }));
+export async function get<T>(path: string, signal?: AbortSignal, more: Record<string, string> = {}): Promise<T> {
+  return document<T>(await ask("GET", path, { headers: headers({ ...more, Accept: "application/json" }), signal }));
 }
 
 /** Send a document, or nothing, with a method that changes something. */

@@ -9,6 +9,7 @@ import { PipelinePage, PipelinesPage } from "./pages/pipelines";
 import { QueuePage } from "./pages/queue";
 import { QueuesPage } from "./pages/queues";
 import { RoutesPage } from "./pages/routes";
+import { SchedulesPage } from "./pages/schedules";
 import { SchemasPage, SubjectPage } from "./pages/schemas";
 import { SignInPage } from "./pages/sign-in";
 import { UsersPage } from "./pages/users";
@@ -24,6 +25,7 @@ const PAGES: [path: string, name: string][] = [
   ["queues", "Queues"],
   ["dead-letters", "Dead letters"],
   ["delayed", "Delayed"],
+  ["schedules", "Schedules"],
   ["routes", "Routes"],
   ["pipelines", "Pipelines"],
   ["schemas", "Schemas"],
@@ -42,6 +44,7 @@ function Here({ cluster }: { cluster: Loaded<Cluster | null> }) {
   if (page === "queues") return rest[0] ? <QueuePage key={rest[0]} name={rest[0]} /> : <QueuesPage />;
   if (page === "dead-letters") return <DeadLettersPage queue={rest[0]} group={rest[1]} />;
   if (page === "delayed") return <DelayedPage queue={rest[0]} />;
+  if (page === "schedules") return <SchedulesPage />;
   if (page === "routes") return <RoutesPage />;
   if (page === "pipelines") return rest[0] ? <PipelinePage key={rest[0]} name={rest[0]} /> : <PipelinesPage />;
   if (page === "schemas") return rest[0] ? <SubjectPage key={rest[0]} name={rest[0]} /> : <SchemasPage />;

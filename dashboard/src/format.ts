@@ -16,6 +16,13 @@ export function rate(value: number): string {
   return value > 0 && value < 10 ? value.toFixed(1) : brief(value);
 }
 
+/** A rate limit, in the shortest unit that holds a whole number of messages: 50/s, 100/m, 10/h. */
+export function limit(perSecond: number): string {
+  const units = Object.entries({ s: 1, m: 60, h: 3_600, d: 86_400 }).map(([unit, seconds]): [string, number] => [unit, Number((perSecond * seconds).toPrecision(6))]);
+  const [unit, value] = units.find(([, each]) => Number.isInteger(each)) ?? units.find(([, each]) => each >= 1) ?? units[3]!;
+  return `${value}/${unit}`;
+}
+
 /** Milliseconds: 0.12 ms, 4.5 ms, 1.2 s. */
 export function millis(value: number): string {
   if (value === 0) return "0 ms";

@@ -95,6 +95,9 @@ export interface Group {
   oldestTimestamp: number | null;
   expired: number;
   config: Record<string, unknown>;
+  paused: boolean;
+  /** Messages per second. */
+  rateLimit: number | null;
 }
 
 export interface Redriven {
@@ -113,6 +116,20 @@ export interface Delayed {
   sizeBytes: number;
 }
 
+export interface Schedule {
+  name: string;
+  queue: string;
+  cron: string | null;
+  every: number | null;
+  zone: string;
+  count: number | null;
+  nextTimestamp: number | null;
+  sent: number;
+  paused: boolean;
+  over: boolean;
+  problem: string | null;
+}
+
 export interface Route {
   name: string;
   source: string;
@@ -123,6 +140,7 @@ export interface Route {
   dropped: number;
   dead: number;
   trouble: string | null;
+  paused: boolean;
 }
 
 export interface Explanation {

@@ -62,10 +62,12 @@ def message(producer: oms.Producer, flight: Flight) -> oms.Message:
 
 
 def fill(access_point: oms.AccessPoint, flights: list[Flight]) -> None:
-    """Flights; a group that is behind, with dead letters; delayed calls; a route."""
+    """Flights; a group that is behind, with dead letters; delayed calls; schedules; a route."""
     manager = access_point.resource_manager()
     manager.create_queue("flights", 2)
     manager.create_routing("late", "flights", ["late-flights"], ["filter late = TRUE", "set hours = delay / 60"])
+    manager.create_schedule("timetable-for-next-year", "reports", "", cron="0 3 1 1 *", zone="Europe/Berlin")
+    manager.create_schedule("weather", "reports", "", every=5_400, count=12)
     with access_point.create_producer() as producer:
         for at in range(0, len(flights), 2_000):
             producer.send([message(producer, flight) for flight in flights[at : at + 2_000]])
@@ -79,6 +81,8 @@ def fill(access_point: oms.AccessPoint, flights: list[Flight]) -> None:
             else:
                 received.ack()
         consumer.flush()
+    manager.limit_group("flights", "board", "100/m")
+    manager.pause_group("flights", "board")
 
 
 def traffic(url: str, flights: list[Flight], stop: threading.Event) -> None:

@@ -25,6 +25,7 @@ PLACES = {
     "letters": "#/dead-letters/default%3A%2F%2Fflights/board",
     "delayed": "#/delayed",
     "calls": "#/delayed/default%3A%2F%2Fcalls",
+    "schedules": "#/schedules",
     "routes": "#/routes",
     "connections": "#/connections",
     "users": "#/users",

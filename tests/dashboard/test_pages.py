@@ -5,7 +5,7 @@ import re
 import pytest
 
 from openmessaging import blocking as oms
-from tests.dashboard.conftest import CALLS, PATIENCE_MS
+from tests.dashboard.conftest import CALLS, PATIENCE_MS, PICTURES
 from tests.waiting import PATIENCE
 
 pytestmark = [pytest.mark.system("chromium"), pytest.mark.usefixtures("broker")]
@@ -176,6 +176,60 @@ def test_a_group_is_moved_and_deleted(visit, broker):
     page.get_by_role("button", name="Delete g").click()
     page.get_by_role("button", name="Delete it").click()
     expect(page.get_by_text("No group consumes this queue.")).to_be_visible()
+
+
+def test_a_group_is_paused_limited_and_resumed(visit, broker):
+    with oms.connect(broker.url) as mq:
+        mq.create_pull_consumer("mails", group="sender").start()
+        manager = mq.resource_manager()
+        page = visit("#/queues/default%3A%2F%2Fmails", refused=400, width=390)
+        row = page.get_by_role("rowheader")
+        page.get_by_role("button", name="Pause sender").click()
+        expect(row).to_have_text("sender paused")
+        assert manager.describe_group("mails", "sender").paused
+
+        page.get_by_text("Limit a group's rate").click()
+        for typed, shown in (("fast", "is not a rate"), ("0.5", "at most 30/m"), ("500/d", "at most 500/d")):
+            page.get_by_label("Messages at most").fill(typed)
+            page.get_by_role("button", name="Set the limit").click()
+            expect(page.locator(".said")).to_contain_text(shown)
+        page.get_by_role("button", name="Resume sender").click()
+        expect(row).to_have_text("sender at most 500/d")
+        page.get_by_label("Messages at most").fill("")
+        page.get_by_role("button", name="Remove the limit").click()
+        expect(row).to_have_text("sender")
+        group = manager.describe_group("mails", "sender")
+        assert (group.paused, group.rate_limit) == (False, None)
+
+
+def test_a_schedule_is_paused_resumed_and_deleted(visit, broker):
+    with oms.connect(broker.url) as mq:
+        mq.resource_manager().create_schedule("audit", "reports", "", every=86_400)
+    page = visit("#/schedules")
+    expect(page.get_by_role("row", name="timetable")).to_contain_text("0 3 1 1 * Europe/Berlin")
+    row = page.get_by_role("row", name="audit")
+    expect(row).to_contain_text(re.compile(r"every 1 d ?in \d"))
+    row.get_by_role("button", name="Pause").click()
+    expect(row).to_contain_text("paused")
+    row.get_by_role("button", name="Resume").click()
+    expect(row).not_to_contain_text("paused")
+    row.get_by_role("button", name="Delete").click()
+    page.get_by_role("button", name="Delete it").click()
+    expect(row).to_have_count(0)
+
+
+def test_a_dead_letter_shows_its_traceback_and_is_counted_without_a_group(visit, broker):
+    traceback = f'Traceback (most recent call last):\n  File "jobs.py", line 7, in mail\nKeyError: {EVIL}'
+    with oms.connect(broker.url) as mq:
+        mq.send("jobs.gone.dead-letter", "x", properties={"dead-letter.traceback": traceback})
+    page = visit("#/dead-letters", width=390)
+    row = page.get_by_role("row", name="jobs.gone.dead-letter")
+    expect(row).to_contain_text(re.compile("none ?1"))
+    row.get_by_role("link").click()
+    found(page).locator("summary").click()
+    assert page.get_by_role("region", name="Traceback of").inner_text() == traceback
+    expect(page.get_by_role("heading", name="Properties")).to_have_count(0)
+    page.screenshot(path=PICTURES / "traceback-phone.png", full_page=True)
 
 
 def test_dead_letters_go_back(visit):

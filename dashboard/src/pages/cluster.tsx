@@ -1,15 +1,16 @@
-// The nodes of the cluster as this node sees them. It is the only page of a node that does not lead.
+// The nodes of the cluster as its leader sees them. It is the only page of a node that reaches no leader.
 import { useEffect, useState } from "preact/hooks";
+import { get } from "../api";
 import { count } from "../format";
 import { Failure, Page, Tile } from "../parts/page";
 import { type Column, Table } from "../parts/table";
 import type { Cluster, Member } from "../types";
-import { type Loaded, useData } from "../use";
+import { type Loaded, useLoaded } from "../use";
 
-/** This node's view of its cluster, each second; null on a single node, which is asked only once. */
+/** The leader's view of the cluster, or else this node's, each second; null on a single node, which is asked only once. */
 export function useCluster(): Loaded<Cluster | null> {
   const [single, setSingle] = useState(false);
-  const loaded = useData<Cluster | null>(single ? null : "cluster", 1);
+  const loaded = useLoaded(single ? null : "cluster", (signal) => get<Cluster | null>("cluster", signal, { "X-OMS-Forward": "true" }), 1);
   useEffect(() => {
     if (loaded.data === null) setSingle(true);
   }, [loaded.data]);
@@ -42,7 +43,7 @@ function columns(cluster: Cluster): Column<Member>[] {
 
 function Directions({ cluster }: { cluster: Cluster }) {
   if (cluster.serving) return <>Lag is the number of log entries that a node has not synced yet.</>;
-  if (cluster.leader === cluster.node) return <>This node leads, but does not serve clients at the moment.</>;
+  if (cluster.leader === cluster.node) return <>{cluster.node} leads, but does not serve clients at the moment.</>;
   if (!cluster.leader) {
     const voters = cluster.members.filter((each) => each.role !== "learner").length;
     return voters ? <>Electing a leader takes {Math.floor(voters / 2) + 1} of the {voters} voters, running and connected.</> : null;
@@ -50,7 +51,7 @@ function Directions({ cluster }: { cluster: Cluster }) {
   const http = cluster.members.find((each) => each.node === cluster.leader)?.http;
   return (
     <>
-      Only the leader shows queues and each node's lag.{" "}
+      This node cannot pass requests on to the leader, which shows queues and each node's lag.{" "}
       {http ? <a href={`${http}/ui/${location.hash}`}>Open the leader's dashboard</a> : "It has no HTTP address; use oms cluster status."}
     </>
   );
@@ -64,7 +65,7 @@ export function ClusterPage({ cluster, failure }: { cluster: Cluster; failure: s
         <Failure key={text} text={text.charAt(0).toUpperCase() + text.slice(1)} />
       ))}
       <dl class="tiles names">
-        <Tile name="This node" value={cluster.node} note={cluster.role} wrong={cluster.role === "failed"} />
+        <Tile name="Seen by" value={cluster.node} note={cluster.role} wrong={cluster.role === "failed"} />
         <Tile name="Leader" value={cluster.leader ?? "none"} wrong={!cluster.leader} />
         <Tile name="Term" value={count(cluster.term)} />
         <Tile name="Commit index" value={known(cluster.commitIndex)} note={`last ${known(cluster.lastIndex)}, applied ${known(cluster.appliedIndex)}`} />

@@ -15,21 +15,27 @@ const REDRIVE = "redrive";
 const SHOWN = 500;
 
 interface Letters {
-  group: Group;
+  /** The dead-letter queue. */
+  name: string;
+  /** Missing for that of a pipeline or of a deleted group. */
+  group?: Group;
   letters: number;
 }
 
-/** Groups with dead letters that were not sent back; the group `redrive` of their queue knows which were. */
+/** Dead letters that were not sent back, as the overview counts them; the group `redrive` of their queue knows which were. */
 async function load(signal: AbortSignal): Promise<Letters[]> {
   const [queues, { groups }] = await Promise.all([allQueues(signal), get<{ groups: Group[] }>("groups", signal)]);
-  const left = new Map(queues.map((queue) => [queue.name, queue.messages]));
-  for (const group of groups) if (group.name === REDRIVE) left.set(group.queue, group.lag);
-  return groups.map((group) => ({ group, letters: left.get(group.deadLetterQueue) ?? 0 })).filter((each) => each.letters > 0);
+  const owners = new Map(groups.map((group) => [group.deadLetterQueue, group]));
+  const left = new Map(groups.filter((group) => group.name === REDRIVE).map((group) => [group.queue, group.lag]));
+  return queues
+    .filter(({ name }) => name.endsWith(".dead-letter"))
+    .map(({ name, messages }) => ({ name, group: owners.get(name), letters: left.get(name) ?? messages }))
+    .filter((each) => each.letters > 0);
 }
 
 const columns: Column<Letters>[] = [
-  { name: "Queue", show: ({ group }) => <a href={to("dead-letters", group.queue, group.name)}>{plain(group.queue)}</a> },
-  { name: "Group", show: ({ group }) => group.name },
+  { name: "Queue", show: ({ name, group }) => <a href={group ? to("dead-letters", group.queue, group.name) : to("queues", name)}>{plain(group?.queue ?? name)}</a> },
+  { name: "Group", show: ({ group }) => group?.name ?? <span class="muted">none</span> },
   { name: "Dead letters", number: true, show: ({ letters }) => brief(letters) },
 ];
 
@@ -39,7 +45,7 @@ function Overview() {
     <Page title="Dead letters">
       <div class="card">
         {data ? (
-          <Table caption="Groups with dead letters" columns={columns} rows={data} id={({ group }) => group.deadLetterQueue} empty="There is no dead letter: every message was handled, or is still tried." />
+          <Table caption="Groups with dead letters" columns={columns} rows={data} id={({ name }) => name} empty="There is no dead letter: every message was handled, or is still tried." />
         ) : (
           <Waiting failure={failure} />
         )}

@@ -1,7 +1,7 @@
-// The consumer groups of a queue: how far behind they are, moving and deleting them.
+// The consumer groups of a queue: how far behind they are, pausing, limiting, moving and deleting them.
 import { useState } from "preact/hooks";
 import { change, path } from "../api";
-import { brief, plain, several, span } from "../format";
+import { brief, limit, plain, several, span } from "../format";
 import { Confirm } from "../parts/confirm";
 import { Choice, Input } from "../parts/field";
 import { Waiting } from "../parts/page";
@@ -11,6 +11,39 @@ import type { Group } from "../types";
 import { useAction, useData } from "../use";
 
 const age = (group: Group): string => (group.oldestTimestamp === null ? "–" : span(Date.now() - group.oldestTimestamp));
+
+function title({ name, paused, rateLimit }: Group) {
+  return (
+    <>
+      {name} {paused && <span class="tag warn">paused</span>} {rateLimit !== null && <span class="tag">at most {limit(rateLimit)}</span>}
+    </>
+  );
+}
+
+function Limit({ queue, groups, reload }: { queue: string; groups: Group[]; reload: () => void }) {
+  const [name, setName] = useState(groups[0]!.name);
+  const [text, setText] = useState("");
+  const [busy, run] = useAction();
+  const submit = (event: Event): void => {
+    event.preventDefault();
+    void run(async () => {
+      const { rateLimit } = await change<Group>("PATCH", path("queues", queue, "groups", name), { rateLimit: text.trim() || null });
+      reload();
+      return rateLimit === null ? `${name} has no rate limit` : `${name} gets at most ${limit(rateLimit)}`;
+    });
+  };
+  return (
+    <details>
+      <summary>Limit a group's rate</summary>
+      <form class="row" onSubmit={submit}>
+        <Choice label="Group to limit" value={name} set={setName} options={groups.map((group) => [group.name, group.name])} />
+        <Input label="Messages at most" value={text} set={setText} placeholder="50/s, 100/m or 10/h" />
+        <button disabled={busy}>{text.trim() ? "Set the limit" : "Remove the limit"}</button>
+      </form>
+      <p class="hint">All its consumers share the limit. A listener with rate_limit= sets its own again when its app starts.</p>
+    </details>
+  );
+}
 
 function Seek({ queue, groups, reload }: { queue: string; groups: Group[]; reload: () => void }) {
   const [name, setName] = useState(groups[0]!.name);
@@ -52,19 +85,32 @@ function Seek({ queue, groups, reload }: { queue: string; groups: Group[]; reloa
 export function Groups({ queue }: { queue: string }) {
   const { data, failure, reload } = useData<{ groups: Group[] }>(path("queues", queue, "groups"), 3);
   const [asked, ask] = useState<Group | null>(null);
-  const [, run] = useAction();
+  const [busy, run] = useAction();
+  const toggle = async ({ name, paused }: Group): Promise<string> => {
+    await change("PATCH", path("queues", queue, "groups", name), { paused: !paused });
+    reload();
+    return paused ? `Resumed ${name}` : `Paused ${name}. Messages that its consumers have fetched are still handled`;
+  };
   const remove = async (group: Group): Promise<string> => {
     await change("DELETE", path("queues", queue, "groups", group.name));
     reload();
     return `Deleted the group ${group.name}`;
   };
   const columns: Column<Group>[] = [
-    { name: "Group", show: (group) => group.name },
+    { name: "Group", show: title },
     { name: "Waiting", number: true, show: (group) => brief(group.lag) },
-    { name: "In flight", number: true, show: (group) => brief(group.inFlight) },
+    { name: "In flight", number: true, wide: true, show: (group) => brief(group.inFlight) },
     { name: "Retrying", number: true, wide: true, show: (group) => brief(group.retrying) },
     { name: "Oldest", number: true, show: age },
     { name: "Dead letters", wide: true, show: (group) => <a href={to("dead-letters", group.queue, group.name)}>look</a> },
+    {
+      name: "Pause",
+      show: (group) => (
+        <button type="button" class="small" disabled={busy} onClick={() => void run(() => toggle(group))} aria-label={`${group.paused ? "Resume" : "Pause"} ${group.name}`}>
+          {group.paused ? "Resume" : "Pause"}
+        </button>
+      ),
+    },
     {
       name: "Delete",
       wide: true,
@@ -81,6 +127,7 @@ export function Groups({ queue }: { queue: string }) {
       {data ? (
         <>
           <Table caption={`Groups of ${plain(queue)}`} columns={columns} rows={data.groups} id={(group) => group.name} empty="No group consumes this queue." />
+          {data.groups.length > 0 && <Limit queue={queue} groups={data.groups} reload={reload} />}
           {data.groups.length > 0 && <Seek queue={queue} groups={data.groups} reload={reload} />}
         </>
       ) : (

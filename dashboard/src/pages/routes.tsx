@@ -10,6 +10,11 @@ import type { Explanation, Route } from "../types";
 import { useAction, useLoaded } from "../use";
 import { properties } from "./send";
 
+function state({ paused, trouble }: Route) {
+  if (paused) return <span class="tag warn">paused</span>;
+  return trouble ? <span class="tag wrong">{trouble}</span> : <span class="tag good">running</span>;
+}
+
 const columns: Column<Route>[] = [
   { name: "Route", show: (route) => plain(route.name) },
   { name: "From", show: (route) => <a href={to("queues", route.source)}>{plain(route.source)}</a> },
@@ -27,7 +32,7 @@ const columns: Column<Route>[] = [
   { name: "Routed", number: true, wide: true, show: (route) => brief(route.routed) },
   { name: "Dropped", number: true, wide: true, show: (route) => brief(route.dropped) },
   { name: "Dead", number: true, wide: true, show: (route) => brief(route.dead) },
-  { name: "State", show: (route) => (route.trouble ? <span class="tag wrong">{route.trouble}</span> : <span class="tag good">running</span>) },
+  { name: "State", show: state },
 ];
 
 const VERDICTS: Record<string, string> = { passes: "good", drops: "warn", changes: "", unknown: "wrong" };

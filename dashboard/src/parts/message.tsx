@@ -12,6 +12,7 @@ export function shown(value: Value): string {
 }
 
 const TIMES = new Set(["bornTimestamp", "storeTimestamp", "expireTime", "dead-letter.time"]);
+const TRACEBACK = "dead-letter.traceback";
 const APART = new Set(["text", "data", "properties", "queue", "receipt"]);
 
 /** A field's value; a time also as one can read it. */
@@ -40,7 +41,8 @@ export function Facts({ values }: { values: [string, ComponentChildren][] }) {
 
 function Inside({ message, actions }: { message: Message; actions?: ComponentChildren }) {
   const body = readBody(message);
-  const own = Object.entries(message.properties ?? {}).map(([name, value]): [string, string] => [name, told(name, value)]);
+  const { [TRACEBACK]: traceback, ...properties } = message.properties ?? {};
+  const own = Object.entries(properties).map(([name, value]): [string, string] => [name, told(name, value)]);
   return (
     <div class="inside">
       <h3>
@@ -50,6 +52,14 @@ function Inside({ message, actions }: { message: Message; actions?: ComponentChi
         <pre class="body" tabIndex={0} role="region" aria-label={`Body of ${message.partition}:${message.offset}`}>
           {body.text}
         </pre>
+      )}
+      {traceback && (
+        <>
+          <h3>Traceback</h3>
+          <pre class="body" tabIndex={0} role="region" aria-label={`Traceback of ${message.partition}:${message.offset}`}>
+            {shown(traceback)}
+          </pre>
+        </>
       )}
       {own.length > 0 && (
         <>
