@@ -15,6 +15,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).parent.parent
 PAGES = ROOT / "build" / "pages"
+UNSEARCHED = ROOT / "docs" / "design"
+"""These pages use the words of the guides for the inside, and would crowd the guides out of the results."""
 LINK = re.compile(r"(\]\(|src=\")([^)\s\"#]+)")
 FENCE = re.compile(r"\s*(```|~~~)")
 ITEM = re.compile(r"\s*([-*]|\d+\.) ")
@@ -63,6 +65,14 @@ def page(path: Path, text: str) -> tuple[str, set[Path]]:
     return "\n".join(lines), linked
 
 
+def front_matter(path: Path, text: str) -> str:
+    """A page's settings: no table of contents without sections, and no place in the search for a design page."""
+    settings = "" if re.search(r"^(##|:::)", text, re.MULTILINE) else "hide: [toc]\n"
+    if path.is_relative_to(UNSEARCHED):
+        settings += "search:\n  exclude: true\n"
+    return settings and f"---\n{settings}---\n"
+
+
 def collect_pages() -> None:
     """Write all pages, and what they link to, into build/pages."""
     shutil.rmtree(PAGES, ignore_errors=True)
@@ -75,11 +85,11 @@ def collect_pages() -> None:
         destination.parent.mkdir(parents=True, exist_ok=True)
         if path.suffix == ".md":
             text, linked = page(path, path.read_text())
-            has_sections = re.search(r"^(##|:::)", text, re.MULTILINE)
-            destination.write_text(text if has_sections else f"---\nhide: [toc]\n---\n{text}")
+            destination.write_text(front_matter(path, text) + text)
             waiting |= linked - done
         elif path.suffix in SHOWN:
-            destination.write_text(f"# {path.relative_to(ROOT)}\n\n````{SHOWN[path.suffix]}\n{path.read_text()}````\n")
+            text = f"# {path.relative_to(ROOT)}\n\n````{SHOWN[path.suffix]}\n{path.read_text()}````\n"
+            destination.write_text(front_matter(path, text) + text)
         else:
             shutil.copy(path, destination)
     (PAGES / "site.css").write_text(STYLE)

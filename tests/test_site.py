@@ -85,3 +85,10 @@ def test_the_package_page_has_no_relative_links() -> None:
     for source in (None, "https://example.org/repo"):
         assert not re.findall(r"\]\((?!https://)[^)]*", convert(readme, source))
     assert "(https://example.org/repo/blob/main/LICENSE)" in convert(readme, "https://example.org/repo")
+
+
+def test_the_design_pages_alone_are_left_out_of_the_search() -> None:
+    front_matter = runpy.run_path(str(ROOT / "scripts" / "build_site.py"))["front_matter"]
+    settings = {page: next(yaml.safe_load_all(front_matter(page, "# A page"))) for page in DOCS.rglob("*.md")}
+    excluded = {page for page, given in settings.items() if given.get("search") == {"exclude": True}}
+    assert excluded == set((DOCS / "design").glob("*.md"))
