@@ -100,6 +100,7 @@ CALLS: list[tuple[str, list[Any], Any]] = [
     ("flush", [1], None),
     ("unsubscribe", [1], None),
     ("list_delayed", [ORDERS, 100], [DELAYED]),
+    ("find_delayed", [ORDERS, MESSAGE_ID], DELAYED),
     ("reschedule_delayed", [ORDERS, MESSAGE_ID, BORN + 90_000], False),
     ("cancel_delayed", [ORDERS, MESSAGE_ID], False),
     ("begin_copy", ["again", ORDERS, COPIES, [[0, 1], [0, 0]], True], COPY),

@@ -135,6 +135,10 @@ class Admin(RouteAdmin):
         """List up to `maximum` delayed messages of a queue. Raises 1404."""
         return self.runner.read(lambda engine: delays.delayed(engine, name, maximum))
 
+    def find_delayed(self, name: str, message_id: str) -> DelayedInfo | None:
+        """Describe a delayed message; None if it is not pending. Raises 1404, 1418 for an invalid id."""
+        return self.runner.read(lambda engine: delays.find(engine, name, message_id))
+
     def _changed(self, decide: Callable[[Engine, int], Entry | None]) -> bool:
         """Fire due timers, then apply a decision; return whether it produced an entry."""
         with self.runner.lock:
@@ -153,7 +157,7 @@ class Admin(RouteAdmin):
 
     def create_schedule(self, spec: ScheduleSpec, replace: bool) -> ScheduleInfo:
         """Create a schedule, or with `replace` change the one of its name. Raises 1404, 1405, 1413, 1416, 1418."""
-        self.runner.change(lambda engine, now_ms: engine.decide_create_schedule(now_ms, spec, replace))
+        self._changed(lambda engine, now_ms: engine.decide_create_schedule(now_ms, spec, replace))
         return self._rescheduled(spec.name)
 
     def pause_schedule(self, name: str, paused: bool) -> ScheduleInfo:

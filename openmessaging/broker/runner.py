@@ -42,6 +42,7 @@ from openmessaging.broker.maintenance.pins import BackupPins, Views
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.reindex import rebuild_indexes
 from openmessaging.broker.stored import UNREADABLE_MS
+from openmessaging.broker.timers import schedules
 from openmessaging.broker.wakeups import ReceiverWakeups, Wake, Wakeups
 from openmessaging.model.batch import Batch, BatchContinuation
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
@@ -56,6 +57,8 @@ T = TypeVar("T")
 _LOG = logging.getLogger("openmessaging.store")
 SET_BACK_MS = 500
 """A smaller backward step of the wall clock counts as a drift correction and is ignored."""
+_REWOUND_AT_ONCE = 50
+"""Schedules per entry; each has its message in it."""
 COMMIT_DELAY = 0.01
 """Seconds that acknowledgements and leases may wait for a sync to share before they get one of their own."""
 
@@ -493,6 +496,9 @@ class Runner:
         back_ms, self._clock_offset_ms = self._clock_offset_ms - offset_ms, offset_ms
         if back_ms > SET_BACK_MS:  # leases and back-offs must not last longer because the clock was set back
             self._set_back_locked(round(back_ms))
+            self._rewind_schedules(now_ms, round(back_ms))
+        elif back_ms == -inf:  # the first tick: it may have been set back before, or be behind the last leader's
+            self._rewind_schedules(now_ms, 0)
         deadline = self.engine.next_deadline()
         if deadline is not None and deadline <= now_ms:
             try:
@@ -515,6 +521,19 @@ class Runner:
 
     def _set_back_locked(self, by_ms: int) -> None:
         self.alarm.set_back(by_ms)
+
+    def _rewind_schedules(self, now_ms: int, by_ms: int) -> None:
+        moved = schedules.decide_rewind(self.engine, now_ms, by_ms)
+        try:
+            for at in range(0, len(moved), _REWOUND_AT_ONCE):
+                self.stage_locked(Entry(now_ms, moved[at : at + _REWOUND_AT_ONCE]))
+        except OMSRuntimeException:  # a full disk: the next tick tries again, unless nothing can be stored any more
+            if self.failure is None:
+                self._clock_offset_ms = -inf
+            return
+        if moved:
+            names = ", ".join(each.schedule.spec.name for each in moved[:10]) + (", …" if moved[10:] else "")
+            _LOG.warning("the clock was set back: these schedules go on from the time that it shows now: %s", names)
 
     def _fire(self, now_ms: int) -> None:
         """Send due delayed and scheduled messages; retry later if they cannot be stored."""

@@ -66,7 +66,7 @@ def show(ctx: click.Context, queue: str, group: str, message_id: str, url: str |
 @command.command("redrive")
 @click.argument("queue")
 @click.argument("group")
-@click.option("--to", metavar="QUEUE", help="Send them to this queue instead of the one each came from.")
+@click.option("--to", metavar="QUEUE", help="Send them to this queue instead, for all its groups.")
 @click.option("--where", metavar="SQL", callback=quoted, help="Only those that match: \"price > 5 AND color = 'red'\".")
 @click.option("--rate", type=click.FloatRange(min=0, min_open=True), help="Maximum messages per second.")
 @click.option("--limit", "--max", type=click.IntRange(min=1), help="Maximum number of messages, oldest first.")
@@ -91,7 +91,7 @@ def redrive(
     url: str | None,
     as_json: bool,
 ) -> None:
-    """Send the dead letters of GROUP of QUEUE back to the queue they came from.
+    """Send the dead letters of GROUP of QUEUE back to that group. Other groups do not get them again.
 
     They keep their message id, key and body, and lose the properties that said why they failed; the property
     dead-letter.redrives counts how often they were sent back. Sending a message back and removing the dead letter is

@@ -23,7 +23,7 @@ COMMANDS = {
     "delayed": "List, cancel and reschedule messages that are not due yet.",
     "schedule": "Send messages regularly, at intervals or by cron.",
     "route": "Create, list, show, explain, pause and delete routes: from a queue through operators to queues.",
-    "group": "List, describe, seek and delete consumer groups.",
+    "group": "List, describe, pause, limit, seek and delete consumer groups.",
     "dead-letter": "List, show and redrive dead letters: messages that failed too often.",
     "transaction": "List prepared messages, and commit or roll back those whose producer is gone.",
     "serve": "Serve a store to other processes and machines, until SIGTERM or Ctrl-C.",

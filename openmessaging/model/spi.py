@@ -483,6 +483,10 @@ class DelayedMessages(Protocol):
     async def list_delayed(self, destination: str, maximum: int) -> list[DelayedInfo]:
         """Return up to `maximum` messages of a queue that are not due yet. Raises 1404."""
 
+    async def find_delayed(self, destination: str, message_id: str) -> DelayedInfo | None:
+        """Return a message that is not due yet by its id, or None. Optional even with RECALL. Raises as
+        `cancel_delayed`."""
+
 
 class Peeking(Protocol):
     """Previewing a group's next messages (PEEK)."""

@@ -10,9 +10,7 @@ import msgspec
 
 from openmessaging.model.errors import error
 from openmessaging.model.headers import NAMES
-from openmessaging.model.keywords import (
-    Properties,
-)
+from openmessaging.model.keywords import Properties, ScheduleSettings
 from openmessaging.model.message import Message
 from openmessaging.model.schedule import MAX_BODY_BYTES, ScheduleSpec
 from openmessaging.model.timing import Seconds
@@ -50,7 +48,7 @@ def scheduled_message(
     for name in headers:
         if NAMES.get(name, name) in _REFUSED or name in _REFUSED:
             raise error(1418, f"{name} has no meaning in a schedule", next_step="Leave it out", field=name)
-    return new_message(queue, body, message_key, properties, dict(headers))
+    return new_message(queue, body, message_key, properties, dict(headers), ScheduleSettings.__annotations__)
 
 
 def spec_of(name: str, queue: str, message: Message, rule: Rule) -> ScheduleSpec:

@@ -75,6 +75,7 @@ OPERATIONS = {
     "cancel_delayed": Operation(writes=True, blocks=True, errors=(1404,)),
     "reschedule_delayed": Operation(writes=True, blocks=True, idempotent=True, errors=(1404,)),
     "list_delayed": Operation(blocks=True, errors=(1404,)),
+    "find_delayed": Operation(blocks=True, errors=(1404,)),
     "peek": Operation(errors=(1404,)),
     "begin_copy": Operation(writes=True, blocks=True, idempotent=True, errors=(1404, 1405, 1416)),
     "advance_copy": Operation(writes=True, blocks=True, idempotent=True, errors=(1404,)),

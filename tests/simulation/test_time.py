@@ -126,6 +126,11 @@ def test_a_schedule_that_counts_from_the_clock_is_detected(monkeypatch):
     assert detected("not on its schedule", "left out")
 
 
+def test_a_schedule_that_waits_for_a_clock_that_was_set_back_is_detected(monkeypatch):
+    monkeypatch.setattr(schedules, "decide_rewind", lambda *_: [])
+    assert detected("stands still")
+
+
 def test_a_schedule_that_is_deleted_in_memory_only_is_detected(monkeypatch):
     def in_memory(engine, now_ms, name):
         engine.timetable.drop(name)

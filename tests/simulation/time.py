@@ -5,7 +5,8 @@ receives some, and creates, changes, pauses and deletes schedules. Any call or t
 sync, power cut or kill. Invariants:
 
 - a delayed message arrives once, never early by the store's clock, and never after a confirmed cancel;
-- each occurrence of a schedule is sent once, in order, and skipped only as `catch_up` allows;
+- each occurrence of a schedule is sent once and in order, unless the clock went back by more than an interval, and
+  skipped only as `catch_up` allows; no schedule stands still for more than two intervals;
 - a delivered message has not expired; an expired one is counted and copied once;
 - after maintenance has run, everything due has arrived.
 """
@@ -114,6 +115,8 @@ class ExpectedSchedule(msgspec.Struct):
     """Whether a pause was ever requested, which allows skipped occurrences."""
     last_allowed: int | None = None
     """Messages sent when its deletion was confirmed."""
+    rewinds: int = 0
+    """How often the clock went back by more than an interval, each of which lets it return to an earlier time."""
 
 
 class Occurrence(msgspec.Struct, frozen=True):
@@ -149,16 +152,18 @@ class ScheduleModel:
         if schedule.last_allowed is not None:
             assert len(occurrences) <= schedule.last_allowed, f"{name} sent after it was deleted"
         before = None if schedule.first_ms is None else schedule.first_ms - schedule.every_ms
+        rewinds = schedule.rewinds
         for each in occurrences:
             assert each.at_ms >= each.time_ms, f"{name} sent for {each.time_ms} before its time"
             if before is not None:
                 gap, rest = divmod(each.time_ms - before, schedule.every_ms)
-                assert gap > 0, f"{name} sent for {each.time_ms} twice, or out of order"
+                rewinds -= gap <= 0
+                assert rewinds >= 0, f"{name} sent for {each.time_ms} twice, or out of order"
                 assert rest == 0, f"{name} sent for {each.time_ms}, which is not on its schedule"
                 late = each.at_ms - each.time_ms
                 # Exactly the occurrences older than the newest `catch_up` are skipped.
                 kept = (schedule.catch_up - 1) * schedule.every_ms <= late < schedule.catch_up * schedule.every_ms
-                assert gap == 1 or schedule.paused or kept, f"{name} left out {gap - 1} before {each.time_ms}"
+                assert gap <= 1 or schedule.paused or kept, f"{name} left out {gap - 1} before {each.time_ms}"
             before = each.time_ms
 
     def check_due(self, now_ms: int) -> None:
@@ -230,6 +235,7 @@ class TimeRun:
         self.clock = SimulatedClock()
         self.disk = SimulatedDisk(self.random, capacity_bytes=1 << 40, delay=self.clock.advance)
         self.delays, self.schedules, self.expiry = DelayModel(), ScheduleModel(), ExpiryModel()
+        self._highest_ms = 0
         self.crashes = 0
         self._numbers = 0
         self._latest_ms = self.clock.now_ms()
@@ -404,7 +410,11 @@ class TimeRun:
 
     def _jump(self) -> None:
         """Set the wall clock."""
-        self.clock.jump(self.random.choice(_JUMPS))
+        self._highest_ms = max(self._highest_ms, self.clock.now_ms())
+        seconds = self.random.choice(_JUMPS)
+        self.clock.jump(seconds)
+        for schedule in self.schedules.by_name.values():
+            schedule.rewinds += seconds < 0 and self._highest_ms - self.clock.now_ms() >= schedule.every_ms
 
     def _fire(self) -> None:
         with self.store.runner.lock:
@@ -422,6 +432,9 @@ class TimeRun:
             self._check()
             self.delays.check_due(now)
             self.schedules.check_due(now)
+            for name, found in self.store.runner.engine.timetable.by_name.items():
+                patience = 2 * self.schedules.by_name[name].every_ms + 3_000  # small steps back go unnoticed
+                assert not found.sent or found.next_ms <= now + patience, f"{name} stands still"
 
     def _work(self) -> None:
         """Run maintenance until nothing is due."""

@@ -134,13 +134,22 @@ def delayed(engine: Engine, name: str, maximum: int) -> list[DelayedInfo]:
         for offset in partition.waiting():
             if len(found) >= maximum:
                 return found
-            record = original(engine.contents, partition.id, offset)
-            headers = record.headers or {}
-            due = due_ms(headers["bornTimestamp"], headers)
-            found.append(
-                DelayedInfo(headers["messageId"], name, partition.number, due, record.message_key, len(record.data))
-            )
+            found.append(_describe(engine, partition, offset))
     return found
+
+
+def find(engine: Engine, name: str, message_id: str) -> DelayedInfo | None:
+    """A delayed message by id; None if it is not pending. Raises as `decide_cancel`."""
+    found = _find(engine, name, message_id)
+    return None if found is None else _describe(engine, *found)
+
+
+def _describe(engine: Engine, partition: DelayedPartition, offset: int) -> DelayedInfo:
+    record = original(engine.contents, partition.id, offset)
+    headers = record.headers or {}
+    due = due_ms(headers["bornTimestamp"], headers)
+    name = partition.queue.name
+    return DelayedInfo(headers["messageId"], name, partition.number, due, record.message_key, len(record.data))
 
 
 def _wait_again(draft: Draft, partition: DelayedPartition, records: list[Record]) -> None:

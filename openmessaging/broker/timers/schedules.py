@@ -6,6 +6,7 @@ entry lost in a crash is decided again, late.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -92,6 +93,18 @@ def decide_delete(engine: Engine, now_ms: int, name: str) -> Entry:
     """Delete a schedule. Raises 1404."""
     named(engine, name)
     return Entry(now_ms, (DropSchedule(name),))
+
+
+def decide_rewind(engine: Engine, now_ms: int, by_ms: int) -> list[PutSchedule]:
+    """Move the schedules that a clock which was set back would leave standing; see `timetable.rewound`."""
+    moved: list[PutSchedule] = []
+    for found in engine.timetable.by_name.values():
+        with suppress(OMSRuntimeException):  # its rule cannot be read here, which `fire` reports
+            next_ms = timetable.rewound(found, now_ms, by_ms)
+            if next_ms != found.next_ms:
+                first_ms = found.first_ms and found.first_ms + next_ms - found.next_ms
+                moved.append(PutSchedule(msgspec.structs.replace(found, next_ms=next_ms, first_ms=first_ms)))
+    return moved
 
 
 def named(engine: Engine, name: str) -> Schedule:

@@ -19,6 +19,8 @@ from openmessaging.model.errors import error, unsupported
 from openmessaging.model.schedule import MAX_STEP_MS, ScheduleInfo, ScheduleSpec
 
 _FIRST_SPAN_MS = 3_600_000
+_CORRECTION_MS = 3 * 3_600_000
+"""A clock that was set back further had the wrong time, as Debian's cron assumes too."""
 _SLACK = 1_000
 """Stale heap entries tolerated before the heap is rebuilt."""
 
@@ -163,6 +165,51 @@ def resumed(spec: ScheduleSpec, next_ms: int, now_ms: int, first_ms: int = 0) ->
     if next_ms > now_ms:
         return next_ms
     return passed(spec, next_ms, now_ms, first_ms).next_ms
+
+
+def rewound(schedule: Schedule, now_ms: int, by_ms: int) -> int:
+    """A schedule's next occurrence after the clock was set back by `by_ms` (0 if that is not known).
+
+    A plain interval is a length of time, and goes on. Cron, and an interval from a given start, name times of the
+    clock: after a small step they wait, so that no time comes twice, and after a large one they follow the clock.
+    Raises as `check`.
+    """
+    spec, next_ms = schedule.spec, schedule.next_ms
+    if not next_ms:  # a wrong clock may have ended it
+        if not spec.end_ms or spec.growth or 0 < spec.count <= schedule.sent:
+            return 0
+        found = rewound(msgspec.structs.replace(schedule, next_ms=spec.end_ms + 1), now_ms, 0)
+        return _before_end(spec, found)
+    if next_ms <= now_ms or (next_ms == spec.start_ms and not schedule.sent):
+        return next_ms
+    if spec.cron:
+        return _rewound_cron(spec, next_ms, max(now_ms, spec.start_ms - 1))
+    if spec.growth or not spec.start_ms:
+        return max(min(next_ms - by_ms, now_ms + _step_before(schedule)), now_ms)
+    if next_ms - spec.every_ms - now_ms <= min(spec.every_ms, _CORRECTION_MS):
+        return next_ms
+    return now_ms + (spec.start_ms - now_ms - 1) % spec.every_ms + 1
+
+
+def _rewound_cron(spec: ScheduleSpec, next_ms: int, now_ms: int) -> int:
+    """A rule with a wildcard for hour or minute is as good as an interval: it leaves out one time at most."""
+    first = _next(spec, now_ms)
+    if not 0 < first < next_ms:
+        return next_ms
+    regular = any(field.startswith("*") for field in spec.cron.split()[:-3])
+    patience = min(first, now_ms + _CORRECTION_MS) if regular else now_ms + _CORRECTION_MS
+    return first if 0 < _next(spec, patience) < next_ms else next_ms
+
+
+def _step_before(schedule: Schedule) -> int:
+    """The length in ms of the interval that ends with the next occurrence."""
+    spec = schedule.spec
+    longest = max(spec.every_ms, MAX_STEP_MS)
+    at, step = schedule.first_ms, float(spec.every_ms)
+    while spec.growth and at < schedule.next_ms and step < longest:
+        step = min(step * spec.growth, longest)
+        at += round(step)
+    return round(step)
 
 
 def passed(spec: ScheduleSpec, next_ms: int, now_ms: int, first_ms: int = 0) -> Passed:

@@ -42,7 +42,8 @@ class Link:
         except OSError as cause:
             hosts = ", ".join(f"{host}:{port}" for host, port in self._servers.addresses)
             reason = f"no broker that speaks AMQP 1.0 answers at {hosts}: {cause or 'no answer'}"
-            raise error(10000, reason, next_step="Start it, and check host and port") from cause
+            step = "Start it, and check host and port. For RabbitMQ, write rabbitmq:// instead"
+            raise error(10000, reason, next_step=step) from cause
 
     async def wire(self, within: float = RECONNECT_TIMEOUT) -> Wire:
         """Return the connection, reconnecting if needed. Raises OMSRuntimeException 1503 after `within` seconds."""

@@ -23,7 +23,8 @@ class AmqpFactory(FactoryDefaults):
         Raises OMSRuntimeException 10000 when the client is missing or no host can be reached, 1401 for an account that
         the broker refuses, 1418 for wrong attributes.
         """
-        with requires(access_point, "python-qpid-proton", "amqp", ", which needs a C compiler on most machines"):
+        hint = ", which needs a C compiler on most machines. For RabbitMQ, write rabbitmq:// instead"
+        with requires(access_point, "python-qpid-proton", "amqp", hint):
             from openmessaging.drivers.amqp.connection import Link
             from openmessaging.drivers.amqp.driver import AmqpDriver
         link = Link(Servers.of(access_point, attributes))

@@ -159,6 +159,7 @@ TABLE: dict[str, Rule] = {
     "cancel_delayed": _on(SEND, audited=True),
     "reschedule_delayed": _on(SEND, audited=True),
     "list_delayed": _on(BROWSE),
+    "find_delayed": _on(BROWSE),
     "create_schedule": Rule(_schedule, audited=True),
     "list_schedules": Rule(_free, keep=(LOOK, lambda each: each.queue)),
     "pause_schedule": _on_named(MANAGE, "schedule", "name", audited=True),
