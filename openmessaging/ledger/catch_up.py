@@ -44,10 +44,11 @@ class SnapshotSender:
         """Whether the follower has all files, so that they need not be kept while it installs them."""
         return self._acknowledged == self._size
 
-    def receive(self, reply: SnapshotReply, now: float) -> None:
-        """Note how far the follower is."""
+    def receive(self, reply: SnapshotReply, now: float) -> bool:
+        """Note how far the follower is, and return whether it has come further."""
         if reply.transfer != self.offer.transfer:
-            return
+            return False
+        before = self._acknowledged
         if reply.offset is None:
             self.ended = True
         elif reply.offset > self._acknowledged:
@@ -55,6 +56,7 @@ class SnapshotSender:
         elif not self._answered:  # it may have been restarted; if the reply is only late, the next one corrects this
             self._acknowledged = reply.offset
         self._heard_at, self._answered = now, True
+        return self._acknowledged > before
 
     def work(self, now: float) -> bool:
         """Send a piece if the window has room, and return whether it had. Raises OMSRuntimeException."""

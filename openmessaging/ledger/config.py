@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from openmessaging.ledger.raft import Membership
+from openmessaging.ledger.raft.state import HEARTBEATS_PER_TIMEOUT
 from openmessaging.model.errors import error
 from openmessaging.storage.readable import Format
 
@@ -28,6 +29,8 @@ class ClusterConfig(msgspec.Struct, frozen=True):
     """Seconds without a leader before an election."""
     details: Mapping[str, Mapping[str, str]] = {}
     """What the application stores with each founding member, such as its addresses for clients."""
+    heartbeats: int = HEARTBEATS_PER_TIMEOUT
+    """In one election timeout."""
 
     def __post_init__(self) -> None:
         for node, address in self.peers.items():
@@ -37,6 +40,9 @@ class ClusterConfig(msgspec.Struct, frozen=True):
         if not self.election_timeout > 0:
             step = f"Give it in seconds; the default is {ELECTION_TIMEOUT}"
             raise error(1418, f"the election timeout {self.election_timeout} is not positive", next_step=step)
+        if self.heartbeats < 3:
+            step = f"Give at least 3; the default is {HEARTBEATS_PER_TIMEOUT}"
+            raise error(1418, f"{self.heartbeats} heartbeats in an election timeout are too few", next_step=step)
 
     def membership(self) -> Membership:
         """The founding members."""

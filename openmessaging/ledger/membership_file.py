@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 
 import msgspec
+from msgspec.structs import replace
 
-from openmessaging.ledger.raft import Vote
+from openmessaging.ledger.raft import Doubt, Vote
 from openmessaging.model.errors import error
 from openmessaging.storage.files import read_record, write_record, write_whole
 from openmessaging.storage.segment.writer import NO_SPACE
@@ -15,7 +16,10 @@ from openmessaging.system.disk import Disk
 MEMBER = "MEMBER"
 _RESERVE_BYTES = 16 << 10
 """Kept for an election on full disks: without a leader, nobody could free space."""
-REFILL = "If the other nodes work, empty this directory and start the node again; the leader refills it"
+REFILL = (
+    "If `oms cluster status` shows a leader, move this directory aside and start the node with an empty one; "
+    "the leader refills it"
+)
 
 
 class Member(msgspec.Struct, frozen=True):
@@ -28,6 +32,12 @@ class Member(msgspec.Struct, frozen=True):
     vote: Vote
     inherited_term: int = 0
     """The last term in the store that founded the cluster: above 0 if that was another cluster's backup."""
+
+    def in_doubt(self, doubt: Doubt | None) -> Member:
+        """This member as one that is recovering. A copy may vote sooner than others, so it never replaces a doubt."""
+        if doubt is None or (doubt is Doubt.COPIED and self.vote.recovering):
+            return self
+        return replace(self, vote=replace(self.vote, recovering=True, doubt=doubt))
 
 
 def read_member(disk: Disk, directory: str) -> Member | None:

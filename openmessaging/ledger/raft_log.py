@@ -5,11 +5,13 @@ from __future__ import annotations
 import os
 import struct
 import threading
+from bisect import bisect_right
 from functools import lru_cache
 
 from openmessaging.ledger.config import MEMBERSHIP
 from openmessaging.ledger.raft import Membership
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.ledger.watermark import Watermark
+from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.storage.interface import EntryBatch, EntryKind
 from openmessaging.storage.log import Log
 from openmessaging.storage.snapshot import SnapshotStore
@@ -35,7 +37,8 @@ def snapshot_index(disk: Disk, directory: str) -> int:
 class RaftLog:
     """A `raft.Log` on a file log. All calls but `flush` and `read_payload` are made under the replica's lock."""
 
-    def __init__(self, log: Log, segment_bytes: int, inherited_term: int) -> None:
+    def __init__(self, log: Log, watermark: Watermark, segment_bytes: int, inherited_term: int) -> None:
+        self.watermark = watermark
         self.inherited_term = inherited_term
         """Entries up to this term are older than the cluster. The core sees them as a single node's, with term 0."""
         self._segment_bytes = segment_bytes
@@ -61,7 +64,7 @@ class RaftLog:
         self.min_index, self.max_index, self.durable_index = log.min_index, log.max_index, log.durable_index
         self._flushed_position = log.max_position()
         self.damage: tuple[int, OMSRuntimeException] | None = None
-        """The latest entry that could not be read for a follower, and why."""
+        """The latest entry that could not be read, and why."""
         self.dropping_before = 0
         """Files with entries below this index may vanish during a read."""
         self.last_read: tuple[int, tuple[int, bytes]] | None = None
@@ -73,7 +76,10 @@ class RaftLog:
             start, self._flushed_position = self._flushed_position, self.log.max_position()
             if self._flushed_position > start:
                 self.flush_bytes += (self._flushed_position - start - self.flush_bytes) / 16
-            self.log.flush()
+            self._mark(self.log.flush())
+
+    def _mark(self, synced: int) -> None:
+        self.watermark.raise_to(self.log.history.term_at(synced), synced)
 
     def term_at(self, index: int) -> int:
         """The term of an entry."""
@@ -122,6 +128,17 @@ class RaftLog:
         except OMSRuntimeException as failure:
             self._unreadable(index, failure)
 
+    def verify_position(self, position: int) -> None:
+        """As `verify`, for the entry that holds a position of the log."""
+        first = self.min_index()
+        try:
+            count = bisect_right(range(first, self.max_index() + 1), position, key=self.log.position_of)
+        except OMSRuntimeException as failure:  # the headers on the way are damaged
+            if failure.code == Code.STORAGE_SERVICE_ERROR:
+                self._unreadable(max(first, self.dropping_before), failure)
+        else:
+            self.verify(first + count - 1)
+
     def _unreadable(self, index: int, failure: OMSRuntimeException) -> None:
         if max(self.dropping_before, self.min_index()) <= index <= self.max_index():
             self.damage = index, failure
@@ -164,7 +181,9 @@ class RaftLog:
         if not self.flushing.acquire(timeout=0.02):
             return False
         try:
+            self.watermark.lower_to(self.log.history.term_at(index), index)
             self.log.truncate_after(index)
+            self._mark(self.log.durable_index())
         except OMSRuntimeException as failure:
             self.failure = failure
             return False

@@ -2,21 +2,104 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import closing
 from random import Random
 
+import msgspec
 from msgspec.structs import replace
 
+from openmessaging.ledger import watermark
 from openmessaging.ledger.config import MEMBERSHIP
-from openmessaging.ledger.membership_file import read_member, write_member
-from openmessaging.ledger.raft import Membership, Vote
+from openmessaging.ledger.membership_file import Member, read_member, write_member
+from openmessaging.ledger.raft import Doubt, Membership, Vote
 from openmessaging.ledger.raft_log import decode_membership, snapshot_index
 from openmessaging.model.errors import error
-from openmessaging.storage.files import failed
+from openmessaging.storage.files import failed, read_record
+from openmessaging.storage.history import HISTORY, History, SavedHistory
 from openmessaging.storage.interface import EntryKind
 from openmessaging.storage.log import Log
-from openmessaging.storage.transfer import finish_install
+from openmessaging.storage.recovery import INSTALLING, load_segments, scan, segment_read
+from openmessaging.storage.transfer import FileList, finish_install
 from openmessaging.system.disk import Disk
+
+
+class Holdings(msgspec.Struct, frozen=True):
+    """What the directory of a member holds. Of several, the one with the highest `rank` has the most."""
+
+    cluster: str
+    cluster_id: str
+    node: str
+    last_term: int
+    last_index: int
+    """The last entry that can be read; -1 if there is none."""
+    commit_index: int
+    """The last entry that the node knew to be committed. Later ones may be too."""
+    size_bytes: int
+    members: tuple[str, ...]
+    doubt: Doubt | None
+    """Why the node may lack entries that it had acknowledged."""
+
+    @property
+    def recovering(self) -> bool:
+        """Whether there is a `doubt`."""
+        return self.doubt is not None
+
+    @property
+    def rank(self) -> tuple[int, int]:
+        """Term, then index of the last entry (Raft 5.4.1). A longer log may end in entries that were replaced."""
+        return self.last_term, self.last_index
+
+
+def inspect(disk: Disk, directory: str) -> Holdings:
+    """Read what a member's directory holds, and change nothing.
+
+    Raises OMSRuntimeException 1418 if the directory is not a member's, 1501 for damage or a failing disk.
+    """
+    try:
+        member = _member_of(disk, directory)
+        history, last, size = _extent(disk, directory)
+        verdict = watermark.judge(disk, directory, history, last, member.vote.term)
+        committed = min(last, max(snapshot_index(disk, directory), verdict.commit_index))
+    except OSError as failure:
+        raise failed(f"cannot read {directory}", failure) from failure
+    own = [body for index, body in history.memberships if history.term_at(index) > member.inherited_term]
+    vote = member.in_doubt(verdict.doubt).vote
+    return Holdings(
+        cluster=member.cluster,
+        cluster_id=f"{member.cluster_id:016x}",
+        node=member.node,
+        last_term=history.term_at(last),
+        last_index=last,
+        commit_index=committed,
+        size_bytes=size,
+        members=decode_membership(own[-1]).nodes if own else (),
+        doubt=vote.doubt if vote.recovering else None,
+    )
+
+
+def _member_of(disk: Disk, directory: str) -> Member:
+    member = read_member(disk, directory)
+    if member is None:
+        step = "Name the directory of the surviving node"
+        raise error(1418, f"{directory} is not the store of a cluster's node", next_step=step)
+    return member
+
+
+def _extent(disk: Disk, directory: str) -> tuple[History, int, int]:
+    """History, last index and bytes of the log, as they will be once an installation or truncation is completed."""
+    if (files := read_record(disk, os.path.join(directory, INSTALLING), FileList)) is not None:
+        return files.history, files.index, sum(each.size for each in files.files if each.name.startswith("log/"))
+    saved = read_record(disk, os.path.join(directory, HISTORY), SavedHistory) or SavedHistory(History())
+    end = saved.truncate_at
+    segments = load_segments(disk, os.path.join(directory, "log"))
+    segments = [each for each in segments if end is None or each.base_position <= end]
+    if not segments:
+        return History(), -1, 0
+    with closing(disk.open(segments[-1].path, read_only=True)) as file:
+        found = scan(segment_read(file, segments[-1], end), segments[-1])
+    last = found.next_index - 1
+    return saved.history.up_to(last), last, found.position - segments[0].base_position
 
 
 def recover(disk: Disk, directory: str, random: Random) -> None:
@@ -25,13 +108,14 @@ def recover(disk: Disk, directory: str, random: Random) -> None:
     Every entry of its log becomes committed, and what only the lost nodes had is gone. Should they return, the new id
     keeps them out until they are emptied and added. After an interruption, call it again.
 
-    Raises OMSRuntimeException 1418 if the directory is not a member's, 1501 for damage or a failing disk.
+    Raises OMSRuntimeException 1418 if the directory is not a member's or has no entries, 1501 for damage or a failing
+    disk.
     """
+    if inspect(disk, directory).last_index < 0:
+        step = "Name the directory of a node that has data, or restore a backup"
+        raise error(1418, f"{directory} holds no entries, so the cluster would be empty", next_step=step)
     try:
-        member = read_member(disk, directory)
-        if member is None:
-            step = "Name the directory of the surviving node"
-            raise error(1418, f"{directory} is not the store of a cluster's node", next_step=step)
+        member = _member_of(disk, directory)
         finish_install(disk, directory)
         scan_from, salt = snapshot_index(disk, directory) + 1, random.getrandbits(64)
         with closing(Log.open(disk, directory, zero_fill=False, scan_from=scan_from, salt=salt)) as log:
@@ -39,6 +123,7 @@ def recover(disk: Disk, directory: str, random: Random) -> None:
             memberships = log.history.memberships
             known = decode_membership(memberships[-1][1]).addresses if memberships else {}
             alone = Membership((node,), (), {node: known.get(node, {})})
+            watermark.remove(disk, directory)
             # The id first: with the old one, this entry could reach the old members and overwrite what they committed.
             write_member(disk, directory, replace(member, cluster_id=random.randrange(1, 2**63), vote=Vote(term, node)))
             log.append_control(EntryKind.MEMBERSHIP, term, MEMBERSHIP.encode(alone)[0])

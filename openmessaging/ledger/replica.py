@@ -20,20 +20,22 @@ from typing import TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.ledger import messages
+from openmessaging.ledger import messages, watermark
 from openmessaging.ledger.catch_up import SnapshotReceiver, SnapshotSender
 from openmessaging.ledger.config import ClusterConfig, check_id, check_stored, split_address
 from openmessaging.ledger.leader_storage import LeaderStorage
 from openmessaging.ledger.membership_file import REFILL, Member, resume_member, write_member
 from openmessaging.ledger.messages import Damaged, Envelope, OtherCluster, SnapshotOffer, SnapshotPiece, SnapshotReply
 from openmessaging.ledger.raft import Append, AppendReply, Core, DiskState, Heartbeat, Refused, Role, Settings, Vote
+from openmessaging.ledger.raft import progress as progress_module
 from openmessaging.ledger.raft_log import RaftLog, snapshot_index
 from openmessaging.ledger.status import Status, members_of, role_of, waiting_for
-from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.ledger.watermark import Mark, Watermark
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
 from openmessaging.storage.files import failed
 from openmessaging.storage.log import Log
 from openmessaging.storage.segment.writer import NO_SPACE
-from openmessaging.storage.transfer import Source, finish_install, store_files
+from openmessaging.storage.transfer import FileList, Source, finish_install, store_files
 from openmessaging.system.clock import Clock
 from openmessaging.system.disk import Disk
 
@@ -89,9 +91,17 @@ class Replica:
         """Called when `work` has something to do."""
 
         self._member, self.log, committed = self._open()
-        self.raft_log = RaftLog(self.log, segment_bytes, self._member.inherited_term)
-        settings = Settings(config.election_timeout, tuple(config.preferred))
         vote = self._member.vote
+        try:
+            self._watermark = Watermark(
+                disk, directory, Mark(self.log.term, self.log.max_index(), committed, vote.term)
+            )
+        except OMSRuntimeException:
+            self.log.close()
+            raise
+        self.raft_log = RaftLog(self.log, self._watermark, segment_bytes, self._member.inherited_term)
+        heartbeats = max(config.heartbeats, progress_module.HEARTBEATS_PER_TIMEOUT)  # type: ignore[attr-defined]
+        settings = Settings(config.election_timeout, tuple(config.preferred), heartbeats=heartbeats)
         self.core = core_type(node, config.membership(), self.raft_log, vote, random, self._now(), settings, committed)
 
         self.term = self.core.term
@@ -132,10 +142,22 @@ class Replica:
             log = self._open_log(committed)
         except OMSRuntimeException as failure:
             raise failure if member is None else _with_refill(failure) from failure.__cause__
+        if (cut := log.recovery.cut) is not None:
+            _log.warning("node %s: %s", self.node, cut)
         if member is None:  # saved with the first vote, so a store that the cluster refuses stays a single store
             vote = Vote(log.term, recovering=True)
             member = Member(self.config.name, self.node, self._random.randrange(1, 2**63), vote, log.term)
-        return member, log, committed
+            return member, log, committed
+        try:
+            verdict = watermark.judge(disk, directory, log.history, log.max_index(), member.vote.term)
+            if verdict.doubt is not None:
+                _log.warning("node %s counts for no majority until it is refilled: %s", self.node, verdict.reason)
+                member = member.in_doubt(verdict.doubt)
+                write_member(disk, directory, member)
+        except OSError as failure:
+            log.close()
+            raise failed(f"cannot open {directory}", failure) from failure
+        return member, log, max(committed, verdict.commit_index)
 
     def _open_log(self, committed: int) -> Log:
         log = Log.open(
@@ -171,6 +193,8 @@ class Replica:
             self._receiver.end()
             with suppress(OMSRuntimeException):  # what is not synced yet was promised to nobody
                 self.log.close()
+                self._watermark.maintain()
+            self._watermark.close()
 
     def _stop(self) -> None:
         self._stopped = True
@@ -205,7 +229,8 @@ class Replica:
                     self.on_work()
                 case SnapshotReply():
                     if sender in self._senders:
-                        self._senders[sender].receive(content, self._now())
+                        if self._senders[sender].receive(content, self._now()) and sender in self.core.progress:
+                            self.core.progress[sender].received_files()
                         self.on_work()
                 case Damaged():
                     self.raft_log.verify(content.index)
@@ -230,10 +255,13 @@ class Replica:
             self._send(sender, OtherCluster())
         if self.core.term == self._member.inherited_term:
             reason = f"{self.directory} holds a store, and node {sender} holds a different one"
-            step = "Only one node can bring a store, and only to a new cluster. Give the others empty directories"
+            step = (
+                "Only one node can bring a store, and only to a new cluster. If the other nodes are a cluster that "
+                "works, give this one an empty directory; otherwise keep the one store that you want"
+            )
             self.fail(error(1418, reason, next_step=step))
         else:
-            self.report_peer(sender, "its log is of another cluster; empty the directory of the node that is wrong")
+            self.report_peer(sender, "its log is of another cluster; move the wrong node's directory aside")
         return False
 
     def report_peer(self, peer: str, problem: str | None) -> None:
@@ -243,6 +271,28 @@ class Replica:
         elif self.peer_problems.get(peer) != problem:
             self.peer_problems[peer] = problem
             _log.warning("node %s cannot talk to node %s: %s", self.node, peer, problem)
+
+    def report_damage(self, position: int) -> bool:
+        """Check the entry at a position that a reader could not use. Returns whether another node will take over.
+
+        If the entry is damaged, this node hands the leadership over, and gets the next leader's files. If it is
+        whole, every node has the same bytes.
+        """
+        with self.lock:
+            if self._stopped or len(self.core.membership.voters) == 1:
+                return False
+            self.raft_log.verify_position(position)
+            self._carry_out()
+            return self.raft_log.damage is not None and self.core.has_successor
+
+    def report_disk_wait(self, seconds: float) -> None:
+        """Report the age of the process's oldest call to the disk. A leader hands over when that has hung."""
+        self.core.set_disk_wait(seconds)
+
+    def report_arrival(self, sender: str, size_bytes: int) -> None:
+        """Report how much has arrived of the next `Append`, so that a slow link is not taken for a broken one."""
+        if sender == self.leader:
+            self.core.arriving = size_bytes
 
     def disconnected(self, peer: str) -> None:
         """Take a closed connection as a hint that a peer has died, which starts an election early."""
@@ -308,6 +358,11 @@ class Replica:
         if log.failure is not None:
             self.fail(_with_refill(log.failure))
             return
+        while core.warnings:
+            _log.warning("node %s %s", self.node, core.warnings.popleft())
+        if core.contradicted:
+            self._object()
+            return
         if log.full is not None and core.disk in (DiskState.OK, DiskState.DAMAGED):
             core.set_disk(DiskState.FULL, self._now())
             self._spare_used()
@@ -325,13 +380,27 @@ class Replica:
         self._publish()
         if duties.vote is not None:
             self._unsaved_vote, log.staged = duties.vote, True
+        if self._unsaved_vote is None:  # back in an earlier term, the node would object to that term's leader
+            self._watermark.commit_index = self.commit_index
+
+    def _object(self) -> None:
+        """Stop rather than give up committed entries, of which this may be the last copy."""
+        reason = (
+            f"node {self.core.leader} leads term {self.core.term} without entries that were committed, "
+            f"which {self.directory} has up to entry {self.commit_index}"
+        )
+        step = (
+            "Keep this directory: other nodes have lost data. To go on from it, stop all nodes and run "
+            "`oms cluster recover` on it. To go on without those entries, move it away and start this node empty"
+        )
+        self.fail(error(1501, reason, next_step=step, kind=ErrorKind.DAMAGED))
 
     def _on_damage(self, index: int, failure: OMSRuntimeException) -> None:
         """Hand over but go on voting: the node that needed the entry may have no vote until it is refilled."""
         if index > self.core.commit_index:  # perhaps no other node has it, so none could take over
             self.raft_log.failure = failure
         elif self.core.disk is DiskState.OK:
-            _log.error("node %s: %s", self.node, _with_refill(failure))
+            _log.error("node %s: %s", self.node, _with_healing(failure))
             self.core.set_disk(DiskState.DAMAGED, self._now())
 
     def _send(self, peer: str, message: messages.Message) -> None:
@@ -351,6 +420,7 @@ class Replica:
                 if member != self._member:
                     write_member(self.disk, self.directory, member)
                 self._member, self.raft_log.inherited_term = member, member.inherited_term
+                self._watermark.vote_term = member.vote.term
         except OSError as failure:
             problem = failed(f"cannot save the vote in {self.directory}", failure)
             if failure.errno in NO_SPACE:  # the core stays silent until a later attempt succeeds
@@ -395,6 +465,11 @@ class Replica:
                 self._prepare_at = inf
                 if not self.prepare():
                     self._prepare_at = now + self.config.election_timeout
+            try:
+                self._watermark.maintain(now)
+            except OMSRuntimeException as failure:
+                self.fail(failure)
+                return False
             busy = self._receiver.work(now)
             if self._receiver.complete and not self.snapshot_ready:
                 with self.lock:
@@ -440,8 +515,13 @@ class Replica:
     def _send_snapshot(self, peer: str) -> bool:
         term = self._snapshots_wanted[peer]
         try:
-            if term == self.core.term and peer in self.core.progress:
-                if peer not in self._senders and self._now() < self._next_snapshot_at.get(peer, -inf):
+            with self.lock:
+                progress = self.core.progress.get(peer) if term == self.core.term else None
+                needed = progress is not None and progress.refilling and not self.core.can_spare(peer)
+            if progress is not None and not needed:
+                # A damaged follower takes only files that cover all its entries.
+                early = progress.refilling and self.commit_index < progress.next - 1
+                if peer not in self._senders and (early or self._now() < self._next_snapshot_at.get(peer, -inf)):
                     return False
                 sender = self._senders.get(peer) or self._begin_snapshot(peer, term)
                 if not sender.ended and sender.offer.term == term:
@@ -468,7 +548,14 @@ class Replica:
     def _accepts(self, sender: str, offer: SnapshotOffer) -> bool:
         with self.lock:
             last_term = offer.files.term if offer.files.term > self._member.inherited_term else 0
-            return self.core.accepts_snapshot(sender, offer.term, offer.files.index, last_term, self._now())
+            if not self.core.accepts_snapshot(sender, offer.term, offer.files.index, last_term, self._now()):
+                return False
+            if self._would_lose_commits(offer.files):
+                self._object()
+            return not self._stopped
+
+    def _would_lose_commits(self, files: FileList) -> bool:
+        return files.history.term_at(self.commit_index) != self.log.history.term_at(self.commit_index)
 
     def install(self) -> None:
         """Replace log and state by the files that have arrived, unless they are out of date by now. Afterwards `log`
@@ -483,10 +570,12 @@ class Replica:
                 return
             try:
                 with self.raft_log.flushing:
+                    self._watermark.lower_to(offer.files.term, offer.files.index)
                     self.log.close()
                     download.install()
                     self.log = self._open_log(offer.files.index)
                     self.raft_log.use(self.log)
+                    self._watermark.raise_to(offer.files.term, offer.files.index)
             except OMSRuntimeException as failure:
                 self.fail(failure)
                 raise
@@ -626,7 +715,7 @@ class Replica:
     def status(self) -> Status:
         """This node's view of the cluster."""
         with self.lock:
-            damage = _with_refill(self.raft_log.damage[1]) if self.raft_log.damage else None
+            damage = _with_healing(self.raft_log.damage[1]) if self.raft_log.damage else None
             problem = self.failure or damage or self.raft_log.full or self._receiver.problem
             return Status(
                 cluster=self.config.name,
@@ -650,6 +739,12 @@ def _with_refill(failure: OMSRuntimeException) -> OMSRuntimeException:
     if failure.code != Code.STORAGE_SERVICE_ERROR or isinstance(failure.__cause__, OSError):
         return failure
     return error(1501, failure.reason, next_step=REFILL)
+
+
+def _with_healing(failure: OMSRuntimeException) -> OMSRuntimeException:
+    """Damage with the next step for a member that goes on."""
+    step = "Check the disk. The leader refills this node by itself, once the others are a healthy majority"
+    return error(1501, failure.reason, next_step=step)
 
 
 def _unconfirmed(what: str, timeout: float) -> OMSRuntimeException:

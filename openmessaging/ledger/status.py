@@ -4,7 +4,14 @@ from __future__ import annotations
 
 import msgspec
 
-from openmessaging.ledger.raft import Core, Flow, Role
+from openmessaging.ledger.raft import Core, Doubt, Flow, Role
+
+_DOUBTS = {
+    Doubt.EMPTY: "this node started empty",
+    Doubt.SHORTER: "this node's log has lost its end",
+    Doubt.OLDER: "this node's files are older than what it had acknowledged",
+    Doubt.COPIED: "this node's files are a copy, which may be an old one",
+}
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
@@ -82,9 +89,9 @@ def members_of(core: Core) -> list[MemberStatus]:
 def waiting_for(core: Core, peer_problems: dict[str, str]) -> str | None:
     """What keeps a working node from taking its full part; None if nothing does."""
     if core.leader is not None:
-        if core.recovering:
+        if core.doubt is not None:
             return (
-                "this node started empty; it votes once it has caught up and all other voters have answered the leader"
+                f"{_DOUBTS[core.doubt]}; it votes once it has caught up and all other voters have answered the leader"
             )
         if core.node in core.membership.nodes:
             return None
@@ -92,6 +99,10 @@ def waiting_for(core: Core, peer_problems: dict[str, str]) -> str | None:
         return "this node is not a member; add it on the leader, or stop it"
     peers = "".join(f"; node {peer}: {problem}" for peer, problem in sorted(peer_problems.items()))
     voters = ", ".join(core.membership.voters)
+    if core.doubt is Doubt.COPIED:
+        return f"{_DOUBTS[core.doubt]}; an election needs all of {voters}, or a majority without such nodes{peers}"
+    if core.doubt is not None and (core.membership_index >= 0 or core.doubt is not Doubt.EMPTY):
+        return f"{_DOUBTS[core.doubt]}; an election needs a majority of {voters} without it{peers}"
     if core.membership_index < 0:
         return f"a new cluster needs all of {voters} running, and an existing one must add this node{peers}"
     return f"no leader is known; an election needs a majority of {voters}{peers}"

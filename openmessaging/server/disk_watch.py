@@ -96,6 +96,8 @@ class DiskWatch:
         self._timing = timing
         self.calls = DiskCalls()
         self.responder: ProbeResponder | None = None
+        self.on_sample: Callable[[float], object] = float
+        """Is told the age in seconds of the oldest disk call after each sample; 0 if there is none."""
         self._problems = problems
         self._alive = alive
         self._logged: dict[str, str] = {}
@@ -126,6 +128,7 @@ class DiskWatch:
         pause = SAMPLE_INTERVAL
         while not self._stopped.wait(pause):
             self.calls.sample()
+            self.on_sample(self.calls.seconds())
             self._log_changes()
             pause = SAMPLE_INTERVAL
             if self.calls.seconds(self._loop_thread) >= self._timing.disk_stall:

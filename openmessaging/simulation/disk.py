@@ -23,7 +23,8 @@ _LINE_COUNT = 60
 class _Inode:
     """A file's cached content, durable content and dirty sectors."""
 
-    def __init__(self) -> None:
+    def __init__(self, number: int) -> None:
+        self.number = number
         self.cached = bytearray()
         self.durable = bytearray()
         self.dirty: set[int] = set()
@@ -189,6 +190,7 @@ class SimulatedDisk:
         self._pending: list[tuple[str, str | None, _Inode | None]] = []
         self._error = errno.EIO
         self._mapped: list[_Inode] = []
+        self._inodes_made = 0
 
     def make_directory(self, path: str) -> None:
         """Create a directory with its parents, durably."""
@@ -216,7 +218,7 @@ class SimulatedDisk:
                 if not create or os.path.dirname(path) not in self._directories:
                     raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
                 self.note(f"create {path}")
-                inode = self._names[path] = _Inode()
+                inode = self._names[path] = _Inode(self._new_number())
                 self._pending.append((path, None, inode))
             return SimulatedFile(self, path, inode, read_only=read_only)
 
@@ -252,6 +254,17 @@ class SimulatedDisk:
         """Bytes left."""
         with self.lock:
             return max(0, self.capacity_bytes - sum(len(inode.cached) for inode in self._names.values()))
+
+    def file_id(self, path: str) -> int:
+        """The number of a file, which no other file of this disk has had."""
+        with self.lock:
+            if path not in self._names:
+                raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
+            return self._names[path].number
+
+    def _new_number(self) -> int:
+        self._inodes_made += 1
+        return self._inodes_made
 
     def map(self, path: str, size: int) -> memoryview:
         """Memory-map a file."""
@@ -298,11 +311,22 @@ class SimulatedDisk:
         """Return an independent copy with its own trace. Open files stay with the original."""
         with self.lock:
             twin = SimulatedDisk(copy.deepcopy(self.random), capacity_bytes=self.capacity_bytes)
-            twin._directories = set(self._directories)
+            twin._directories, twin._inodes_made = set(self._directories), self._inodes_made
             twin._names, twin._durable_names, twin._pending = copy.deepcopy(
                 (self._names, self._durable_names, self._pending)
             )
             return twin
+
+    def put_back(self, older: SimulatedDisk, *, same_ids: bool = False) -> None:
+        """Replace all files by those of a `fork`: as copies, or with `same_ids` as a snapshot of the volume does."""
+        with self.lock:
+            self.note("put back")
+            self._directories, self._names, self._pending = set(older._directories), copy.deepcopy(older._names), []
+            for inode in self._names.values():
+                inode.durable, inode.dirty = bytearray(inode.cached), set()
+                if not same_ids:
+                    inode.number = self._new_number()
+            self._durable_names = dict(self._names)
 
     def trace_hash(self) -> str:
         """A hash of every change made so far: equal runs have equal hashes."""

@@ -61,7 +61,7 @@ def read_record(disk: Disk, path: str, kind: type[Record]) -> Record | None:
     disk.sync_directory(os.path.dirname(path))  # the writer may have died between the rename and this sync
     data = contents(disk, path)
     if len(data) <= 4 or google_crc32c.value(data[4:]) != int.from_bytes(data[:4], "big"):
-        step = "Empty this node's directory so that its cluster refills it, or restore a backup"
+        step = "Move this node's directory aside so that its cluster refills it, or restore a backup"
         raise error(
             1501, f"the store is damaged: {path}: its CRC does not match", next_step=step, kind=ErrorKind.DAMAGED
         )

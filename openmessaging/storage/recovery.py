@@ -58,6 +58,9 @@ class TornTail(msgspec.Struct, frozen=True):
     size_bytes: int
     """From the cut to the last byte that was not zero."""
 
+    def __str__(self) -> str:
+        return f"an incomplete write of {self.size_bytes:,} bytes was cut off at entry {self.index} of {self.path}"
+
 
 class Recovery(msgspec.Struct, frozen=True):
     """The result of recovering a log."""
@@ -318,7 +321,7 @@ def _history(disk: Disk, opened: Opened, saved: SavedHistory | None) -> History:
         header = decode_entry_header(read(max(opened.last_position, segment.base_position), ENTRY_HEADER_BYTES))
         if saved is None or (header is not None and header.term != history.term_at(last)):
             what = "is missing" if saved is None else "does not belong to this log"
-            step = "Empty this node's directory so that its cluster refills it, or restore a backup"
+            step = "Move this node's directory aside so that its cluster refills it, or restore a backup"
             raise error(
                 1501,
                 f"the store is damaged: {os.path.join(opened.root, HISTORY)} {what}",

@@ -12,6 +12,7 @@ import shutil
 import sys
 import threading
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Protocol
 
 
@@ -99,6 +100,10 @@ class Disk(Protocol):
         """Bytes that an ordinary user can still write on the file system of `path`."""
         ...
 
+    def file_id(self, path: str) -> int:
+        """A number of up to 128 bits that a file keeps when it is written or renamed, and that a copy does not have."""
+        ...
+
     def map(self, path: str, size: int) -> memoryview:
         """Memory-map a file, creating it if missing. Writes survive the process, but not a power cut."""
         ...
@@ -110,6 +115,8 @@ _DSYNC: int | None = getattr(os, "RWF_DSYNC", None)
 _JOIN_BYTES = 64 * 1024
 """Parts that sum up to less than this, or average less than 4 KiB, are joined: copying beats a long vector."""
 _BLOCK_BYTES = 4096
+_GET_GENERATION = 0x80087601
+"""FS_IOC_GETVERSION of 64-bit Linux."""
 _ZEROS = bytes(1024 * 1024)
 _NO_ALLOCATE = (errno.EINVAL, errno.EOPNOTSUPP, errno.ENOSYS)
 _NO_FLAG = (errno.EINVAL, errno.EOPNOTSUPP, errno.ENOSYS)
@@ -342,6 +349,17 @@ class SystemDisk:
     def free_bytes(self, path: str) -> int:
         """Bytes that an ordinary user can still write on the file system of `path`."""
         return shutil.disk_usage(path).free
+
+    def file_id(self, path: str) -> int:
+        """The inode's number, and on Linux its generation: a new file often gets the number of one just deleted."""
+        with open(path, "rb") as file:
+            number = os.fstat(file.fileno()).st_ino
+            if sys.platform == "linux":
+                import fcntl
+
+                with suppress(OSError):  # not every file system has generations
+                    number |= int.from_bytes(fcntl.ioctl(file, _GET_GENERATION, bytes(8))[:4], "little") << 64
+        return number
 
     def map(self, path: str, size: int) -> memoryview:
         """Memory-map a file. Space is reserved first, because a mapped write to a full disk kills the process."""

@@ -195,8 +195,9 @@ def test_a_damaged_leader_helps_to_elect_one_that_refills_a_node(more: int) -> N
     damage(cluster, "a", b"first")
     cluster.wipe("c")
     cluster.start("c").run(5)
-    assert "refills it" in cluster["a"].status().problem
-    assert (cluster.leader().node, cluster.bodies("c")) == ("b", bodies)
+    assert cluster.leader().node == "b"
+    assert cluster.bodies("a") == cluster.bodies("c") == bodies
+    assert cluster["a"].status().problem is None
 
 
 def test_a_leader_whose_only_copy_is_damaged_stops() -> None:

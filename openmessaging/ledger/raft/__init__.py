@@ -18,7 +18,7 @@ from openmessaging.ledger.raft.messages import (
     VoteReply,
 )
 from openmessaging.ledger.raft.progress import Flow, Progress
-from openmessaging.ledger.raft.state import Duties, Refused, Role, Settings, Vote
+from openmessaging.ledger.raft.state import Doubt, Duties, Refused, Role, Settings, Vote
 
 __all__ = [
     "Append",
@@ -26,6 +26,7 @@ __all__ = [
     "Conflict",
     "Core",
     "DiskState",
+    "Doubt",
     "Duties",
     "Flow",
     "Heartbeat",

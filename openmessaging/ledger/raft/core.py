@@ -16,10 +16,11 @@ The steps may overlap, because the core releases a message only when what it pro
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections import deque
+from collections.abc import Collection, Container, Iterable
 from math import inf
 
-from openmessaging.ledger.raft.health import DiskHealth, DiskState
+from openmessaging.ledger.raft.health import DiskHealth, DiskState, Probation
 from openmessaging.ledger.raft.log import Log, last_up_to_term
 from openmessaging.ledger.raft.membership import Membership
 from openmessaging.ledger.raft.messages import (
@@ -37,7 +38,7 @@ from openmessaging.ledger.raft.messages import (
     VoteReply,
 )
 from openmessaging.ledger.raft.progress import Flow, Progress
-from openmessaging.ledger.raft.state import HEARTBEATS_PER_TIMEOUT, Duties, Random, Refused, Role, Settings, Vote
+from openmessaging.ledger.raft.state import HEARTBEATS_PER_TIMEOUT, Doubt, Duties, Random, Refused, Role, Settings, Vote
 
 # In election timeouts:
 TURN = 1 / 30  # between the campaigns of nodes that know that there is no leader
@@ -46,6 +47,7 @@ TRANSFER_LIMIT = 2
 TRANSFER_BACKOFF = 10  # after a failed transfer, before the leader starts one by itself
 BAD_DISK_DELAY = 2  # lets every node with a good disk campaign first
 REPLAY_DELAY = 6 * TURN  # lets nodes that could serve at once have their turns first
+REFILL_BACKOFF = 100  # between attempts to replace the files of a damaged follower
 
 # In seconds, because a longer election timeout must not slow commits down:
 BUSY = 0.002  # a leader that gets new entries within this time of its last sync is busy
@@ -89,11 +91,13 @@ class Core:
         self._now = self._started_at = now
         self._timeout = settings.election_timeout
         self._health = DiskHealth(log, self._timeout)
+        self._probation = Probation(self._timeout)
 
         vote = vote or Vote(recovering=True)
         self.term = vote.term
         self.voted_for = vote.voted_for
         self._recovery = self._nonce() if vote.recovering else 0
+        self._doubt = vote.doubt
         self._unsaved: Vote | None = None
         self._duties = Duties(None, [], [])
 
@@ -103,11 +107,21 @@ class Core:
         """The last index known to be committed. It can be ahead of this node's own sync."""
         self.applied = inf
         """The state machine's last index; -inf while it loads. A hint for choosing leaders that any thread may set."""
+        self.reluctant = False
+        """A like hint that another node should lead, as when this one's clock is wrong."""
+        self.arriving = 0
+        """Bytes that have arrived of an `Append` that is not whole yet. Any thread may set it."""
+        self.warnings: deque[str] = deque(maxlen=16)
+        """What the operator should know, for the owner to take and log."""
         self.membership_index, self.membership = self._membership_at(log.max_index())
         self._round = 0  # the leader's current one; on a follower, the highest seen in this term
         self._deadline = now  # of the next heartbeat on a leader, else of the next campaign
 
         # As a follower
+        self.leader_commit = -1
+        """The highest commit index that a leader has named, which may be beyond this node's log."""
+        self.contradicted = False
+        """A leader lacks an entry that this node knows to be committed. The owner must stop, and keep the log."""
         self._heard_at = -inf
         self._matched = UNKNOWN
         self._acknowledged = UNKNOWN
@@ -116,7 +130,9 @@ class Core:
         self._campaign = 0
         self._pre_votes: dict[str, int] = {}  # who granted, with its `recovery`
         self._votes: set[str] = set()  # empty unless this node can still win this term
+        self._doubted: dict[str, int] = {}  # the recovering ones among the voters of this node's last election
         self._hurry_until = -inf
+        self._vouches_for: tuple[int, int] | None = None  # term and index, in place of the last entry's
 
         # As the leader
         self.progress: dict[str, Progress] = {}
@@ -143,13 +159,23 @@ class Core:
 
     @property
     def recovering(self) -> bool:
-        """Whether this node started without its state and counts for no majority yet."""
+        """Whether this node may have lost some of its state, and counts for no majority yet."""
         return self._recovery != 0
+
+    @property
+    def doubt(self) -> Doubt | None:
+        """Why this node is `recovering`."""
+        return self._doubt if self._recovery else None
 
     @property
     def replaying(self) -> bool:
         """Whether the state machine is so far behind that clients would wait for it if this node led."""
         return self.commit_index - self.applied > REPLAY_ENTRIES
+
+    @property
+    def _hesitates(self) -> bool:
+        """Whether this node could lead, but another would do better."""
+        return self.replaying or self.reluctant or self._now < self._probation.until
 
     @property
     def disk(self) -> DiskState:
@@ -165,6 +191,11 @@ class Core:
     def writable(self) -> bool:
         """Whether this node leads and is not about to hand over."""
         return self.role is Role.LEADER and self.transferee is None and self.node in self.membership.voters
+
+    @property
+    def has_successor(self) -> bool:
+        """Whether this node leads, and a healthy voter could take over."""
+        return self._successor() is not None
 
     # Inputs and duties
 
@@ -256,7 +287,7 @@ class Core:
             self.leader = None
             others = [voter for voter in self.membership.voters if voter != peer]
             if self.node in others and self._health.ok:
-                self._campaign_in_turn(others, REPLAY_DELAY if self.replaying else 0)
+                self._campaign_in_turn(others, REPLAY_DELAY if self._hesitates else 0)
                 self.tick(now)
         elif peer in self.progress:
             self.progress[peer].keeps_up = False
@@ -270,6 +301,10 @@ class Core:
         self._health.check(now)
         if state is DiskState.FAILED and self.role is not Role.FOLLOWER:
             self._resign()
+
+    def set_disk_wait(self, seconds: float) -> None:
+        """Report the age of the oldest call to the disk that has not returned, reads included. From any thread."""
+        self._health.call_seconds = seconds
 
     def duties(self) -> Duties:
         """Take what the inputs since the last call require."""
@@ -299,18 +334,25 @@ class Core:
         return self.log.term_at(index), index
 
     def _is_up_to_date(self, last_term: int, last_index: int) -> bool:
-        """A candidate's log is at least as up to date as its voter's (paper 5.4.1)."""
-        return (last_term, last_index) >= self._last_entry()
+        """A candidate's log is at least as up to date as its voter's (paper 5.4.1); see also `_give_up`."""
+        return (last_term, last_index) >= (self._vouches_for or self._last_entry())
 
     def _may_vote(self, last_term: int) -> bool:
-        """A node without its state takes part only in a cluster's first election."""
-        return not self._recovery or last_term == 0
+        """A node that has lost state takes part only in a cluster's first election. For a copy, see `_elects`."""
+        return not self._recovery or last_term == 0 or self._doubt is Doubt.COPIED
 
     def _wins(self, votes: Container[str]) -> bool:
         """An election needs a majority. The first needs every voter, as one alone may hold the entries of term 0."""
         if self._last_entry()[0] == 0:
-            return all(voter in votes for voter in self.membership.voters)
+            return self.membership.has_all(votes)
         return self.membership.has_majority(votes)
+
+    def _elects(self, votes: Collection[str], doubted: Container[str]) -> bool:
+        """A node that may be an old copy counts only if every voter agrees: then those that forgot nothing do too."""
+        if self._last_entry()[0] == 0:
+            return self._wins(votes)
+        sure = [voter for voter in votes if voter not in doubted]
+        return (self.node not in doubted and self._wins(sure)) or self.membership.has_all(votes)
 
     def _hears_leader(self) -> bool:
         """A node that hears from a leader helps nobody to depose it (thesis 4.2.3)."""
@@ -320,6 +362,22 @@ class Core:
         """A leader steps down when it does not hear from a majority (thesis 6.2)."""
         heard = [peer for peer, progress in self.progress.items() if progress.reachable]
         return self.membership.has_majority([self.node, *heard])
+
+    def _can_commit(self) -> bool:
+        """A leader also steps down when a majority answers, but will not acknowledge its entries."""
+        able = [peer for peer, progress in self.progress.items() if self._will_count(progress) and not progress.stuck]
+        return self.membership.has_majority([self.node, *able])
+
+    def _has_forgotten(self, acknowledged: int) -> bool:
+        """Within a term, a follower keeps what it has acknowledged."""
+        return acknowledged > self.log.max_index()
+
+    def _contradicts(self, index: int, term: int) -> bool:
+        """Every leader has the committed entries (paper 5.4), unless a majority has lost them unnoticed."""
+        start = self.log.min_index() - 1
+        if index < start:
+            return term > self.log.term_at(start)
+        return index <= self.commit_index and self.log.term_at(index) != term
 
     def _matches(self, index: int, term: int) -> bool:
         """Two logs with the same term at an index are equal up to it (paper 5.3)."""
@@ -389,10 +447,12 @@ class Core:
             return False
         if peer not in self.membership.voters:
             return self.membership_index <= self.commit_index and self._confirmed_round() >= since
-        others = [self.progress[voter] for voter in self.membership.voters if voter != self.node]
-        # A later leader's majority must include a node that remembers it.
-        forgetful = [node for node, other in self.progress.items() if other.recovery]
-        return all(other.round >= since for other in others) and not self.membership.has_majority(forgetful)
+        return all(other.round >= since for other in self._other_voters()) and not self._majority_forgot()
+
+    def _majority_forgot(self) -> bool:
+        """A later leader's majority must include a node that remembers it. Who elected this leader knew of none."""
+        forgetful = [peer for peer, each in self.progress.items() if each.recovery not in (0, self._doubted.get(peer))]
+        return self.membership.has_majority(forgetful)
 
     def _may_take_over(self, peer: str) -> bool:
         """A leader hands over by itself only to a voter that has caught up and says that it is ready."""
@@ -424,7 +484,7 @@ class Core:
 
     def _save_vote(self, candidate: str | None) -> None:
         self.voted_for = candidate
-        self._unsaved = self._duties.vote = Vote(self.term, candidate, self.recovering)
+        self._unsaved = self._duties.vote = Vote(self.term, candidate, self.recovering, self.doubt or Doubt.EMPTY)
 
     def _become_follower(self) -> None:
         self.role = Role.FOLLOWER
@@ -448,7 +508,7 @@ class Core:
             timeouts += BAD_DISK_DELAY
         elif self._now < self._hurry_until:
             timeouts *= 3 * TURN
-        elif self.replaying:
+        elif self._hesitates:
             timeouts += 1
         self._deadline = self._now + timeouts * self._timeout
 
@@ -477,19 +537,18 @@ class Core:
     def _become_pre_candidate(self) -> None:
         if self.role is not Role.PRE_CANDIDATE or self._now >= self._hurry_until:  # quick repeats may outrun replies
             self._campaign = self._nonce()
-            self._pre_votes = {self.node: 0}
+            self._pre_votes = {self.node: self._recovery}
         self.role = Role.PRE_CANDIDATE
         self.leader = None
         self._reset_election_timer()
         for voter in self.membership.voters:
             if voter != self.node:
                 self._request_pre_vote(voter)
-        if self._wins(self._pre_votes):
-            self._become_candidate()
+        self._count_pre_votes()
 
     def _request_pre_vote(self, voter: str) -> None:
         last_term, last_index = self._last_entry()
-        self._send(voter, PreVote(self.term, last_index, last_term, self._campaign))
+        self._send(voter, PreVote(self.term, last_index, last_term, self._campaign, counts_copies=True))
 
     def _supports(self, request: PreVote | RequestVote) -> bool:
         return (
@@ -500,6 +559,8 @@ class Core:
 
     def _on_pre_vote(self, sender: str, request: PreVote) -> None:
         granted = request.term >= self.term and not self._hears_leader() and self._supports(request)
+        if self.doubt is Doubt.COPIED and request.last_term and not request.counts_copies:
+            granted = False
         self._send(sender, PreVoteReply(self.term, granted, request.campaign, self._recovery))
         theirs, own = (request.last_term, request.last_index), self._last_entry()
         if granted:
@@ -513,21 +574,26 @@ class Core:
     def _on_pre_vote_reply(self, sender: str, reply: PreVoteReply) -> None:
         if self.role is Role.PRE_CANDIDATE and reply.granted and reply.campaign == self._campaign:
             self._pre_votes[sender] = reply.recovery
-            if self._wins(self._pre_votes):
-                self._become_candidate()
+            self._count_pre_votes()
 
-    def _become_candidate(self, *, transfer: bool = False) -> None:
+    def _count_pre_votes(self) -> None:
+        doubted = {voter: recovery for voter, recovery in self._pre_votes.items() if recovery}
+        if self._elects(self._pre_votes, doubted):
+            self._become_candidate(doubted)
+
+    def _become_candidate(self, doubted: dict[str, int] | None = None, *, transfer: bool = False) -> None:
         self.role = Role.CANDIDATE
         self.leader = None
-        self._recovery = 0  # a recovering node gets here only if every voter said that the cluster is new
+        self._doubted = doubted or {}
+        last_term, last_index = self._last_entry()
+        if last_term == 0:  # every voter has said that the cluster is new
+            self._recovery = 0
         self._enter_term(self.term + 1)
         self._save_vote(self.node)
         self._reset_election_timer()
-        last_term, last_index = self._last_entry()
         for voter in self.membership.voters:
             if voter != self.node:
-                recovery = 0 if transfer else self._pre_votes.get(voter, 0)
-                self._send(voter, RequestVote(self.term, last_index, last_term, transfer, recovery))
+                self._send(voter, RequestVote(self.term, last_index, last_term, transfer, self._doubted.get(voter, 0)))
         self._votes.clear()
 
     def _on_request_vote(self, sender: str, request: RequestVote) -> None:
@@ -535,53 +601,70 @@ class Core:
         fresh = self._recovery in (0, request.recovery)
         granted = fresh and self._vote_is_free(sender) and self._supports(request)
         if granted and self.voted_for != sender:
-            self._recovery = 0
+            if request.last_term == 0:
+                self._recovery = 0
             self._save_vote(sender)
             self._become_follower()
         self._send(sender, VoteReply(self.term, granted))
 
     def _count_vote(self, voter: str) -> None:
         self._votes.add(voter)
-        if self._wins(self._votes):
+        if self._elects(self._votes, self._doubted):
             self._become_leader()
 
     def _become_leader(self) -> None:
         self.role = Role.LEADER
         self.leader = self.node
+        self._vouches_for = None
+        if not self.membership.has_all(self._votes):
+            self._doubted = {}
+        if self._recovery:  # no voter has a better log
+            self._recovery = 0
+            self._save_vote(self.node)
         self._votes.clear()
         self.term_start = self._commit_at_heartbeat = self.log.max_index() + 1
         self.confirmed_read = self._wanted_read = -1
         self._transfer_deadline = -inf
-        self._deadline = self._now + self._timeout / HEARTBEATS_PER_TIMEOUT
+        self._deadline = self._now + self._timeout / self.settings.heartbeats
         if not self._append_control(self.membership if self.membership_index < 0 else None):
             self._become_follower()
 
     # Replication: the follower (paper 5.3)
 
-    def _follow(self, leader: str, leader_round: int) -> None:
+    def _follow(self, leader: str, leader_round: int, leader_commit: int) -> None:
         if self.leader != leader:
-            self._hurry_until = -inf
+            self._hurry_until, self._vouches_for, self.arriving = -inf, None, 0
             self._become_follower()
             self.leader = leader
         self._reset_election_timer()
         self._heard_at = self._now
         if leader_round > self._round:
             self._round = leader_round
+        if leader_commit > self.leader_commit:
+            self.leader_commit = leader_commit
 
     def _on_heartbeat(self, sender: str, heartbeat: Heartbeat) -> None:
-        self._follow(sender, heartbeat.round)
+        self._follow(sender, heartbeat.round, heartbeat.commit_index)
         self._health.check(self._now)
+        if not self._recovery and self._has_forgotten(heartbeat.acknowledged):
+            self._begin_doubt(sender, heartbeat.acknowledged)
         self.commit_index = max(self.commit_index, self._follower_commit(heartbeat.commit_index))
         self._reply(sender, self._round)
 
     def _on_append(self, sender: str, append: Append) -> None:
-        self._follow(sender, append.round)
+        self._follow(sender, append.round, append.commit_index)
         log = self.log
         start = log.min_index() - 1
+        if append.prev_index < self.commit_index and self._objects_to(append):
+            self.contradicted = True
+            return
         if append.prev_index < start:  # what is committed matches every later leader
             self._matched = max(self._matched, self.commit_index)
         elif self._matches(append.prev_index, append.prev_term):
             self._matched = max(self._matched, self._store(append))
+        elif self._contradicts(append.prev_index, append.prev_term):
+            self.contradicted = True
+            return
         else:
             index = max(start, last_up_to_term(log, append.prev_term, min(append.prev_index - 1, log.max_index())))
             self._reply(sender, append.round, Conflict(index, log.term_at(index)))
@@ -589,6 +672,12 @@ class Core:
         self.commit_index = max(self.commit_index, self._follower_commit(append.commit_index))
         if not append.payload or self._acknowledgeable() == self._matched:  # otherwise `synced` replies
             self._reply(sender, self._round)
+
+    def _objects_to(self, append: Append) -> bool:
+        """Whether an append that begins among the committed entries differs from them."""
+        ends = append.prev_index + 1, min(append.last_index, self.commit_index)
+        named = [(append.prev_index, append.prev_term), *((end, append.last_term) for end in ends if append.payload)]
+        return any(self._contradicts(index, term) for index, term in named)
 
     def _store(self, append: Append) -> int:
         """Stage the entries that the log lacks, in place of conflicting ones; return the last matching index."""
@@ -605,20 +694,35 @@ class Core:
 
     def _reply(self, leader: str, answered: int, conflict: Conflict | None = None) -> None:
         synced = self._acknowledged = self._acknowledgeable()
-        disk_ok, ready = self._health.ok, self._health.stable and not self.replaying
-        reply = AppendReply(self.term, answered, self._matched, synced, conflict, disk_ok, ready, self._recovery)
+        health, log = self._health, self.log
+        reply = AppendReply(
+            self.term,
+            answered,
+            self._matched,
+            synced,
+            conflict,
+            health.ok,
+            health.stable and not self._hesitates,
+            self._recovery,
+            self.arriving,
+            log.durable_index() < log.max_index(),
+            health.state is DiskState.DAMAGED,
+        )
         self._send(leader, reply)
 
     # Replication: the leader (paper 5.3, thesis 10.2.2)
 
     def _on_heartbeat_timeout(self) -> None:
-        self._deadline = self._now + self._timeout / HEARTBEATS_PER_TIMEOUT
+        self._deadline = self._now + self._timeout / self.settings.heartbeats
         for progress in self.progress.values():
-            progress.missed += 1
+            progress.count_heartbeat(self.log.max_index())
             progress.keeps_up = progress.missed <= 2 and progress.match >= self._commit_at_heartbeat
         self._commit_at_heartbeat = max(self.commit_index, self.term_start)
         if not self._has_quorum():
             self._become_follower()
+            return
+        if not self._can_commit():
+            self._give_up()
             return
         self._send_heartbeats()
         for peer, progress in self.progress.items():
@@ -626,11 +730,12 @@ class Core:
                 self._send_probe(peer, progress)  # it is rejected if a batch was lost
         self._review_members()
         self._review_leadership()
+        self._review_damage()
 
     def _send_heartbeats(self) -> None:
         self._round += 1
-        for peer in self.progress:
-            self._send(peer, Heartbeat(self.term, self._round, self.commit_index))
+        for peer, progress in self.progress.items():
+            self._send(peer, Heartbeat(self.term, self._round, self.commit_index, progress.promised))
 
     def _send_probe(self, peer: str, progress: Progress) -> None:
         index = max(progress.next, self.log.min_index()) - 1
@@ -681,8 +786,7 @@ class Core:
         progress = self.progress.get(sender)
         if progress is None or reply.round < progress.first_round:
             return
-        progress.missed = 0
-        progress.disk_ok, progress.ready = reply.disk_ok, reply.ready
+        progress.answered(reply)
         if reply.recovery != progress.recovery:
             progress.recovery = reply.recovery
             if reply.recovery:
@@ -717,9 +821,11 @@ class Core:
     def _on_rejected(self, peer: str, progress: Progress, conflict: Conflict) -> None:
         index = last_up_to_term(self.log, conflict.term, min(conflict.index, self.log.max_index()))
         self._rewind(progress, index + 1)
+        if index < progress.promised:  # the next heartbeat tells it, before it is refilled
+            self._send(peer, Heartbeat(self.term, self._round, self.commit_index, progress.promised))
         if progress.next < self.log.min_index():
             self._resume(peer, progress)
-        elif progress.disk_ok:  # otherwise at the next heartbeat, as it may refuse the same entries again
+        elif progress.disk_ok and index >= progress.promised:  # a bad disk may refuse the same entries again
             self._send_probe(peer, progress)
 
     def _resume(self, peer: str, progress: Progress) -> None:
@@ -827,6 +933,24 @@ class Core:
             self._send(successor, TimeoutNow(self.term))
         self._become_follower()
 
+    def _give_up(self) -> None:
+        """Step down because nothing can be committed, and let the others try before this node does again."""
+        stuck = sorted(peer for peer, progress in self.progress.items() if progress.reachable and progress.stuck)
+        if not stuck:
+            self.warnings.append("steps down: the nodes that answer are no majority without those that are recovering")
+            self._become_follower()
+            return
+        self.warnings.append(
+            f"steps down: heartbeats are answered by {', '.join(stuck)}, but entries are not acknowledged. "
+            "Check their disks, and whether the network passes large packets (MTU)"
+        )
+        self._probation.begin(self._now)
+        # Nobody else can commit entries of this term by counting this node, so it need not insist on them in a vote.
+        # If it did, a follower that they never reached could not win without a third node.
+        index = max(self.commit_index, self.term_start - 1)
+        self._vouches_for = self.log.term_at(index), index
+        self._resign()
+
     def _review_leadership(self) -> None:
         """End a transfer that takes too long, or start one if another node should lead."""
         if self._now >= self._transfer_deadline:
@@ -834,9 +958,11 @@ class Core:
         if self._now < self._transfer_deadline + TRANSFER_BACKOFF * self._timeout:
             return
         preferred = self.settings.preferred
-        if not self._health.ok:
+        if not self._health.ok or self.reluctant:
             successor = self._successor()
-            if successor is not None and self.caught_up(successor):
+            # If all disks are slow, handing over from one to the next only adds elections.
+            urgent = not self._health.ok and not self._health.only_slow
+            if successor is not None and (self.caught_up if urgent else self._may_take_over)(successor):
                 self._begin_transfer(successor)
         elif self.node not in preferred and (successor := next(filter(self._may_take_over, preferred), None)):
             self._begin_transfer(successor)
@@ -902,13 +1028,14 @@ class Core:
         self._now = now
         progress = self.progress.get(peer)
         if progress is not None and progress.state is Flow.SNAPSHOT:
-            progress.after_snapshot = True
+            progress.after_snapshot, progress.refilling = True, False
             self._rewind(progress, self.log.max_index() + 1)
 
     def accepts_snapshot(self, sender: str, term: int, last_index: int, last_term: int, now: float) -> bool:
         """Whether a leader's files, which end with the given entry, may replace the log before the next input."""
         self._now = now
-        return term == self.term and sender == self.leader and self._lacks(last_index, last_term)
+        heals = self.disk is DiskState.DAMAGED and last_index >= self.log.max_index()
+        return term == self.term and sender == self.leader and (heals or self._lacks(last_index, last_term))
 
     def snapshot_installed(self, commit_index: int, now: float) -> None:
         """Go on with a log that was replaced by synced files, committed up to an index."""
@@ -917,12 +1044,48 @@ class Core:
         self._matched = self.commit_index
         self._reload_membership()
 
+    def can_spare(self, peer: str) -> bool:
+        """Whether the leader and its healthy followers are a majority without this one."""
+        healthy = [other for other, progress in self.progress.items() if progress.healthy and other != peer]
+        return self.membership.has_majority([self.node, *healthy])
+
+    def _review_damage(self) -> None:
+        """Have the files of a damaged follower replaced. It gets no entries meanwhile, so it must not be needed."""
+        for peer, progress in self.progress.items():
+            due = progress.damaged and progress.state is Flow.REPLICATE and self._now >= progress.next_refill
+            if due and progress.reachable and self._health.ok and self.can_spare(peer):
+                progress.state, progress.refilling = Flow.SNAPSHOT, True
+                progress.next_refill = self._now + REFILL_BACKOFF * self._timeout
+                self._duties.snapshots.append(peer)
+
     # Nodes that lost their state
 
+    def _other_voters(self) -> list[Progress]:
+        return [self.progress[voter] for voter in self.membership.voters if voter != self.node]
+
+    def _will_count(self, progress: Progress) -> bool:
+        """Whether a follower answers, and counts now or once it has caught up."""
+        if not progress.recovery:
+            return progress.reachable
+        return all(other.reachable for other in self._other_voters()) and not self._majority_forgot()
+
+    def _begin_doubt(self, leader: str, acknowledged: int) -> None:
+        self.warnings.append(
+            f"has lost entries: it had acknowledged {acknowledged} to node {leader}, but its log ends at "
+            f"{self.log.max_index()}. It does not vote until it is refilled"
+        )
+        self._recovery, self._doubt = self._nonce(), Doubt.OLDER
+        self._save_vote(self.voted_for)
+
     def _begin_recovery(self, peer: str, progress: Progress) -> None:
+        if progress.promised >= 0:
+            self.warnings.append(
+                f"no longer counts on node {peer}, which had acknowledged entry {progress.promised}: it was emptied, "
+                "damaged or put back from a copy. It votes again once it is refilled"
+            )
         sending_files = progress.state is Flow.SNAPSHOT
         self._rewind(progress, self.log.max_index() + 1)
-        progress.match, progress.keeps_up = -1, False
+        progress.forget()
         progress.recovery_index, progress.recovery_round = self.log.max_index(), self._round
         if sending_files:  # the owner has yet to report the end of that transfer
             progress.state = Flow.SNAPSHOT

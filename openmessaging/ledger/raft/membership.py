@@ -39,6 +39,10 @@ class Membership(msgspec.Struct, frozen=True):
             {other: addresses for other, addresses in self.addresses.items() if other != node},
         )
 
+    def has_all(self, nodes: Container[str]) -> bool:
+        """Whether every voter is among some nodes."""
+        return all(voter in nodes for voter in self.voters)
+
     def has_majority(self, nodes: Container[str]) -> bool:
         """Whether more than half of the voters are among some nodes."""
         return 2 * sum(voter in nodes for voter in self.voters) > len(self.voters)

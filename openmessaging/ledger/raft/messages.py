@@ -22,6 +22,8 @@ class PreVote(_Message, frozen=True, tag=1):
     last_term: int
     campaign: int = 0
     """A random number that the reply repeats."""
+    counts_copies: bool = False
+    """The sender counts the vote of a node with `Doubt.COPIED` only together with those of all other voters."""
 
 
 class PreVoteReply(_Message, frozen=True, tag=2):
@@ -71,6 +73,8 @@ class Heartbeat(_Message, frozen=True, tag=6):
 
     round: int
     commit_index: int
+    acknowledged: int = -1
+    """The highest index that the receiver has acknowledged in this term, so that it notices if it has lost that."""
 
 
 class Conflict(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -94,7 +98,13 @@ class AppendReply(_Message, frozen=True, tag=7):
     ready: bool = True
     """It would be a good leader: its disk has had no recent fault, and its state machine keeps up."""
     recovery: int = 0
-    """0, or a random number that identifies this run of a node that started without its state."""
+    """0, or a random number that identifies this run of a node that may have lost some of its state."""
+    arriving: int | None = None
+    """Bytes that have arrived of an `Append` that is not whole yet; None from a release that does not tell."""
+    syncing: bool = False
+    """It is waiting for its disk."""
+    damaged: bool = False
+    """It cannot read a committed entry, and asks for the leader's files."""
 
 
 class TimeoutNow(_Message, frozen=True, tag=8):
@@ -102,7 +112,7 @@ class TimeoutNow(_Message, frozen=True, tag=8):
 
 
 class Recovered(_Message, frozen=True, tag=9):
-    """The leader's permission to vote again, for a node that started without its state."""
+    """The leader's permission to vote again, for a node that may have lost some of its state."""
 
     recovery: int
 

@@ -28,6 +28,19 @@ class Role(StrEnum):
     LEADER = "leader"
 
 
+class Doubt(StrEnum):
+    """Why a node may have forgotten votes or entries."""
+
+    EMPTY = "empty"
+    """It started without its state."""
+    SHORTER = "shorter"
+    """Its log ends before an entry that it had synced."""
+    OLDER = "older"
+    """It has lost a term that it had saved, or its leader remembers an acknowledgement that it does not."""
+    COPIED = "copied"
+    """Nothing is known to be lost, but its files may be an old copy. It votes in an election that all voters join."""
+
+
 class Settings(msgspec.Struct, frozen=True):
     """Timing and limits. Safety depends on none of them."""
 
@@ -40,6 +53,8 @@ class Settings(msgspec.Struct, frozen=True):
     inflight_bytes: int = 8 << 20
     """Sending to a follower pauses when this much, or `inflight_batches`, is unacknowledged."""
     inflight_batches: int = 64
+    heartbeats: int = HEARTBEATS_PER_TIMEOUT
+    """In one election timeout."""
 
 
 class Vote(msgspec.Struct, frozen=True):
@@ -49,6 +64,8 @@ class Vote(msgspec.Struct, frozen=True):
     voted_for: str | None = None
     recovering: bool = False
     """The node may have forgotten votes or entries, so it counts for no majority."""
+    doubt: Doubt = Doubt.EMPTY
+    """Why, while it is `recovering`."""
 
 
 class Duties(msgspec.Struct, gc=False):

@@ -102,7 +102,7 @@ def test_scenario(name):
         ("dledger_331_lost_batch", "_send_probe", lambda core, peer, progress: None),
         ("dledger_25_half_cut_node", "_hears_leader", lambda core: False),
         ("membership_two_leaders", "_may_change_membership", lambda core: core.membership_index <= core.commit_index),
-        ("wiped_node_does_not_vote", "_may_vote", lambda core, term: True),
+        ("wiped_node_does_not_vote", "_nonce", lambda core: 0),
         ("wiped_node_and_stale_leader", "_counts", lambda core, progress: True),
         ("wiped_node_waits_for_all", "_has_recovered", lambda core, peer, progress: True),
         ("first_election", "_wins", lambda core, votes: core.membership.has_majority(votes)),
