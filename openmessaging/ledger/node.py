@@ -9,13 +9,14 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
 from functools import partial
 from random import Random
 
 from openmessaging.ledger.config import ClusterConfig, split_address
 from openmessaging.ledger.messages import CONTROL, ENTRIES, REPLIES
+from openmessaging.ledger.peers import check
 from openmessaging.ledger.peers.frames import FrameReader, encode_frame
 from openmessaging.ledger.peers.handshake import Hello, Identity, PeerTls
 from openmessaging.ledger.peers.listener import Incoming, Listener
@@ -41,6 +42,7 @@ class Node:
         secret: shared by all nodes; required unless the node listens on loopback.
         tls: the contexts for accepting and for dialling.
         listen: the address to bind, if it is not the node's own in `config.peers`.
+        peer_timeout: seconds for each step of a handshake or a link check.
 
     Raises:
         OMSRuntimeException: 1503 if the directory or the port is in use; 1418 and 1501 as `Replica`.
@@ -57,6 +59,7 @@ class Node:
         listen: str | None = None,
         segment_bytes: int = 64 << 20,
         disk: Disk | None = None,
+        peer_timeout: float = 3.0,
     ) -> None:
         if node not in config.peers:
             step = f"Add it with its address, or choose one of {', '.join(config.peers)}"
@@ -66,7 +69,11 @@ class Node:
             reason = f"without a secret, anybody who reaches {listen} could rewrite the log"
             raise error(1418, reason, next_step="Give all nodes the same secret, such as 32 random bytes")
         self._peers = config.peers
-        self._identity = Identity(config.name, node, config.peers[node], secret or b"", tls)
+        self._identity = Identity(config.name, node, config.peers[node], secret or b"", tls, peer_timeout)
+        self.clock: Callable[[], float] = time.time
+        """The wall clock that link checks compare."""
+        self.note = ""
+        """What a peer's link check is told about this node."""
         self._announced: dict[str, str] = {}
         self._outgoing: dict[tuple[str, int], Outgoing] = {}
         self._dialling = threading.Lock()
@@ -123,6 +130,18 @@ class Node:
             for connection in self._outgoing.values():
                 connection.join()
 
+    def check_link(self, peer: str, address: str) -> check.Check:
+        """Begin a check of the link to a peer. The caller closes it."""
+        return check.Check(self._identity, peer, address, self.clock)
+
+    def move_peers(self, peers: Mapping[str, str]) -> None:
+        """Dial these addresses from now on, in place of `config.peers`."""
+        with self._dialling:
+            self._peers = peers
+            for (peer, _), connection in self._outgoing.items():
+                if connection.address != self._address_of(peer):
+                    connection.stop()
+
     # Threads
 
     def _repeat(self, step: Callable[[], None]) -> None:
@@ -169,6 +188,10 @@ class Node:
     def _serve(self, incoming: Incoming, hello: Hello) -> None:
         sender, replica = hello.sender, self.replica
         self._announced[sender] = hello.address
+        if hello.channel == check.CHECKS:
+            incoming.socket.settimeout(2 * self._identity.timeout)  # the dialling side gives up first, and says why
+            check.answer(incoming.socket, self.clock, self.note)
+            return
         if hello.channel == REPLIES:
             self._replies.serve(incoming.socket, sender, incoming.ended)
             return
@@ -178,10 +201,13 @@ class Node:
                 for payload in reader.feed(receive(reader.read_size())):
                     self._deliver(sender, payload)
                 if hello.channel == ENTRIES:
+                    replica.report_arrival(sender, reader.partial_bytes)
                     self._guarded(replica.sync)
                 elif replica.needs_sync:
                     self._sync_wanted.set()
         finally:
+            if hello.channel == ENTRIES:
+                replica.report_arrival(sender, 0)
             # Both, because entries that were still buffered would make the node follow a dead leader again.
             if hello.channel in (CONTROL, ENTRIES) and not incoming.ended.is_set():
                 self._guarded(replica.disconnected, sender)
@@ -207,15 +233,18 @@ class Node:
             connection.send(encode_frame(parts))
 
     def _dial(self, peer: str, channel: int) -> Outgoing | None:
-        # A node that is behind may not know its leader's address from the log yet.
-        recorded = self.replica.core.membership.addresses.get(peer, {}).get("peer")
-        address = self._peers.get(peer) or recorded or self._announced.get(peer)
         with self._dialling:
+            address = self._address_of(peer)
             connection = self._outgoing.get((peer, channel))
             if address and not self._closed and (connection is None or connection.ended):
                 report = partial(self.replica.report_peer, peer)
                 connection = self._outgoing[peer, channel] = Outgoing(self._identity, peer, address, channel, report)
             return connection
+
+    def _address_of(self, peer: str) -> str | None:
+        # A node that is behind may not know its leader's address from the log yet.
+        recorded = self.replica.core.membership.addresses.get(peer, {}).get("peer")
+        return self._peers.get(peer) or recorded or self._announced.get(peer)
 
     def _is_connected(self, peer: str) -> bool:
         connection = self._outgoing.get((peer, ENTRIES))

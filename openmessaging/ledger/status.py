@@ -23,13 +23,15 @@ class MemberStatus(msgspec.Struct, frozen=True):
     voter: bool
     """False for a learner, which receives the log and counts in no majority."""
     match_index: int | None = None
-    """The last entry that it is known to have synced."""
+    """The last entry that it is known to have synced; None until it has told this leader."""
     lag: int | None = None
     """Committed entries that it lacks."""
     reachable: bool | None = None
     """Whether it has answered within an election timeout."""
     installing: bool = False
     """Whether a snapshot is being sent to it."""
+    recovering: bool = False
+    """Whether it has told the leader that it lost its state, and so counts for no majority."""
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -75,12 +77,14 @@ def members_of(core: Core) -> list[MemberStatus]:
         if core.role is Role.LEADER:
             progress = core.progress.get(node)
             match = core.log.durable_index() if progress is None else progress.match
+            known = progress is None or match >= 0 or progress.recovering or progress.state is Flow.SNAPSHOT
             member = msgspec.structs.replace(
                 member,
-                match_index=match,
-                lag=max(0, core.commit_index - match),
+                match_index=match if known else None,
+                lag=max(0, core.commit_index - match) if known else None,
                 reachable=progress is None or (progress.reachable and progress.round >= 0),
                 installing=progress is not None and progress.state is Flow.SNAPSHOT,
+                recovering=progress is not None and progress.recovering,
             )
         members.append(member)
     return members

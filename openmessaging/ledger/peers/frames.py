@@ -38,8 +38,14 @@ class FrameReader:
         self._limit = limit
         self._pieces: list[bytes] = []
         self._crc: int | None = None  # of the frame being read; None while reading a header
+        self._size = 0
         self.missing = HEADER.size
         """Bytes up to the end of the current header or frame."""
+
+    @property
+    def partial_bytes(self) -> int:
+        """Bytes that have arrived of an unfinished frame's payload; 0 between frames."""
+        return 0 if self._crc is None else self._size - self.missing
 
     def read_size(self) -> int:
         """How many bytes to ask the socket for."""
@@ -57,6 +63,7 @@ class FrameReader:
                 whole, self._pieces = b"".join((*self._pieces, whole)), []
             if self._crc is None:
                 self.missing, self._crc = HEADER.unpack(whole)
+                self._size = self.missing
                 if self.missing > self._limit:
                     raise PeerError("this is not the peer protocol; check the port, and that all nodes or none use TLS")
             elif crc_extend(0, whole) == self._crc:

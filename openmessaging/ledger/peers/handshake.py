@@ -53,6 +53,8 @@ class Challenge(msgspec.Struct, tag="challenge"):
 
     version: int
     nonce: bytes
+    checks: bool = False
+    """Whether it answers link checks."""
 
 
 class Proof(msgspec.Struct, tag="proof"):
@@ -71,8 +73,8 @@ Step = TypeVar("Step", Hello, Challenge, Proof)
 _decode = msgspec.msgpack.Decoder(Hello | Challenge | Proof | Refusal).decode
 
 
-def introduce(connection: socket.socket, own: Identity, receiver: str, channel: int) -> None:
-    """The dialling side. Raises OSError."""
+def introduce(connection: socket.socket, own: Identity, receiver: str, channel: int) -> Challenge:
+    """The dialling side; returns what the peer has said about itself. Raises OSError."""
     nonce = secrets.token_bytes(16)
     sent = _write(connection, Hello(VERSIONS, own.cluster, own.node, receiver, own.address, channel, nonce))
     challenge, received = _read(connection, Challenge, own.timeout)
@@ -82,6 +84,7 @@ def introduce(connection: socket.socket, own: Identity, receiver: str, channel: 
     proof, _ = _read(connection, Proof, own.timeout)
     if not hmac.compare_digest(proof.mac, _mac(own, b"accept", sent + received)):
         raise PeerError(_OTHER_SECRET)
+    return challenge
 
 
 def admit(connection: socket.socket, own: Identity) -> Hello:
@@ -91,7 +94,7 @@ def admit(connection: socket.socket, own: Identity) -> Hello:
     if not common:
         versions = f"{list(hello.versions)} and {list(VERSIONS)}"
         _refuse(connection, f"the protocol versions {versions} have none in common; upgrade one release at a time")
-    sent = _write(connection, Challenge(max(common), secrets.token_bytes(16)))
+    sent = _write(connection, Challenge(max(common), secrets.token_bytes(16), checks=True))
     proof, _ = _read(connection, Proof, own.timeout)
     if not hmac.compare_digest(proof.mac, _mac(own, b"dial", received + sent)):
         _refuse(connection, _OTHER_SECRET)

@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from openmessaging.ledger.config import split_address
 from openmessaging.ledger.peers import handshake
-from openmessaging.ledger.peers.outgoing import interrupt
+from openmessaging.ledger.peers.dialler import interrupt
 from openmessaging.model.errors import error
 
 MAX_HANDSHAKES = 64

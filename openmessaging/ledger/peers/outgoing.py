@@ -11,18 +11,14 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 
-from openmessaging.ledger.config import split_address
 from openmessaging.ledger.peers import handshake
+from openmessaging.ledger.peers.dialler import STALL_TIMEOUT, Dialler, reason_of
 from openmessaging.system.clock import Flag
 
 WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 MAX_BACKLOG_BYTES = 32 << 20
 """With this much unsent, further frames are dropped. Raft's flow control normally keeps far below it."""
 _WRITE_BYTES = 1 << 20
-_CONNECT_TIMEOUT = 1.0
-_STALL_TIMEOUT = 3.0
-"""Seconds without progress until the connection is given up. TCP alone would retry at ever longer intervals, and so
-notice late that a partition has healed."""
 _REDIAL_AFTER = 0.05
 _CHECK_INTERVAL = 0.2
 
@@ -41,6 +37,7 @@ class Outgoing:
         self.ended = False
         """Whether the connection is gone, and the next may be dialled."""
         self._lock = threading.Lock()
+        self._dialler = Dialler(own, address)
         self._socket: socket.socket | None = None
         self._open = False
         self._stopped = False
@@ -83,10 +80,8 @@ class Outgoing:
 
     def stop(self) -> None:
         """Begin to close the connection. Never blocks."""
-        with self._lock:
-            self._stopped = True
-            if self._socket is not None:
-                interrupt(self._socket)
+        self._stopped = True
+        self._dialler.interrupt()
         self._wake.set()
 
     def join(self) -> None:
@@ -98,7 +93,7 @@ class Outgoing:
             connection = self._dial(own, peer, channel)
         except (OSError, ValueError) as failure:  # ValueError: a host name that cannot be encoded
             if not self._stopped:
-                self._report(f"{self.address}: {getattr(failure, 'strerror', None) or failure}")
+                self._report(f"{self.address}: {reason_of(failure)}")
                 time.sleep(_REDIAL_AFTER)
         else:
             self._report(None)
@@ -108,20 +103,11 @@ class Outgoing:
             with self._lock:
                 self._open = False
                 self._backlog.clear()
-                if self._socket is not None:
-                    self._socket.close()
+                self._dialler.close()
             self.ended = True
 
     def _dial(self, own: handshake.Identity, peer: str, channel: int) -> socket.socket:
-        host, port = split_address(self.address)
-        connection = self._socket = socket.create_connection((host, port), _CONNECT_TIMEOUT)
-        connection.settimeout(own.timeout)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if hasattr(socket, "TCP_USER_TIMEOUT"):
-            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(_STALL_TIMEOUT * 1000))
-        if own.tls is not None:
-            context = own.tls[1]() if callable(own.tls[1]) else own.tls[1]
-            connection = self._socket = context.wrap_socket(connection, server_hostname=host)
+        connection = self._socket = self._dialler.connect()
         handshake.introduce(connection, own, peer, channel)
         connection.setblocking(False)
         self._open = True
@@ -132,7 +118,7 @@ class Outgoing:
             writable.register(connection, selectors.EVENT_WRITE)
             while not self._stopped:
                 if self._backlog:
-                    if not writable.select(_STALL_TIMEOUT):
+                    if not writable.select(STALL_TIMEOUT):
                         return
                     with suppress(*WOULD_BLOCK):
                         self._write_backlog(connection)
@@ -150,9 +136,3 @@ class Outgoing:
                 self._backlog.popleft()
             else:
                 self._backlog[0] = first[sent:]
-
-
-def interrupt(connection: socket.socket) -> None:
-    """End a connection so that a thread that is blocked on it returns, and closes it."""
-    with suppress(OSError):
-        socket.socket.shutdown(connection, socket.SHUT_RDWR)  # not SSLSocket's, which would continue in plain text
