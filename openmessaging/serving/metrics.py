@@ -189,6 +189,8 @@ _GROUP = (
     ("oms_group_in_flight_messages", "Messages delivered and not yet settled"),
     ("oms_group_retrying_messages", "Messages that wait for another attempt"),
     ("oms_group_oldest_message_age_seconds", "Age of the oldest message that is not settled"),
+    ("oms_group_paused", "1 while the group is paused"),
+    ("oms_group_rate_limit", "Messages per second that the group may receive; 0 without a limit"),
 )
 """In the order of `Backlog`."""
 _GROUP_COUNTERS: tuple[tuple[str, Literal["counter"], str], ...] = (

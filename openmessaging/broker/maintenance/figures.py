@@ -46,13 +46,16 @@ class GroupCounts(NamedTuple):
 
 
 class Backlog(NamedTuple):
-    """The messages that a group has not settled."""
+    """The messages that a group has not settled, and what holds them back."""
 
     lag: int
     in_flight: int
     retrying: int
     oldest_age: float
     """Seconds."""
+    paused: bool
+    rate_limit: float
+    """Messages per second; 0 without a limit."""
 
 
 class StoreFigures:
@@ -123,7 +126,7 @@ class StoreFigures:
                 info = describe_group(group, runner.contents)
                 recorded = record(_counts(group, self._counters.by_group[group.id]))
             age = 0.0 if info.oldest_ms is None else max(now_ms - info.oldest_ms, 0) / 1000
-            yield recorded, Backlog(info.lag, info.in_flight, info.retrying, age)
+            yield recorded, Backlog(info.lag, info.in_flight, info.retrying, age, info.paused, info.rate_limit or 0.0)
 
 
 def _counts(group: Group, count: Count) -> GroupCounts:
