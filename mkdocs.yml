@@ -79,6 +79,8 @@ nav:
       - explanation/storage-in-short.md
   - Clusters and logs:
       - how-to/cluster.md
+      - how-to/monitor-a-cluster.md
+      - how-to/repair-a-cluster.md
       - how-to/chaos.md
       - how-to/replicated-log.md
       - how-to/prove-messages.md

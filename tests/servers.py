@@ -49,7 +49,8 @@ def memory() -> str:
 
 def patient(**waits: float) -> Timing:
     """A server's waits, except for those that a healthy step on a busy machine might miss."""
-    return Timing(**{"disk_stall": 1000.0, "search": PATIENCE, "member_wait": PATIENCE} | waits)
+    never = dict.fromkeys(("disk_stall", "behind", "commit_stall"), 1000.0)
+    return Timing(**never | dict.fromkeys(("search", "member_wait", "peer_timeout"), PATIENCE) | waits)
 
 
 def steady(read: Callable[[], int], pause: float = 0.1) -> int:

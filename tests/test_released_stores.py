@@ -6,6 +6,8 @@ Plain stores of both releases are in `drivers/embedded/test_older_stores.py`.
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -16,8 +18,8 @@ from openmessaging import blocking, connect, schemas
 from openmessaging.ledger import Ledger
 from openmessaging.storage.inspect import verify
 from openmessaging.testing.servers import LocalCluster
-from tests.released import ROOT, SECOND, oms, released, run
-from tests.waiting import PATIENCE
+from tests.released import ROOT, SECOND, environment, oms, released, run
+from tests.waiting import PATIENCE, until
 
 pytestmark = pytest.mark.slow
 PATIENT = {"OPERATION_TIMEOUT": int(PATIENCE * 1000)}
@@ -72,7 +74,7 @@ def test_the_directories_of_a_cluster(cluster: LocalCluster) -> None:
     cluster.wait_until_whole()
 
 
-def test_a_cluster_is_upgraded_node_by_node(cluster: LocalCluster) -> None:
+def test_a_cluster_is_upgraded_node_by_node(cluster: LocalCluster, then: Path) -> None:
     """An old leader feeds a new follower, and a new leader old ones."""
     cluster.create_queue("orders", retention="keep")
     for done, node in enumerate([*cluster.followers(), cluster.leader()]):
@@ -84,6 +86,11 @@ def test_a_cluster_is_upgraded_node_by_node(cluster: LocalCluster) -> None:
             cluster.transfer(node)
         send(cluster, range(10 * done + 5, 10 * done + 10))
         cluster.wait_until_whole()
+        status = "cluster", "status", "--url", cluster.url, "--wait", str(PATIENCE), "--json"
+        found = json.loads(oms(ROOT, *status))
+        assert [each["kind"] for each in found["findings"]] == ["unknown"] * (2 - done)
+    as_then = sys.executable, "-m", "openmessaging.cli", "cluster", "status", "--url", cluster.url
+    until(lambda: subprocess.run(as_then, env=environment(then), capture_output=True, check=False).returncode == 0)
     assert stored(cluster) == list(range(30))
 
 

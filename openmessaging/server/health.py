@@ -1,11 +1,12 @@
-"""Readiness checks of a node, and measurement of event-loop lag."""
+"""Checks of a node: readiness, certificates that expire, and event-loop lag."""
 
 from __future__ import annotations
 
 import asyncio
 import shutil
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
+from datetime import UTC, datetime
 
 import msgspec
 
@@ -16,6 +17,14 @@ BEAT = 0.5
 """Seconds between lag samples."""
 _KEPT = 20
 """Samples kept: ten seconds' worth."""
+EXPIRY_WARNING = 14 * 86400.0
+EXPIRY_URGENT = 600.0
+"""Seconds before its expiry from which a certificate is not relied on: it may not outlast a restart."""
+_CERTIFICATES = {
+    "certificate": "its certificate (tls.certificate)",
+    "authority": "the authority of the nodes (authority_file)",
+    "client_authority": "the authority of the clients (tls.client_authority)",
+}
 
 
 class HealthSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -100,3 +109,21 @@ def problems(
     if lag >= section.loop_lag:
         found["late"] = f"the event loop was late by {lag:.1f} s"
     return found
+
+
+class Expiring(msgspec.Struct, frozen=True):
+    """A certificate that has expired or soon will. It makes no node unready, since all may have the same."""
+
+    text: str
+    urgent: bool
+    next_step: str = "Replace the file; it is read again without a restart"
+
+
+def expiring(expiries: Mapping[str, float], now: float) -> Iterator[Expiring]:
+    """Yield the certificates to renew, given when each expires. Times are in seconds since 1970."""
+    for use, expiry in expiries.items():
+        if (left := expiry - now) < EXPIRY_WARNING:
+            days = int(left // 86400)
+            when = "has expired" if left <= 0 else f"expires in less than {f'{days + 1} days' if days else 'a day'}"
+            at = datetime.fromtimestamp(expiry, UTC)
+            yield Expiring(f"{_CERTIFICATES.get(use, use)} {when}, at {at:%Y-%m-%d %H:%M} UTC", left < EXPIRY_URGENT)

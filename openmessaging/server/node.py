@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -18,7 +19,7 @@ from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.server import native, tracing
 from openmessaging.server.config import Config, address, join_address
 from openmessaging.server.disk_watch import DiskWatch
-from openmessaging.server.health import Health, LagMonitor, problems
+from openmessaging.server.health import Health, LagMonitor, expiring, problems
 from openmessaging.server.http import configure as http
 from openmessaging.server.notify import Notifier
 from openmessaging.server.tracing import TracedDriver, Tracing
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from openmessaging.server.cluster.node import ClusterNode
     from openmessaging.server.http.listener import HttpListener
 
+logger = logging.getLogger("openmessaging.server")
 Configure = Callable[[Config, Security], Callable[["Node"], Listener] | None]
 """Checks a protocol's settings before the store opens, and returns what creates its listener; None if it is off."""
 
@@ -76,7 +78,8 @@ class Node:
         self.metrics = Metrics(config.metrics.max_series)
         self.metrics.gauges.append(self._gauges)
         self.notifier = Notifier(os.environ)
-        self.lag_monitor = LagMonitor(self.notifier.alive)
+        self.lag_monitor = LagMonitor(self._beat)
+        self._expiring: set[str] = set()
         self.listeners: list[Listener] = []
         self.sockets = SocketBudget(open_files())
         """The client sockets of all listeners together."""
@@ -194,6 +197,21 @@ class Node:
         """Create the server side of a connection of the native protocol."""
         return Connection(state)
 
+    @property
+    def live(self) -> bool:
+        """False once only a restart makes the store accept writes again."""
+        runner = self.driver.runner
+        return runner is None or runner.failure is None or self.draining
+
+    def _beat(self) -> None:
+        """Feed the service manager's watchdog, and warn of certificates that expire: daily, as the text changes."""
+        if self.live:
+            self.notifier.alive()
+        found = {each.text: each for each in expiring(self.security.expiries(), self.now_ms() / 1000)}
+        for text in sorted(found.keys() - self._expiring):
+            logger.log(logging.ERROR if found[text].urgent else logging.WARNING, "%s. %s", text, found[text].next_step)
+        self._expiring = set(found)
+
     def health(self) -> Health:
         """Return the node's readiness."""
         reasons = list(self._problems().values())
@@ -217,6 +235,10 @@ class Node:
         for listener in self.listeners:
             connections.add(listener.connections, {"protocol": listener.protocol})
         yield connections
+        expiries = Family("oms_certificate_expiry_timestamp_seconds", "gauge", "When a certificate in use expires")
+        for use, expiry in self.security.expiries().items():
+            expiries.add(expiry, {"use": use})
+        yield expiries
         if self._signer is not None:  # not a matter of readiness, since messages still flow
             yield single("oms_proofs_failed", "gauge", "1 while no head can be signed", bool(self._signer.problem))
 

@@ -30,3 +30,13 @@ class Timing(msgspec.Struct, kw_only=True):
     """Time for which a client's request is held while a cluster has no leader."""
     member_wait: float = 2.0
     """Time for the members to answer before a change of the cluster is refused."""
+    link_check: float = 5.0
+    """Time between the checks of a link to another node."""
+    peer_timeout: float = 3.0
+    """Time for each step of a handshake between nodes, and of a link check."""
+    behind: float = 5.0
+    """Time for which a follower may lack a committed entry and still be ready."""
+    commit_stall: float = 3.0
+    """Time for which an entry may wait for a majority before its leader is not ready."""
+    heartbeats: int = 6
+    """A leader's heartbeats in one election timeout."""

@@ -20,15 +20,45 @@ class MemberStatus(msgspec.Struct, frozen=True, rename="camel"):
     match_index: int | None = None
     """The last entry that it has synced."""
     lag: int | None = None
-    """Entries that it lacks."""
+    """Entries that it lacks; None until it has told this leader."""
     reachable: bool | None = None
     """Whether it answers the leader."""
     installing: bool = False
     """Whether it is receiving a snapshot."""
 
 
+class LinkStatus(msgspec.Struct, frozen=True, rename="camel"):
+    """The latest check of the link from the node that answered to another member."""
+
+    node: str
+    address: str
+    """HOST:PORT that was dialled."""
+    age: float | None = None
+    """Seconds since that check began; None until the first has ended."""
+    problem: str | None = None
+    """Why a new connection, or large packets on it, failed."""
+    clock_skew: float | None = None
+    """Seconds by which the member's clock is at least ahead, or if negative behind; None if it has not told."""
+    same_users: bool | None = None
+
+
+class Finding(msgspec.Struct, frozen=True, rename="camel"):
+    """Something that is wrong in a cluster."""
+
+    kind: str
+    """Such as `not_ready`, `down`, `behind`, `link`, `clock`, `certificate` or `users`."""
+    text: str
+    next_step: str
+    node: str | None = None
+    """The member that it is about; None if it is about the whole cluster."""
+    peer: str | None = None
+    """The other member, if it is about two."""
+    warning: bool = False
+    """Whether it is no reason yet not to stop a node."""
+
+
 class ClusterStatus(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
-    """One node's view of its cluster."""
+    """One node's view of its cluster. Fields that have their default are left out."""
 
     cluster: str
     node: str
@@ -47,7 +77,20 @@ class ClusterStatus(msgspec.Struct, frozen=True, rename="camel", omit_defaults=T
     users_digest: str
     """Equal on nodes that have the same users and roles; empty without users."""
     problems: list[str]
-    """Why this node is not ready and, on the leader, which members do not answer."""
+    """The texts of the `findings` that are no warnings."""
     members: list[MemberStatus]
     cluster_id: str = ""
     """Drawn when the cluster is founded, restored or recovered. Empty while the node has no log."""
+    last_term: int | None = None
+    """The term of the last entry. Of two logs, that with the higher one is better; among equals, the longer."""
+    doubt: str | None = None
+    """Why the node has no vote until it is refilled: `empty`, or its log is `shorter`, `older` or `copied`."""
+    links: list[LinkStatus] | None = None
+    """None from a node of an earlier release, which reports none of the following either."""
+    findings: list[Finding] = []
+    lag_bytes: dict[str, int] = {}
+    """On the leader: the bytes of committed entries that each member lacks."""
+    lag_seconds: dict[str, float] = {}
+    """On the leader: for how long the oldest entry that each member lacks has been committed."""
+    expiries: dict[str, float] = {}
+    """When its `certificate`, `authority` and `client_authority` expire, in seconds since 1970."""

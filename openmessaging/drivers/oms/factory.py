@@ -18,6 +18,7 @@ from openmessaging.model.access_point import AccessPoint, operation_timeout
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.model.spi import FactoryDefaults
 from openmessaging.transport.credentials import check_cleartext, key_of, tls_source, wants_tls
+from openmessaging.transport.failures import next_step
 from openmessaging.wire import Hello
 
 CONNECT_TIMEOUT = 5.0
@@ -87,4 +88,5 @@ async def connect(access_point: AccessPoint, attributes: dict[str, Any], dial: D
 
 def unreachable(access_point: AccessPoint, cause: OSError) -> OMSRuntimeException:
     """Build the error for hosts of which none answers."""
-    return error(10000, f"{access_point.url}: {str(cause) or 'no answer'}", next_step="Start it: oms serve")
+    step = next_step(cause, "Start it: oms serve")
+    return error(10000, f"{access_point.url}: {str(cause) or 'no answer'}", next_step=step)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.server.cluster.file import NodeAddresses, check_distinct
+from openmessaging.server.cluster.findings import clock_is_odd, is_skewed
 from openmessaging.serving.security import Action, Identity
 from openmessaging.wire import Call
 from openmessaging.wire.cluster import ClusterStatus, MemberStatus
@@ -24,6 +25,7 @@ async def execute(node: ClusterNode, identity: Identity, call: Call) -> ClusterS
     """Run an operation and return the status afterwards. Changes need the leader and `admin *`, and are audited."""
     name = call.operation
     if name == "cluster_status":
+        node.watch.links.want_fresh()
         return node.status()
     arguments = operation(name, _CHANGES).read_arguments(call.arguments)
     node.security.require(identity, Action.ADMIN, operation=" ".join(filter(None, (name, *arguments)))[:300])
@@ -43,7 +45,14 @@ async def _transfer(node: ClusterNode, target: str | None) -> None:
     if not await _soon(node, has_successor):
         reason = "no follower answers" if target is None else f"node {target} does not answer, or has no vote yet"
         raise error(1418, reason, next_step="See `oms cluster status`", field="node")
-    await node.transfer_leadership(target)
+    view = node.status()
+    if not clock_is_odd(view) and any(each.node == target and is_skewed(each) for each in view.links or ()):
+        reason = f"the clock of node {target} is wrong, so messages would expire and come due at the wrong time"
+        raise error(1418, reason, next_step="Synchronize it; `oms cluster status` shows the difference", field="node")
+    try:
+        await node.transfer_leadership(target)
+    except OMSRuntimeException as failure:
+        raise _as_timeout(failure) from None
 
 
 async def _add(node: ClusterNode, name: str, peer: str, tcp: str, http: str) -> None:
@@ -69,7 +78,17 @@ async def _remove(node: ClusterNode, name: str) -> None:
     if name == node.leadership.replica.node:
         await _transfer(node, None)
         raise node.leadership.refusal()  # the client asks the new leader
-    await asyncio.to_thread(node.leadership.replica.remove, name, node.change_timeout)
+    try:
+        await asyncio.to_thread(node.leadership.replica.remove, name, node.change_timeout)
+    except OMSRuntimeException as failure:
+        raise _as_timeout(failure) from None
+
+
+def _as_timeout(failure: OMSRuntimeException) -> OMSRuntimeException:
+    """The ledger's code for an unknown outcome is named after a disk, which has no part in these changes."""
+    if failure.code != Code.FLUSH_TO_DISK_TIMED_OUT:
+        return failure
+    return error(1410, failure.reason, next_step="See `oms cluster status` for who leads, and what is in the way")
 
 
 async def _soon(node: ClusterNode, holds: Callable[[list[MemberStatus]], bool]) -> bool:

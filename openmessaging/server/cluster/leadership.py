@@ -30,7 +30,9 @@ class Leadership:
         self.serving_since = 0.0
         """Loop time at which that store began to be served."""
         self.transferring = False
-        self._file = file
+        self.listed = file.nodes
+        """The addresses in the cluster file as it is now."""
+        self._name = file.name
         self._scheme = scheme
         self._timing = timing
         self._changed = asyncio.Event()
@@ -74,12 +76,12 @@ class Leadership:
 
     def members(self) -> dict[str, NodeAddresses]:
         """Return the members' addresses; those in the file until this node has joined."""
-        return {each.id: self.addresses_of(each) for each in self.replica.status().members} or self._file.nodes
+        return {each.id: self.addresses_of(each) for each in self.replica.status().members} or self.listed
 
     def addresses_of(self, member: MemberStatus) -> NodeAddresses:
         """Return a member's addresses. This node's file overrides the log, so that a node can move."""
         logged = NodeAddresses(member.address, member.details.get("tcp", ""), member.details.get("http", ""))
-        return self._file.nodes.get(member.id, logged)
+        return self.listed.get(member.id, logged)
 
     def http_url(self, addresses: NodeAddresses | None) -> str | None:
         """Return a node's base URL; None if it has no HTTP."""
@@ -95,7 +97,7 @@ class Leadership:
         nodes = {node: address(where) for node, where in wanted.items() if where}
         term = self.replica.term if self.storage is None else self.storage.term
         cluster_id = self.replica.status().cluster_id
-        return ClusterView(self._file.name, term, self.serving, self.replica.leader, nodes, cluster_id)
+        return ClusterView(self._name, term, self.serving, self.replica.leader, nodes, cluster_id)
 
     def refusal(self) -> OMSRuntimeException:
         """Build the error for a request that only the leader can serve."""

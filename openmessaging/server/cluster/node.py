@@ -20,19 +20,23 @@ from openmessaging.ledger.node import Node as LedgerNode
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.server.cluster.administration import can_take_over
 from openmessaging.server.cluster.connection import ClusterConnection
-from openmessaging.server.cluster.file import read_cluster_file
+from openmessaging.server.cluster.file import check_distinct, read_cluster_file
+from openmessaging.server.cluster.findings import clock_is_odd, findings
 from openmessaging.server.cluster.leadership import FollowerDriver, Leadership
-from openmessaging.server.cluster.monitoring import EventLog, cluster_problems, families
+from openmessaging.server.cluster.monitoring import EventLog, FindingLog, families
 from openmessaging.server.cluster.store_thread import StoreThread
+from openmessaging.server.cluster.watch import Watch
 from openmessaging.server.config import Config
 from openmessaging.server.node import PROTOCOLS, Configure, Node
 from openmessaging.serving.exposition import Family
 from openmessaging.serving.native.connection import Connection
 from openmessaging.serving.native.state import ConnectionState
+from openmessaging.serving.security.users import Users
 from openmessaging.serving.spi import Driver
 from openmessaging.serving.timing import Timing
+from openmessaging.transport.reloading import stamp
 from openmessaging.wire import software
-from openmessaging.wire.cluster import ClusterStatus, MemberStatus
+from openmessaging.wire.cluster import ClusterStatus, Finding, MemberStatus
 
 logger = logging.getLogger("openmessaging.cluster")
 _TRANSFER_GRACE = 0.3
@@ -45,10 +49,12 @@ class ClusterNode(Node):
     """Serves a replicated store while it leads. Raises OMSRuntimeException 1418 for an invalid cluster file."""
 
     leadership: Leadership
+    watch: Watch
 
     def __init__(
         self, config: Config, protocols: Sequence[Configure] = PROTOCOLS, timing: Timing | None = None
     ) -> None:
+        self._file_stamp = stamp(config.cluster.file)
         self.file = read_cluster_file(config.cluster.file)
         super().__init__(self.file.applied_to(config), protocols, timing)
         for peer in (self.config.cluster.listen, *(each.peer for each in self.file.nodes.values())):
@@ -56,7 +62,8 @@ class ClusterNode(Node):
         self.cluster = self
         self.change_timeout = max(5.0, 3 * self.file.election_timeout)
         """Seconds to wait for the outcome of a transfer or a removal."""
-        self._following: asyncio.Task[None] | None = None
+        self._tasks: list[asyncio.Task[None]] = []
+        self._digested: tuple[Users | None, str] = None, ""
 
     @property
     def url(self) -> str:
@@ -66,8 +73,9 @@ class ClusterNode(Node):
     async def start(self) -> None:
         """Join the other nodes and listen; there may be no leader yet. Raises as `Node.start`."""
         await super().start()
-        self._following = asyncio.create_task(self._follow_leadership())
-        self._following.add_done_callback(self._give_way)
+        for work in (self._follow_leadership, self._keep_watch, self._count_bytes):
+            self._tasks.append(asyncio.create_task(work()))
+            self._tasks[-1].add_done_callback(self._give_way)
 
     def check(self) -> None:
         """Validate the configuration, and what the nodes prove themselves with. Raises OMSRuntimeException 1418."""
@@ -79,14 +87,18 @@ class ClusterNode(Node):
         config, file = self.config, self.file
         self._ledger = await asyncio.to_thread(
             LedgerNode,
-            file.for_ledger(),
+            msgspec.structs.replace(file.for_ledger(), heartbeats=self.timing.heartbeats),
             config.cluster.node,
             self._directory,
             secret=file.secret(self.security),
             tls=file.tls(config, self.security),
             listen=config.cluster.listen,
             segment_bytes=config.store.segment_bytes,
+            peer_timeout=self.timing.peer_timeout,
         )
+        self._ledger.clock, self._ledger.note = lambda: self.now_ms() / 1000, self._users_digest()
+        self.disk_watch.on_sample = self._ledger.replica.report_disk_wait
+        self.watch = Watch(self._ledger, self.timing)
         scheme = "https" if config.tls.certificate else "http"
         self.leadership = Leadership(self._ledger.replica, file, scheme, self.timing)
         notify = partial(asyncio.get_running_loop().call_soon_threadsafe, self.leadership.notify)
@@ -127,10 +139,10 @@ class ClusterNode(Node):
                     logger.info("serving clients in term %d", replica.term)
             leadership.notify()
 
-    def _give_way(self, following: asyncio.Task[None]) -> None:
+    def _give_way(self, task: asyncio.Task[None]) -> None:
         """Stop taking part after an unexpected error, since a leader that cannot serve would block the cluster."""
-        if not following.cancelled():
-            logger.error("the leadership can no longer be followed", exc_info=following.exception())
+        if not task.cancelled():
+            logger.error("the cluster can no longer be followed", exc_info=task.exception())
             failure = error(1500, "the server failed", next_step="Start the node again")
             self.leadership.replica.fail(failure)
             self._end_with(failure)
@@ -167,21 +179,72 @@ class ClusterNode(Node):
 
     # ---- status ------------------------------------------------------------------------------------------------------
 
+    async def _keep_watch(self) -> None:
+        """Take samples, follow the cluster file, and log what is found."""
+        log = FindingLog()
+        while True:
+            self._follow_file()
+            self._ledger.note = self._users_digest()
+            self.watch.sample(time.monotonic())
+            self.watch.links.update(self._peers())
+            view = self._view()
+            self.leadership.replica.core.reluctant = clock_is_odd(view)
+            for bad, line in log.lines(findings(view, {}, self.now_ms() / 1000, self.timing.behind), time.monotonic()):
+                logger.log(logging.WARNING if bad else logging.INFO, "%s", line)
+            await self.leadership.changed(_REPORT_INTERVAL)
+
+    async def _count_bytes(self) -> None:
+        while True:
+            await self.watch.count_bytes()
+            await asyncio.sleep(_REPORT_INTERVAL)
+
+    def _follow_file(self) -> None:
+        """Take the other nodes' addresses from the cluster file if it has changed. All else needs a restart."""
+        path, own = self.config.cluster.file, self.config.cluster.node
+        seen, self._file_stamp = self._file_stamp, stamp(path)
+        if seen == self._file_stamp:
+            return
+        try:
+            nodes = read_cluster_file(path).nodes | {own: self.file.nodes[own]}
+            check_distinct(nodes)
+            for each in nodes.values():
+                self.file.check_peer(each.peer, self.config)
+        except OMSRuntimeException as failure:
+            logger.error("the nodes' addresses stay as they were: %s", failure)
+            return
+        if nodes != self.leadership.listed:
+            logger.info("the nodes' addresses were read again from %s", path)
+            self.leadership.listed = nodes
+            self._ledger.move_peers({node: each.peer for node, each in nodes.items()})
+
+    def _peers(self) -> dict[str, str]:
+        return {node: at.peer for node, at in self.leadership.members().items() if node != self.config.cluster.node}
+
+    def _users_digest(self) -> str:
+        users = self.security.users
+        if self.security.active and self._digested[0] is not users:
+            self._digested = users, hashlib.sha256(msgspec.json.encode(users, order="sorted")).hexdigest()[:8]
+        return self._digested[1]
+
     def status(self) -> ClusterStatus:
-        """Return this node's view of the cluster."""
-        leadership = self.leadership
-        status = leadership.replica.status()
+        """Return this node's view of the cluster, with what it finds wrong."""
+        view = self._view()
+        found = findings(view, self._problems(), self.now_ms() / 1000, self.timing.behind)
+        if self._signer is not None and self._signer.problem:
+            found.append(Finding("proofs", f"no tree head is signed: {self._signer.problem}", "Read its log"))
+        problems = [each.text for each in found if not each.warning]
+        return msgspec.structs.replace(view, findings=found, problems=problems)
+
+    def _view(self) -> ClusterStatus:
+        leadership, watch, replica = self.leadership, self.watch, self.leadership.replica
+        with replica.lock:
+            status, last_term, doubt = replica.status(), replica.log.term, replica.core.doubt
         members = []
         for each in sorted(status.members, key=lambda each: each.id):
             at = leadership.addresses_of(each)
             role = "leader" if each.id == status.leader else "follower" if each.voter else "learner"
             progress = each.match_index, each.lag, each.reachable, each.installing
             members.append(MemberStatus(each.id, role, at.peer, at.tcp, leadership.http_url(at), *progress))
-        problems = self.health().reasons
-        problems += [f"node {each.node} does not answer" for each in members if each.reachable is False]
-        if self._signer is not None and self._signer.problem:
-            problems.append(f"no tree head is signed: {self._signer.problem}")
-        users = msgspec.json.encode(self.security.users, order="sorted")
         return ClusterStatus(
             cluster=status.cluster,
             node=status.node,
@@ -193,11 +256,22 @@ class ClusterNode(Node):
             last_index=status.last_index,
             applied_index=self._store.applied,
             version=software().rpartition(" ")[2],
-            users_digest=hashlib.sha256(users).hexdigest()[:8] if self.security.active else "",
-            problems=problems,
+            users_digest=self._users_digest(),
+            problems=[],
             members=members,
             cluster_id=status.cluster_id,
+            last_term=last_term,
+            doubt=doubt and doubt.value,
+            links=watch.link_statuses(self._peers(), self._users_digest()),
+            lag_bytes=watch.lag_bytes,
+            lag_seconds=watch.lag_seconds,
+            expiries=self.security.expiries(),
         )
+
+    @property
+    def live(self) -> bool:
+        """Whether the node still takes part. The store of a past term has failed by design."""
+        return self.leadership.replica.failure is None
 
     def _problems(self) -> dict[str, str]:
         found, serving = super()._problems(), self.leadership.serving
@@ -205,11 +279,11 @@ class ClusterNode(Node):
             found = {name: text for name, text in found.items() if name not in ("closed", "failed")}
         if problem := self._store_thread.problem:
             found["apply"] = f"the log cannot be applied: {problem}"
-        return found | cluster_problems(self.leadership.replica.status(), self._store.applied, serving=serving)
+        return found | self.watch.unready(self.leadership.replica.status(), self._store.applied, serving=serving)
 
     def _gauges(self) -> Iterable[Family]:
         yield from super()._gauges()
-        yield from families(self.leadership.replica.status(), self._store.applied, serving=self.leadership.serving)
+        yield from families(self.leadership.replica.status(), self._view(), self.watch)
 
     # ---- stopping ----------------------------------------------------------------------------------------------------
 
@@ -224,9 +298,9 @@ class ClusterNode(Node):
 
     async def close(self) -> None:
         """Disconnect clients and peers, and close the store."""
-        if self._following is not None:
-            self._following.cancel()
-            await asyncio.wait([self._following])
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
         await super().close()
 
     async def _close_store(self) -> None:
@@ -236,3 +310,4 @@ class ClusterNode(Node):
             await asyncio.to_thread(self._store_thread.close)
         finally:
             await asyncio.to_thread(self._ledger.close)
+            await asyncio.to_thread(self.watch.links.close)

@@ -25,9 +25,10 @@ class ReadyQuery(msgspec.Struct, forbid_unknown_fields=True):
     """Whether a node of a cluster must also be the one that serves."""
 
 
-async def live(_: Request) -> Response:
-    """Liveness probe: always 200."""
-    return _json({"live": True})
+async def live(request: Request) -> Response:
+    """Liveness probe: 200, or 503 once the node has failed and needs a restart."""
+    alive = request.app.node.live
+    return _json({"live": alive}, 200 if alive else 503)
 
 
 async def ready(request: Request) -> Response:

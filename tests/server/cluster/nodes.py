@@ -1,16 +1,21 @@
 """Nodes in this process, whose leadership moves only when a test says so."""
 
 import asyncio
+import json
 import time
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
+from click.testing import CliRunner
+
+from openmessaging.cli import main
 from openmessaging.drivers.oms.cluster import ClusterAdmin
 from openmessaging.model.errors import error
 from openmessaging.server.cluster.node import ClusterNode
 from openmessaging.testing.servers import free_port
+from tests.cli.conftest import Oms, logging_as_before
 from tests.servers import Serving, patient, serving
 from tests.waiting import until
 
@@ -25,24 +30,26 @@ class Nodes(ExitStack):
     def __init__(self, folder: Path, names: str = "abc", head: str = "", **sections: Any) -> None:
         super().__init__()
         self.folder, self.file = folder, folder / "cluster.toml"
-        self.file.write_text(f'name = "orders"\nelection_timeout = {QUIET}\n{head}\n')
+        self._head = f'name = "orders"\nelection_timeout = {QUIET}\n{head}\n'
+        self._entries: dict[str, str] = {}
         self.ports: dict[str, int] = {}
         self.running: dict[str, Serving] = {}
         self._stacks: dict[str, ExitStack] = {}
         self._sections = sections
-        self.timing = patient()
+        self.timing = patient(heartbeats=int(10 * QUIET))
         """The waits of all its nodes."""
         for name in ("oms.link.HELLO_TIMEOUT", "http.factory.CONNECT_TIMEOUT", "oms.factory.CONNECT_TIMEOUT"):
             self.enter_context(patch(f"openmessaging.drivers.{name}", QUIET))
-        for module in ("core", "progress"):
-            self.enter_context(patch(f"openmessaging.ledger.raft.{module}.HEARTBEATS_PER_TIMEOUT", 10 * QUIET))
         for name in names:
             self.describe(name)
 
     def describe(self, name: str) -> None:
-        self.ports[name] = free_port()
-        with self.file.open("a") as file:
-            file.write(f'[nodes.{name}]\npeer = "{free_port()}"\ntcp = "{self.ports[name]}"\nhttp = "{free_port()}"\n')
+        """Put a node into the file, or give it other addresses."""
+        tcp = self.ports[name] = free_port()
+        self._entries[name] = f'[nodes.{name}]\npeer = "{free_port()}"\ntcp = "{tcp}"\nhttp = "{free_port()}"\n'
+        draft = self.file.with_suffix(".new")  # running nodes read the file again
+        draft.write_text(self._head + "".join(self._entries.values()))
+        draft.replace(self.file)
 
     def start(self, names: str) -> None:
         for name in names:
@@ -69,6 +76,19 @@ class Nodes(ExitStack):
     def url(self) -> str:
         return f"oms://{','.join(f'127.0.0.1:{port}' for port in self.ports.values())}"
 
+    def cli(self) -> Oms:
+        cli = Oms(self.folder)
+        cli.env["OMS_URL"] = self.url
+        return cli
+
+    def verdict(self, **environment: str) -> dict[str, Any]:
+        """What `oms cluster status --json` prints, whatever it has found."""
+        with logging_as_before():
+            result = CliRunner(env=self.cli().env | environment).invoke(main, ["cluster", "status", "--json"])
+        found: dict[str, Any] = json.loads(result.stdout)
+        assert result.exit_code == bool(found["problems"])
+        return found
+
     def leader(self) -> str:
         """Wait until a node serves and all running nodes are ready."""
 
@@ -93,7 +113,7 @@ class Nodes(ExitStack):
 
     def transfer(self, name: str, **attributes: Any) -> None:
         async def transfer() -> None:
-            async with ClusterAdmin(self.url, PATIENT | attributes) as admin:
+            async with ClusterAdmin(self.url, PATIENT | attributes, slow_node=QUIET) as admin:
                 await admin.transfer(name)
 
         asyncio.run(transfer())

@@ -16,19 +16,13 @@ from tests.serving.security.test_tls import Files
 from tests.waiting import until
 
 
-def cli_of(nodes: Nodes) -> Oms:
-    cli = Oms(nodes.folder)
-    cli.env["OMS_URL"] = nodes.url
-    return cli
-
-
 def test_a_cluster_grows_from_one_node_and_its_leader_is_removed(tmp_path: Path) -> None:
     with Nodes(tmp_path, "a") as nodes:
         nodes.start("a")
-        cli = cli_of(nodes)
+        cli = nodes.cli()
         cli("send", "q", "kept")
         nodes.leader()
-        assert "node a leads" in cli("cluster", "status").stdout
+        assert "with one voter, none can be spared" in cli("cluster", "status", code=1).stdout
         assert "Name one of: a" in cli("cluster", "transfer", "z", code=1).stderr
         with patch.object(nodes.timing, "member_wait", 0):
             assert "no majority would be running" in cli("cluster", "remove", "a", code=1).stderr
@@ -40,21 +34,26 @@ def test_a_cluster_grows_from_one_node_and_its_leader_is_removed(tmp_path: Path)
         assert "has caught up" in cli(*add, "--timeout", "200").stdout
         assert [each["node"] for each in cli.json("cluster", "remove", "a")["members"]] == ["b"]
         nodes.stop("a")
-        assert "kept" in cli_of(nodes)("receive", "q", "--peek").stdout
+        assert "kept" in nodes.cli()("receive", "q", "--peek").stdout
 
 
-def test_one_surviving_node_is_recovered(tmp_path: Path) -> None:
-    with Nodes(tmp_path, "ab") as nodes:
-        nodes.start("ab")
-        nodes.leader()
-        cli, store = cli_of(nodes), str(tmp_path / "b")
+def test_the_better_of_two_survivors_is_recovered(tmp_path: Path) -> None:
+    with Nodes(tmp_path) as nodes:
+        nodes.start("abc")
+        leader, stale, cli = nodes.leader(), nodes.follower(), nodes.cli()
+        best, worse = str(tmp_path / leader), str(tmp_path / stale)
+        nodes.stop(stale)
         cli("send", "q", "kept")
-        cli("cluster", "recover", store, "--yes", code=1)  # it is running
-        nodes.stop(nodes.leader())
-        nodes.stop(*nodes.running)
-        assert "nothing was changed" in cli("cluster", "recover", store, code=1).stderr
-        cli("cluster", "recover", store, "--yes")
-        nodes.start("b")
+        cli("cluster", "recover", best, "--yes", code=1)  # it is running
+        for name in list(nodes.running):
+            nodes.stop(name)
+        assert f"node {leader} has more" in cli("cluster", "recover", worse, "--compare", best, "--yes", code=1).stderr
+        shown = cli.json("cluster", "recover", best, "--compare", worse, "--dry-run")
+        assert [each["node"] for each in shown["logs"]] == [leader, stale]
+        assert (shown["recovered"], shown["notCompared"]) == (False, list(set("abc") - {leader, stale}))
+        assert "nothing was changed" in cli("cluster", "recover", best, code=1).stderr
+        cli("cluster", "recover", best, "--compare", worse, "--yes")
+        nodes.start(leader)
         assert "kept" in cli("receive", "q", "--peek").stdout
 
 
@@ -66,7 +65,7 @@ def test_with_tls_and_users_only_admins_change_the_cluster(tmp_path: Path) -> No
     head = f'secret_file = "secret"\nauthority_file = "{files.authorities.name}"'
     with Nodes(tmp_path, "ab", head, tls=files.section, security={"users": str(users), "audit": str(audit)}) as nodes:
         nodes.start("ab")
-        cli, follower = cli_of(nodes), nodes.follower()
+        cli, follower = nodes.cli(), nodes.follower()
         cli.env |= {"OMS_TLS_AUTHORITY": str(files.authorities), "OMS_URL": nodes.running[follower].url}
         assert cli.error("cluster", "status")["code"] == 1401
         cli.env["OMS_ACCOUNT_KEY"] = sender
@@ -89,11 +88,9 @@ def test_status_reports_users_that_differ(tmp_path: Path) -> None:
     with Nodes(tmp_path, "ab", 'secret_file = "secret"') as nodes:
         nodes.start("ab")
         nodes.leader()
-        cli = cli_of(nodes)
-        cli.env["OMS_ACCOUNT_KEY"] = token
-        assert "copy the users file" in cli("cluster", "status", code=1).stdout
-        cli.env["OMS_ACCOUNT_KEY"] = ""
-        assert "copy the users file" in cli("cluster", "status", code=1).stdout
+        for key in (token, ""):
+            until(lambda key=key: "copy the users file" in str(nodes.verdict(OMS_ACCOUNT_KEY=key)["findings"]))
+        until(lambda: 'oms_cluster_users_equal{member="a"} 0' in CLIENT.get(f"{nodes['b'].http_url}/metrics").text)
 
 
 def test_status_reports_former_members_that_lead_beside_a_recovered_node(tmp_path: Path) -> None:
@@ -101,14 +98,16 @@ def test_status_reports_former_members_that_lead_beside_a_recovered_node(tmp_pat
         nodes.start("a")
         nodes.describe("b")
         nodes.start("b")
-        cli = cli_of(nodes)
+        cli = nodes.cli()
         cli("cluster", "add", "b", "--cluster", str(nodes.file), "--timeout", "200")
         cli("cluster", "remove", "b")
         nodes.stop("b")
-        cli("cluster", "recover", str(tmp_path / "b"), "--yes")
+        recover = "cluster", "recover", str(tmp_path / "b"), "--yes"
+        assert "node a leads, so the cluster needs no recovery" in cli(*recover, code=1).stderr
+        cli(*recover, "--force")
         nodes.start("b")
         until(lambda: nodes["b"].leadership.serving)
-        assert "nodes a, b each lead" in cli("cluster", "status", code=1).stdout
+        until(lambda: "nodes a, b each lead" in nodes.verdict()["problems"])
 
 
 @pytest.mark.parametrize("clustered", [False, pytest.param(True, marks=pytest.mark.slow)])
@@ -119,7 +118,7 @@ def test_a_server_reports_while_it_cannot_sign(tmp_path: Path, clustered: bool) 
     with Nodes(tmp_path, "a") as nodes:
         sections = {"cluster": {"file": str(nodes.file), "node": "a"}} if clustered else {"http": {"listen": "0"}}
         with serving(str(tmp_path / "a"), {"proof_key": key}, None, nodes.ports["a"], **sections) as server:
-            cli = cli_of(nodes)
+            cli = nodes.cli()
             cli("send", "q", "stored all the same")
             until(lambda: "\noms_proofs_failed 1\n" in CLIENT.get(f"{server.http}/metrics").text)
             if clustered:
@@ -136,8 +135,3 @@ def test_what_is_not_a_cluster(tmp_path: Path, unused_port: int) -> None:
         assert cli.error("cluster", command, "--url", f"oms://127.0.0.1:{unused_port}")["code"] == 10000
         with serving(memory()) as single:
             assert "single server" in cli.error("cluster", command, "--url", single.url)["reason"]
-
-
-@pytest.fixture(autouse=True)
-def _wait_for_every_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("openmessaging.drivers.oms.cluster.SLOW_NODE", 120)

@@ -1,0 +1,26 @@
+"""The next step after a connection has failed in TLS, where "start the server" would mislead."""
+
+from __future__ import annotations
+
+import ssl
+
+# X509_V_ERR_* of OpenSSL's x509_vfy.h
+_NOT_YET_VALID, _EXPIRED, _HOSTNAME_MISMATCH, _IP_ADDRESS_MISMATCH = 9, 10, 62, 64
+
+
+def next_step(cause: BaseException | None, otherwise: str) -> str:
+    """Return what to do about a failure of TLS among an error and its causes; `otherwise` if there is none."""
+    while cause is not None and not isinstance(cause, ssl.SSLError):
+        cause = cause.__cause__ or cause.__context__
+    if cause is None:
+        return otherwise
+    if isinstance(cause, ssl.SSLCertVerificationError):
+        code = getattr(cause, "verify_code", None)
+        if code in (_NOT_YET_VALID, _EXPIRED):
+            return "The server runs. Renew its certificate or its authority, or correct this machine's clock"
+        if code in (_HOSTNAME_MISMATCH, _IP_ADDRESS_MISMATCH):
+            return "The server runs. Use a host that its certificate names"
+        return "The server runs. Name the authority of its certificate in TLS_AUTHORITY (OMS_TLS_AUTHORITY)"
+    if "CERTIFICATE" in str(cause) or "UNKNOWN_CA" in str(cause):
+        return "The server wants a client certificate that it trusts: set TLS_CERTIFICATE (OMS_TLS_CERTIFICATE)"
+    return "Check that the server uses TLS on this port, and whether it wants a client certificate"
