@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from openmessaging.cli.output import print_fields, print_json, print_table
+from openmessaging.cli.output import escape_controls, print_fields, print_json, print_table
 
 if TYPE_CHECKING:
     import ssl
@@ -23,7 +23,9 @@ _TIMEOUT = 5.0
 
 @click.command("status")
 @click.argument("url", required=False)
-@click.option("--key", envvar="OMS_KEY", metavar="TOKEN", help="A token with the grant `look *`.  [env: OMS_KEY]")
+@click.option(
+    "--key", envvar="OMS_KEY", metavar="TOKEN", help="A token with the grant `look *`.  [env: OMS_ACCOUNT_KEY, OMS_KEY]"
+)
 @click.option(
     "--seconds",
     type=click.FloatRange(0.1, 3600),
@@ -37,29 +39,34 @@ def command(url: str | None, key: str | None, seconds: float, ready: bool, as_js
     """Show the state of a server: rates, groups that lag, connections, its log.
 
     URL is the server's HTTP address, as http://127.0.0.1:8080. Default: the port of OMS_SERVE_HTTP_LISTEN on this
-    machine.
+    machine. For https, OMS_TLS_AUTHORITY, OMS_TLS_CERTIFICATE and OMS_TLS_KEY apply as for other commands.
     """
+    import json
     import time
 
-    where = (url or _local_address(os.environ)).rstrip("/")
-    health = _http_get(f"{where}/readyz", None)
+    server = _Server(url or _local_address(os.environ), os.environ)
+    health = json.loads(server.get("/readyz"))
     if ready:
         if not health["ready"]:
             click.echo("; ".join(health["reasons"]), err=True)
         return 0 if health["ready"] else 1
-    first, started = parse(_text(f"{where}/metrics", key)), time.monotonic()
+    authorization = server.authorization(key)
+    first, started = parse(server.get("/metrics", authorization)), time.monotonic()
     time.sleep(seconds)
-    second = parse(_text(f"{where}/metrics", key))
+    second = parse(server.get("/metrics", authorization))
     found = overview(health, first, second, time.monotonic() - started)
     if as_json:
         print_json(found)
         return 0
-    print_fields({"server": where, **found["server"]})
+    print_fields({"server": server.url, **found["server"]})
     print()
     print_table(("queue", "messages", "delayed", "in/s"), [list(row.values()) for row in found["queues"]])
     print()
     columns = ("queue", "group", "behind", "in flight", "oldest s", "out/s", "acks/s", "dead")
-    print_table(columns, [list(row.values()) for row in found["groups"]])
+    print_table(columns, [list(row.values())[: len(columns)] for row in found["groups"]])
+    for row in found["groups"]:
+        if row["paused"]:
+            print(escape_controls(f"group {row['group']} of {row['queue']} is paused"))
     return 0
 
 
@@ -113,6 +120,7 @@ def overview(health: dict[str, Any], first: Values, second: Values, seconds: flo
             "received_per_second": round(rate("oms_group_received_messages_total", *of), 1),
             "acknowledged_per_second": round(rate("oms_group_acknowledged_messages_total", *of), 1),
             "dead_letters": int(now("oms_group_dead_letters_total", *of)),
+            "paused": bool(now("oms_group_paused", *of)),
         }
         for (name, *of), value in second.items()
         if name == "oms_group_lag_messages"
@@ -129,47 +137,77 @@ def _local_address(environment: Mapping[str, str]) -> str:
     return f"http{'s' if environment.get('OMS_SERVE_TLS_CERTIFICATE') else ''}://127.0.0.1:{port}"
 
 
-def _http_get(url: str, key: str | None) -> Any:
-    import json
+class _Server:
+    """A server's HTTP, with the credentials and the TLS of the environment. Raises click.UsageError for a bad URL."""
 
-    return json.loads(_text(url, key))
+    def __init__(self, url: str, environment: Mapping[str, str]) -> None:
+        from urllib.parse import unquote, urlsplit
 
+        from openmessaging.transport.credentials import ATTRIBUTES
 
-def _text(url: str, key: str | None) -> str:
-    """Fetch a URL. Raises OMSRuntimeException: the server's error, or 10000 if it cannot be reached."""
-    import json
-    from urllib.error import HTTPError
-    from urllib.request import Request, urlopen
+        if not url.startswith(("http://", "https://")):
+            raise click.UsageError(f"{url!r} is no address of a server; write it as http://127.0.0.1:8080")
+        parts = urlsplit(url.rstrip("/"))
+        self.url = parts._replace(netloc=parts.netloc.rpartition("@")[2]).geturl()
+        self._host, self._account, self._secure = parts.hostname or "", unquote(parts.username or ""), url[4] == "s"
+        self._attributes = {name: value for name in ATTRIBUTES if (value := environment.get(f"OMS_{name}"))}
 
-    from openmessaging.model.errors import error
+    def authorization(self, key: str | None) -> str:
+        """The header for a key, by default the account's. Raises OMSRuntimeException 1418 if that could be read."""
+        import base64
 
-    if not url.startswith(("http://", "https://")):
-        raise click.UsageError(f"{url!r} is no address of a server; write it as http://127.0.0.1:8080")
-    request = Request(url, headers={"authorization": f"Bearer {key}"} if key else {})  # noqa: S310 - checked above
-    try:
-        with urlopen(request, timeout=_TIMEOUT, context=_unchecked(url, key)) as answer:  # noqa: S310
-            return str(answer.read().decode())
-    except HTTPError as refused:
-        text = refused.read().decode(errors="replace")
-        if refused.code == 503 and url.endswith("/readyz"):
-            return text
+        from openmessaging.transport.credentials import check_cleartext
+
+        if not key:
+            check_cleartext([self._host], self._secure, self._attributes)
+            key = self._attributes.get("ACCOUNT_KEY")
+        if key and self._account:
+            return f"Basic {base64.b64encode(f'{self._account}:{key}'.encode()).decode()}"
+        return f"Bearer {key}" if key else ""
+
+    def get(self, path: str, authorization: str = "") -> str:
+        """Fetch a path. Raises OMSRuntimeException: the server's error, or 10000 if it cannot be reached."""
+        import json
+        from http.client import HTTPException
+        from urllib.error import HTTPError, URLError
+        from urllib.request import Request, urlopen
+
+        from openmessaging.model.errors import OMSRuntimeException, error
+        from openmessaging.transport.failures import next_step
+
+        url = self.url + path
+        request = Request(url)  # noqa: S310 - the scheme is checked
+        if authorization:
+            request.add_unredirected_header("authorization", authorization)
         try:
-            problem = json.loads(text)
-            raise error(problem["code"], problem["detail"], next_step=problem.get("nextStep", "")) from refused
-        except (ValueError, KeyError, TypeError):
-            raise error(10000, f"{url} answers {refused.code}", next_step="Is it a server of oms?") from refused
-    except OSError as cause:
-        reason = getattr(cause, "reason", cause)
-        raise error(10000, f"{url}: {reason}", next_step="Check that the server is running") from cause
+            with urlopen(request, timeout=_TIMEOUT, context=self._tls(bool(authorization))) as answer:  # noqa: S310
+                return str(answer.read().decode())
+        except HTTPError as refused:
+            text = refused.read().decode(errors="replace")
+            if refused.code == 503 and path == "/readyz" and text.startswith("{"):
+                return text
+            try:
+                problem = json.loads(text)
+                raise error(problem["code"], problem["detail"], next_step=problem.get("nextStep", "")) from refused
+            except (ValueError, KeyError, TypeError):
+                raise error(10000, f"{url} answers {refused.code}", next_step="Is it a server of oms?") from refused
+        except OMSRuntimeException:
+            raise
+        except (OSError, HTTPException) as cause:
+            reason = cause.reason if isinstance(cause, URLError) else cause
+            step = "Check that the server is running"
+            if isinstance(reason, ConnectionResetError | BrokenPipeError | HTTPException):
+                step = "Check that this is its HTTP port, and whether it wants https or a client certificate"
+            raise error(10000, f"{url}: {reason}", next_step=next_step(cause, step)) from cause
 
+    def _tls(self, with_secret: bool) -> ssl.SSLContext | None:
+        import ssl
 
-def _unchecked(url: str, key: str | None) -> ssl.SSLContext | None:
-    """Skip TLS verification for local health checks: no certificate names loopback, and no secret is sent."""
-    import ssl
+        from openmessaging.transport.credentials import tls_of
 
-    if key or not url.startswith("https://127.0.0.1"):
-        return None
-    context = ssl.create_default_context()
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    return context
+        context = tls_of(self._attributes, always=True) if self._secure else None
+        if context is not None and self._host == "127.0.0.1" and not with_secret:
+            # A local health check: no certificate names loopback, and nothing can be given away.
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
+        return context

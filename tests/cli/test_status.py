@@ -4,12 +4,18 @@ import json
 import uuid
 from collections.abc import Iterator
 
+import httpx
 import pytest
 
 from openmessaging import blocking
 from openmessaging.cli.root import main, run
-from openmessaging.cli.status import parse
-from tests.servers import Serving, serving
+from openmessaging.cli.status import _Server, parse
+from openmessaging.model.errors import OMSRuntimeException
+from tests.cli.conftest import Oms
+from tests.servers import Serving, memory, serving
+from tests.serving.security.helpers import add_user
+from tests.serving.security.test_tls import Files
+from tests.waiting import PATIENCE
 
 
 @pytest.fixture
@@ -70,3 +76,23 @@ def test_what_a_server_refuses_is_told(node: Serving, capsys: pytest.CaptureFixt
 def test_labels_are_read() -> None:
     text = '# HELP a b\na{queue="x\\"y",group="z"} 2.5\nb 1\n'
     assert parse(text) == {("a", 'x\\"y', "z"): 2.5, ("b",): 1.0}
+
+
+def test_the_key_and_the_authority_of_other_commands_apply(tmp_path):
+    files, users, cli = Files(tmp_path), tmp_path / "users.json", Oms(tmp_path)
+    token = add_user(users, "watcher", "look *")
+    with serving(memory(), http={"listen": "0"}, tls=files.section, security={"users": str(users)}) as server:
+        status = "status", server.http.replace("127.0.0.1", "localhost"), "--seconds", "0.1"
+        assert "OMS_TLS_AUTHORITY" in cli.error(*status)["next_step"]
+        cli.env["OMS_TLS_AUTHORITY"] = str(files.authorities)
+        assert cli.error(*status)["code"] == 1401
+        cli.env["OMS_ACCOUNT_KEY"] = token
+        assert cli.json(*status)["server"]["ready"] == "yes"
+        assert "wants https" in cli.error("status", server.http.replace("https", "http"))["next_step"]
+        metrics = httpx.get(f"{server.http}/metrics", auth=("watcher", token), verify=files.client(), timeout=PATIENCE)
+        assert 'oms_certificate_expiry_timestamp_seconds{use="certificate"}' in metrics.text
+
+
+def test_the_account_key_does_not_leave_the_machine_without_tls():
+    with pytest.raises(OMSRuntimeException, match="without TLS"):  # nothing is dialled for this
+        _Server("http://broker.invalid", {"OMS_ACCOUNT_KEY": "secret"}).authorization(None)
