@@ -90,10 +90,10 @@ class RemoteRegistry(Registry):
             except msgspec.ValidationError as cause:
                 raise self._no_registry(str(cause)) from cause
         fields = document if isinstance(document, dict) else {}
-        message = str(fields.get("message") or f"status {status}")
+        message = str(fields.get("message") or fields.get("detail") or f"status {status}")
         if status in (401, 403):
             raise error(1000 + status, f"{self._endpoint.url}: {message}")
-        if status >= 500 or status in (408, 429):
+        if status >= 500 or status in (307, 408, 429):
             raise error(1503, f"{self._endpoint.url}: {message}")
         if not isinstance(fields.get("error_code"), int):
             raise self._no_registry(message)
