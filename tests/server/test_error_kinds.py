@@ -108,7 +108,6 @@ def refusal_of(node: Serving) -> tuple[int, str]:
 
 def test_a_follower_is_not_the_leader(nodes: Nodes) -> None:
     follower = nodes.running[nodes.follower()]
-    assert told(CLIENT.get(f"{follower.http}/v1/queues")) == (307, 1503, "not_leader")
     assert refusal_of(follower) == (1503, "not_leader")
 
 

@@ -91,18 +91,21 @@ class _Dial:
         self._tls = tls_source(attributes, always=True) if secure else None
         check_cleartext([host for host, _ in access_point.hosts], secure, attributes)
         self._account, self._key = access_point.account_id, key_of(attributes)
+        self._only_host = access_point.addresses[0] if len(access_point.addresses) == 1 else None
         self._plain: set[tuple[str, int]] = set()
         self._carrying: set[asyncio.Task[None]] = set()
 
     async def __call__(self, make: Callable[[], Link], first: Hello, host: str, port: int) -> Link:
         """See `openmessaging.drivers.oms.hosts.Dial`."""
         url = f"{self._scheme}://{f'[{host}]' if ':' in host else host}:{port}{PATH}"
+        # A URL's only host may be a load balancer, behind which the leader cannot be chosen or reached.
+        forward = {"X-OMS-Forward": "true"} if (host, port) == self._only_host and not first.admin else {}
         if (host, port) not in self._plain:
             try:
-                return await self._websocket(make(), first, host, url)
+                return await self._websocket(make(), first, self._session(host, forward), url)
             except Blocked as cause:
                 logger.info("no WebSocket to %s (%s): plain requests from now on", url, cause)
-        link = await self._requests(make(), first, host, url)
+        link = await self._requests(make(), first, self._session(host, forward), url)
         self._plain.add((host, port))
         return link
 
@@ -118,20 +121,19 @@ class _Dial:
             return {"Authorization": f"Basic {b64encode(f'{self._account}:{key}'.encode()).decode()}"}
         return {"Authorization": f"Bearer {key}"} if key else {}
 
-    def _session(self, host: str) -> aiohttp.ClientSession:
+    def _session(self, host: str, headers: dict[str, str]) -> aiohttp.ClientSession:
         timeout = self._aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT)
         session: aiohttp.ClientSession = self._aiohttp.ClientSession(
             connector=self._aiohttp.TCPConnector(ssl=self._tls() if self._tls else True),
-            headers=self._auth_headers(),
+            headers=self._auth_headers() | headers,
             timeout=timeout,
             proxy=proxy_for(self._scheme, host),
         )
         return session
 
-    async def _websocket(self, link: Link, first: Hello, host: str, url: str) -> Link:
+    async def _websocket(self, link: Link, first: Hello, session: aiohttp.ClientSession, url: str) -> Link:
         """Connect over a WebSocket. Raises Blocked if long polling is worth trying."""
         aiohttp = self._aiohttp
-        session = self._session(host)
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT):
                 socket = await session.ws_connect(url, max_msg_size=0)
@@ -151,8 +153,7 @@ class _Dial:
                 raise
             raise Blocked(f"it opened, but no data arrived: {cause}") from cause
 
-    async def _requests(self, link: Link, first: Hello, host: str, url: str) -> Link:
-        session = self._session(host)
+    async def _requests(self, link: Link, first: Hello, session: aiohttp.ClientSession, url: str) -> Link:
         carrier = self._transports.LongPolling(session, f"{url}/{secrets.token_hex(16)}")
         return await self._opened(link, first, session, carrier)
 

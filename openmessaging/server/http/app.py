@@ -8,14 +8,16 @@ import time
 from collections.abc import AsyncGenerator, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.spi import Delivery, Subscription
 from openmessaging.schemas.log import ChangeLog
 from openmessaging.server.http.auth import credentials_of
 from openmessaging.server.http.clients import ClientCache, RequestAccessPoint
 from openmessaging.server.http.cluster import to_leader
 from openmessaging.server.http.compression import INLINE_BYTES, MIN_BYTES, chosen, encoded
+from openmessaging.server.http.configure import checks_certificates
 from openmessaging.server.http.connect.cluster import ConnectCluster
+from openmessaging.server.http.forwarding import envelope
 from openmessaging.server.http.origins import Origins
 from openmessaging.server.http.problem import problem
 from openmessaging.server.http.request import Request, Response
@@ -33,6 +35,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+FORWARD = "x-oms-forward"
+"""With this header set to `true`, a follower also forwards what it could answer itself, if there is a leader."""
 _LOCAL = 100
 """Maximum number of cached local identities."""
 _COMPRESSIBLE = (
@@ -64,6 +68,7 @@ class Application:
         self.schemas = ChangeLog(RequestAccessPoint(node.driver, "default"))
         """The schema registry. Its handlers check the rights."""
         self._origins = Origins(limits.trusted_hosts)
+        self._checks_certificates = checks_certificates(node.config)
         self._local: dict[str, Identity] = {}
         """Local identities by address. They have all permissions while the server has no users."""
         self._polls: set[asyncio.Task[Any]] = set()
@@ -92,8 +97,10 @@ class Application:
             if isinstance(route, Response):
                 return route
             cluster = self.node.cluster
-            if cluster is not None and not route.any_node and not cluster.leadership.serving:
-                return await self._after_election(cluster, request)
+            if cluster is not None and self.is_for_leader(request, route):
+                elsewhere = await self._from_leader(cluster, request, route)
+                if elsewhere is not None:
+                    return elsewhere
             await self.authenticate(request, route.public)
             self.pending += not route.any_node
             try:
@@ -108,19 +115,40 @@ class Application:
             response = problem(failure)
         return await self._compressed(request, response)
 
-    async def _after_election(self, cluster: ClusterNode, request: Request) -> Response:
-        """Wait briefly for a leader, and serve the request if it is this node. Raises the redirect otherwise."""
+    def is_for_leader(self, request: Request, route: Route | SocketRoute) -> bool:
+        """Whether a request is for the leader of a cluster, and this node does not serve."""
+        cluster = self.node.cluster
+        if cluster is None or cluster.leadership.serving:
+            return False
+        if not route.any_node:
+            return True
+        return request.headers.get(FORWARD) == "true" and not request.forwarded and request.path != envelope.PATH
+
+    async def _from_leader(self, cluster: ClusterNode, request: Request, route: Route) -> Response | None:
+        """Return the leader's response, also if this node is elected meanwhile; None if the route does without one.
+
+        Raises OMSRuntimeException 1503 without a leader, or the redirect to it.
+        """
         await self.authenticate(request, public=True)
-        await cluster.leadership.elected()
-        if not cluster.leadership.serving:
-            raise to_leader(cluster.leadership, request)
-        assert cluster.http is not None
-        return await cluster.http.app.respond(request)  # that of the new term
+        listener, leadership = cluster.http, cluster.leadership
+        assert listener is not None
+        if listener.forwarder is not None and not request.forwarded:
+            response = await listener.forwarder.respond(request, any_node=route.any_node)
+            if response is not None:
+                return response
+        elif not route.any_node:
+            await leadership.elected()
+            if not leadership.serving:
+                raise envelope.misdirected() if request.forwarded else to_leader(leadership, request)
+        return None if route.any_node else await listener.app.respond(request)  # that of the new term
 
     async def authenticate(self, request: Request, public: bool) -> None:
         """Set the request's identity and driver. Raises OMSSecurityException 1401, or 1403 if it is cross-site."""
         driver = request.driver = self.node.driver
         security = self.node.security
+        if self._checks_certificates and request.peer is None and request.path != envelope.PATH:
+            step = "Connect with one that tls.client_authority has signed"
+            raise error(1401, "this server requires a client certificate", next_step=step)
         self._origins.check(request.method, request.path, request.headers, users=security.active)
         if public:
             return
@@ -138,7 +166,7 @@ class Application:
         request.app = self
         route, cluster = self.table.socket(request), self.node.cluster
         if route is not None and cluster is not None and not route.any_node and not cluster.leadership.serving:
-            raise to_leader(cluster.leadership, request)
+            raise envelope.misdirected() if request.forwarded else to_leader(cluster.leadership, request)
         return route
 
     async def _compressed(self, request: Request, response: Response) -> Response:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from openmessaging.model.errors import error
 from openmessaging.server.config import Config, listen_address
 from openmessaging.serving.listener import Listener
@@ -12,6 +14,17 @@ from openmessaging.serving.security import Security
 
 if TYPE_CHECKING:
     from openmessaging.server.node import Node
+
+
+def forwards(config: Config) -> bool:
+    """Whether this is a node of a cluster that passes requests on to its leader."""
+    return bool(config.cluster.file) and config.http.follower == "forward"
+
+
+def checks_certificates(config: Config) -> bool:
+    """Whether a client certificate is required of each request instead of the handshake, since followers show none."""
+    tls = config.tls
+    return forwards(config) and bool(tls.certificate and tls.client_authority) and tls.client == "required"
 
 
 def configure(config: Config, security: Security) -> Callable[[Node], Listener] | None:
@@ -22,10 +35,14 @@ def configure(config: Config, security: Security) -> Callable[[Node], Listener] 
     if not config.http.listen:
         return None
     host, port = listen_address(config, security, config.http.listen, "http.listen")
-    tls = security.tls(config.tls, ("h2", "http/1.1"))
+    section = replace(config.tls, client="optional") if checks_certificates(config) else config.tls
+    tls = security.tls(section, ("h2", "http/1.1"))
     try:
         from openmessaging.server.http.app import create
         from openmessaging.server.http.listener import HttpListener
+
+        if forwards(config):
+            import openmessaging.server.http.forwarding.relay  # noqa: F401 - so that a missing library is told here
     except ImportError as cause:
         step = 'Install it: pip install "openmessaging[http]"'
         raise error(1418, f"HTTP is not installed here ({cause})", next_step=step, field="http.listen") from cause

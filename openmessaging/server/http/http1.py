@@ -142,7 +142,7 @@ class Http1(FlowControl):
 
     def eof_received(self) -> bool:
         """Handle a half-close: answer complete requests, but end long polls and streams."""
-        if self._task is not None and (self._streaming or self._listener.app.is_waiting(self._task)):
+        if self._task is not None and (self._streaming or self._listener.is_waiting(self._task)):
             return False
         if self._receiving is not None:
             self._receiving.body.fail(error(1400, "the connection ended within the body", field="body"))
@@ -280,7 +280,8 @@ class Http1(FlowControl):
                         response.headers = [*response.headers, ("connection", "keep-alive")]
                 await self._write(request.method, response, last, chunked=not http10)
             except Exception as failure:
-                logger.error("a response could not be finished", exc_info=failure)
+                if not isinstance(failure, ConnectionError):
+                    logger.error("a response could not be finished", exc_info=failure)
                 self._transport.abort()
                 return
             finally:

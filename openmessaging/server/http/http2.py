@@ -215,7 +215,7 @@ class Http2(FlowControl):
             return
         try:
             await self._answer(number, request, response)
-        except h2.exceptions.ProtocolError:  # the client closed the stream, or breaks the protocol
+        except (h2.exceptions.ProtocolError, ConnectionError):  # the client closed the stream, or its source broke off
             self._reset(number)
         except Exception as failure:
             logger.error("a response could not be finished", exc_info=failure)

@@ -7,17 +7,21 @@ import contextlib
 import logging
 import ssl
 from collections.abc import Mapping
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.server.config import join_address
 from openmessaging.server.disk_watch import ProbeResponder
 from openmessaging.server.http.app import Application, create
+from openmessaging.server.http.configure import forwards
 from openmessaging.server.http.http1 import Http1
 from openmessaging.server.http.request import Request
 from openmessaging.serving.listener import Listener
 from openmessaging.serving.security.identity import peer_of
 from openmessaging.serving.spi import Driver
+
+if TYPE_CHECKING:
+    from openmessaging.server.http.forwarding.follower import Forwarder
 
 logger = logging.getLogger("openmessaging.server.http")
 _DISMISS_POLL = 0.005
@@ -66,6 +70,15 @@ class HttpListener(Listener):
         self._servers: list[asyncio.Server] = []
         self._loop = asyncio.get_running_loop()
         self._gone = asyncio.Event()
+        cluster = app.node.cluster
+        self.secret = (cluster and cluster.file.secret(cluster.security)) or b""
+        """What the nodes of a cluster sign forwarded requests with."""
+        self.forwarder: Forwarder | None = None
+        """Passes requests on to the leader; None on a single server, and on a node that redirects."""
+        if cluster is not None and forwards(cluster.config):
+            from openmessaging.server.http.forwarding import follower  # an HTTP client, which few need
+
+            self.forwarder = follower.Forwarder(cluster, self.secret)
         self._sweeping = self._loop.call_later(self.timing.sweep, self._sweep)
 
     @property
@@ -103,6 +116,8 @@ class HttpListener(Listener):
     def drain(self) -> None:
         """End long polls and streams. It goes on accepting, since probes and settlements come on new connections."""
         self._drained = True
+        if self.forwarder is not None:
+            self.forwarder.drain()
         self.app.stop_waiting()
 
     async def dismiss(self, grace: float) -> None:
@@ -136,6 +151,10 @@ class HttpListener(Listener):
         peer: Mapping[str, Any] | None = transport.get_extra_info("peercert") if secure else None
         return (peer_of(transport.get_extra_info), "https" if secure else "http", peer or None)
 
+    def is_waiting(self, task: asyncio.Task[Any]) -> bool:
+        """Whether a task is in a long poll, or waits for the leader, where it may be in one."""
+        return self.app.is_waiting(task) or (self.forwarder is not None and task in self.forwarder.waiting)
+
     def admit(self, client: Client) -> bool:
         """Register a connection; return False if the server is full or stopping."""
         if self.closing or len(self._clients) >= self.app.limits.max_connections or not self._sockets.enter():
@@ -161,7 +180,23 @@ class HttpListener(Listener):
         upgraded.data_received(data)
 
     def upgrade_to_websocket(self, client: Client, transport: asyncio.Transport, request: Request, rest: bytes) -> None:
-        """Switch a connection to WebSocket. `rest` is what followed the request."""
+        """Switch a connection to a WebSocket of this node, or of its leader. `rest` is what followed the request."""
+        route = None
+        if self.forwarder is not None:
+            with contextlib.suppress(OMSRuntimeException):  # the handshake reports it
+                route = self.app.table.socket(request)
+        if self.forwarder is None or route is None or not self.app.is_for_leader(request, route):
+            self.serve_websocket(client, transport, request, rest)
+            return
+        from openmessaging.server.http.forwarding.relay import Relay
+
+        relay = Relay(self, self.forwarder, transport, request, route.any_node)
+        self._replace(client, relay)
+        transport.set_protocol(relay)
+        relay.open(rest)
+
+    def serve_websocket(self, client: Client, transport: asyncio.Transport, request: Request, rest: bytes) -> None:
+        """Switch a connection to a WebSocket of this node."""
         from openmessaging.server.http.websocket import WebSocket  # few need it at once: a server is there sooner
 
         upgraded = WebSocket(self, transport, request)
@@ -197,5 +232,7 @@ class HttpListener(Listener):
         for client in list(self._clients):
             client.abort()
         await asyncio.gather(*self._past)
+        if self.forwarder is not None:
+            await self.forwarder.close()
         with contextlib.suppress(OMSRuntimeException):
             await self.app.close()

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 from urllib.parse import parse_qsl
 
 import msgspec
@@ -15,7 +15,6 @@ from openmessaging.server.http.compression import decoded
 
 if TYPE_CHECKING:
     from openmessaging.server.http.app import Application
-    from openmessaging.server.http.streams import UserStream
     from openmessaging.serving.spi import Driver
 
 JSON = "application/json"
@@ -73,6 +72,29 @@ class Body:
         if self._more is not None and not self._more.done():
             self._more.set_result(None)
 
+    def check(self) -> None:
+        """Raise the error that has ended the body, if there is one."""
+        if self._failure is not None:
+            raise self._failure
+
+    async def pieces(self) -> AsyncIterator[bytes]:
+        """Yield the body from its start, as it arrives. Raises as `read`."""
+        self.started, taken = True, 0
+        while True:
+            self.check()
+            if taken < len(self._chunks):
+                taken += 1
+                yield self._chunks[taken - 1]
+            elif self._complete:
+                return
+            else:
+                await self._arrival()
+
+    def _arrival(self) -> asyncio.Future[None]:
+        self._resume()
+        self._more = asyncio.get_running_loop().create_future()
+        return self._more
+
     async def read(self, limit: int) -> bytes:
         """Read the whole body. Raises OMSMessageFormatException 1413 beyond `limit` bytes, OMSTimeOutException 1410."""
         if limit < self.limit:
@@ -81,9 +103,7 @@ class Body:
                 self.fail(too_large(limit))
         self.started = True
         while self._failure is None and not self._complete:
-            self._resume()
-            self._more = asyncio.get_running_loop().create_future()
-            await self._more
+            await self._arrival()
         if self._failure is not None:
             raise self._failure
         chunks = self._chunks
@@ -121,6 +141,7 @@ class Request:
         "body",
         "client",
         "driver",
+        "forwarded",
         "headers",
         "identity",
         "input",
@@ -157,6 +178,8 @@ class Request:
         """`http` or `https`."""
         self.peer = peer
         """The client's certificate, as the ssl module gives it."""
+        self.forwarded = False
+        """Whether a follower has passed it on. It is not passed on again."""
         self.params: dict[str, str] = {}
         """Decoded path parameters."""
         self.query: Any = None
@@ -215,13 +238,23 @@ class Request:
         return await asyncio.to_thread(decoded, encoding, data, limit)
 
 
+class Stream(Protocol):
+    """A body that is sent piece by piece. It raises ConnectionError if its source breaks off."""
+
+    def __aiter__(self) -> AsyncIterator[bytes]: ...
+
+    async def aclose(self) -> None:
+        """Release what it holds."""
+        ...
+
+
 class Response(msgspec.Struct):
     """A response. `body` is bytes or a stream of chunks (server-sent events, large listings)."""
 
     status: int = 200
     headers: list[tuple[str, str]] = []
     """Names in lower case. Length and date are added."""
-    body: bytes | AsyncGenerator[bytes, None] | UserStream = b""
+    body: bytes | Stream = b""
     undelivered: Callable[[], object] | None = None
     """Called if the client disconnects before the response is sent."""
 

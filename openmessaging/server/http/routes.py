@@ -28,6 +28,7 @@ from openmessaging.server.http import (
 from openmessaging.server.http.binding import routes as binding
 from openmessaging.server.http.callbacks import routes as callbacks
 from openmessaging.server.http.connect import aliases, monitoring, pipelines
+from openmessaging.server.http.forwarding import leader as forwarded
 from openmessaging.server.http.router import Route, SocketRoute
 from openmessaging.server.http.schemas import routes as schemas
 
@@ -56,6 +57,7 @@ MODULES: tuple[Any, ...] = (
     overview,
     administration,
     cluster,
+    forwarded,
     ui,
 )
 

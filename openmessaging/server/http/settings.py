@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 import msgspec
 
 
@@ -31,6 +33,8 @@ class HttpLimits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     it. A server without users answers requests to these names, `localhost` and this machine's addresses only."""
     subscription_idle: float = 60.0
     """Time without a request after which messages fetched ahead for a group's HTTP consumers are released."""
+    follower: Literal["forward", "redirect"] = "forward"
+    """What a follower in a cluster does with a request for the leader: pass it on, or answer 307 with its URL."""
     connect_url: str = ""
     """The system whose pipelines are managed here, as given to `oms connect worker --url`. Empty: this store."""
     connect_state: str = ""

@@ -14,6 +14,8 @@ from wsproto.utilities import LocalProtocolError, RemoteProtocolError
 
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.server.http.flow_control import FlowControl
+from openmessaging.server.http.forwarding import envelope
+from openmessaging.server.http.forwarding.leader import unwrapped
 from openmessaging.server.http.http1 import head_of
 from openmessaging.server.http.problem import HttpError, logger, problem
 from openmessaging.server.http.request import Request, Response
@@ -151,7 +153,6 @@ class WebSocket(FlowControl):
     # ---- internals ---------------------------------------------------------------------------------------------------
 
     async def _run(self) -> None:
-        request = self.request
         try:
             route = await self._accept()
         except Exception as failure:
@@ -166,7 +167,7 @@ class WebSocket(FlowControl):
             before, self._before = self._before, []
             for data in before:
                 self.data_received(data)
-            await route.handler(request, self)
+            await route.handler(self.request, self)
         except OMSRuntimeException as failure:
             code, reason = FAILED, str(failure)
         except Exception:
@@ -178,6 +179,9 @@ class WebSocket(FlowControl):
     async def _accept(self) -> SocketRoute:
         """Perform the handshake. Raises OMSRuntimeException if it is refused."""
         request, app = self.request, self._listener.app
+        if request.path == envelope.PATH:
+            request.app = app
+            request = self.request = unwrapped(request)
         headers = request.headers
         route = app.socket_route(request)
         if route is None:

@@ -101,14 +101,8 @@ def test_a_first_host_that_hangs_is_passed_over(nodes: Nodes, monkeypatch: pytes
             assert "default" in mq.resource_manager().list_namespaces()
 
 
-def test_a_follower_redirects_http_and_answers_for_itself(nodes: Nodes) -> None:
+def test_a_follower_answers_probes_for_itself(nodes: Nodes) -> None:
     leader, follower = nodes.leader(), nodes.follower()
-    path = "/v1/queues/by%2Dcurl/messages?namespace=default"
-    moved = ask(nodes, follower, path, "POST", content=b"x")
-    assert (moved.status_code, moved.headers["location"]) == (307, f"{nodes[leader].http_url}{path}")
-    assert ask(nodes, follower, path, "POST", content=b"x", follow_redirects=True).is_success
-    upgrade = {"connection": "upgrade", "upgrade": "websocket"}
-    assert ask(nodes, follower, "/v1/queues/by-curl/events", headers=upgrade).status_code == 307
     for name, leads in ((leader, 1), (follower, 0)):
         until(lambda name=name: ask(nodes, name, "/readyz").is_success)
         until(lambda name=name, leads=leads: ask(nodes, name, "/readyz?leader=true").is_success == leads)
