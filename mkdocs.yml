@@ -36,6 +36,7 @@ nav:
       - explanation/delivery.md
       - how-to/consume-in-parallel.md
       - how-to/dead-letters.md
+      - how-to/pause-and-limit.md
       - how-to/delay-and-schedule.md
       - how-to/prioritise.md
       - how-to/transactions.md

@@ -27,7 +27,7 @@ PAGE = REFERENCE / "conformance.md"
 HEAD = """# Conformance results
 
 Results of the [conformance kit](../how-to/prove-a-system.md) against a real server of each system, written by
-`make conformance`. [Which system can do what](systems.md) has them in ten rows.
+`make conformance`. [Which system can do what](systems.md) sums them up.
 
 A row is a section of cases. `12` means that all 12 cases pass. Otherwise the cell says how many pass, fail, are
 *unsupported* (the driver says so), or were *skipped* because they cannot be tried here.

@@ -16,7 +16,7 @@ def test_list(oms_group: Oms) -> None:
     oms_group("send", "bills", "x")
     oms_group("receive", "bills", "--group", "h", "--timeout", "0")
     head, first, second = oms_group("group", "list").stdout.splitlines()
-    assert head.split() == ["group", "queue", "behind", "in", "flight", "retrying", "oldest"]
+    assert head.split() == ["group", "queue", "behind", "in", "flight", "retrying", "oldest", "state"]
     assert first.split()[:3] == ["h", "default://bills", "0"]
     assert second.split()[:3] == ["g", "default://orders", "1"]
     assert second.endswith("Z")
@@ -74,3 +74,17 @@ def test_delete(oms_group: Oms) -> None:
     assert oms_group.error("group", "delete", "orders", "g", "--yes")["code"] == 1404
     oms_group("receive", "orders", "--group", "g", "--timeout", "0")
     assert oms_group.json("group", "delete", "orders", "g", "--yes")["deleted"] is True
+
+
+def test_pause_limit_and_resume(oms_group: Oms) -> None:
+    assert oms_group("group", "limit", "orders", "g", "100/m").stdout == "g of default://orders is limited to 100/m\n"
+    assert oms_group("group", "list").stdout.endswith("at most 100/m\n")
+    assert oms_group.json("group", "pause", "orders", "g")["paused"]
+    assert oms_group("group", "list").stdout.endswith("paused\n")
+    text = oms_group("group", "describe", "orders", "g").stdout
+    assert "expired         0\npaused          yes\nrate limit      100/m\n" in text
+    assert oms_group.lines("receive", "orders", "--group", "g", "--timeout", "0", code=3) == []
+    assert oms_group("group", "resume", "orders", "g").stdout == "resumed g of default://orders: 1 messages behind\n"
+    assert oms_group.json("group", "limit", "orders", "g", "none")["rate_limit"] is None
+    assert oms_group.error("group", "limit", "orders", "g", "0")["code"] == 1418
+    assert oms_group.error("group", "pause", "orders", "nothing")["code"] == 1404

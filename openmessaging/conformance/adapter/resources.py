@@ -73,6 +73,18 @@ class Resources(Core):
         """Move a group."""
         await self._manager(point).seek_group(queue, group, to)
 
+    async def do_pause_group(self, point: str, queue: str, group: str) -> None:
+        """Pause a group."""
+        await self._manager(point).pause_group(queue, group)
+
+    async def do_resume_group(self, point: str, queue: str, group: str) -> None:
+        """Resume a group."""
+        await self._manager(point).resume_group(queue, group)
+
+    async def do_limit_group(self, point: str, queue: str, group: str, per_second: float | None = None) -> None:
+        """Set or remove a group's rate limit."""
+        await self._manager(point).limit_group(queue, group, per_second)
+
     async def do_list_delayed(self, point: str, queue: str) -> list[str]:
         """Ids of messages that are not due."""
         return [each.message_id for each in await self._manager(point).list_delayed(queue)]

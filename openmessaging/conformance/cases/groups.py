@@ -203,3 +203,37 @@ async def peek(kit: Kit) -> None:
     shown = await kit.do("peek", queue=queue, group=kit.group())
     equal(len(shown), 3, "messages shown")
     that(len(await (await kit.pull(queue)).take(3)) == 3, "peeking took something")
+
+
+@case("groups.pause", "features: pause a group", "pause")
+async def pause(kit: Kit) -> None:
+    """A paused group gets nothing until it is resumed, whoever joins it; other groups go on."""
+    queue = kit.queue()
+    producer, first = await kit.producer(), await kit.pull(queue)
+    await first.receive(0.05)
+    await first.close()
+    await kit.do("pauseGroup", queue=queue, group=kit.group())
+    consumer, other = await kit.pull(queue), await kit.pull(queue, kit.group("other"))
+    await producer.send(queue, b"later")
+    equal((await other.one()).text, "later", "body in another group")
+    await consumer.nothing()
+    await kit.do("resumeGroup", queue=queue, group=kit.group())
+    equal((await consumer.one()).text, "later", "body")
+
+
+@case("groups.rate-limit", "features: limit a group's rate", "rate-limit")
+async def rate_limit(kit: Kit) -> None:
+    """The consumers of a group share its rate limit: at one an hour they get one message between them."""
+    queue = kit.queue()
+    producer, first = await kit.producer(), await kit.pull(queue)
+    await first.receive(0.05)
+    await first.close()
+    await kit.do("limitGroup", queue=queue, group=kit.group(), per_second=1 / 3_600)
+    await producer.send_many([message(queue, str(n)) for n in range(3)])
+    one, two = await kit.pull(queue), await kit.pull(queue)
+    await one.take(1)
+    await one.nothing()
+    await two.nothing()
+    await one.close()
+    await kit.do("limitGroup", queue=queue, group=kit.group())
+    await two.take(2)

@@ -313,3 +313,19 @@ async def redrive(kit: Kit) -> None:
     got = await consumer.one()
     equal((got.text, got.id), ("try again", sent["messageId"]), "body and id")
     equal(len(await kit.do("deadLetters", queue=queue, group=kit.group())), 0, "dead letters left")
+
+
+@case("settlement.redrive-one-group", DEAD, "dead-letter", "redrive", "group-redrive")
+async def redrive_one_group(kit: Kit) -> None:
+    """A redriven message does not come again to a group that has handled it."""
+    queue = kit.queue()
+    producer, failing, other = await kit.producer(), await kit.pull(queue), await kit.pull(queue, kit.group("other"))
+    equal(await kit.do("deadLetters", queue=queue, group=kit.group()), [], "dead letters")
+    await producer.send(queue, b"once")
+    await other.take(1)
+    await failing.do("reject", receipt=(await failing.one()).receipt, reason="not now")
+    await kit.call("flush", service=failing.handle)
+    await kit.do("redrive", queue=queue, group=kit.group())
+    await producer.send(queue, b"next")
+    equal((await other.one()).text, "next", "body in the other group")
+    equal(sorted(each.text for each in await failing.take(2)), ["next", "once"], "bodies")

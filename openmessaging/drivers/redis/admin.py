@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Sequence
 from typing import Any
@@ -10,6 +11,7 @@ import msgspec
 
 from openmessaging.drivers.redis import names, scripts
 from openmessaging.drivers.redis.reader import Reader, as_dict, checked_config, no_queue, start_of
+from openmessaging.drivers.redis.source import CLAIM_INTERVAL
 from openmessaging.model.destination import DEFAULT_NAMESPACE, split_name
 from openmessaging.model.errors import error
 from openmessaging.model.spi import GroupConfig, GroupInfo, QueueInfo
@@ -157,6 +159,7 @@ class Admin(Reader):
             lag, pending, waiting = lag + behind, pending + facts[b"pending"], waiting + parked
             floors.append(floor)
             oldest += [] if oldest_ms is None else [oldest_ms]
+        paused, rate, _ = await self._ask("HMGET", names.groups(queue), *names.throttle(native))
         return GroupInfo(
             name=group,
             queue=queue,
@@ -167,6 +170,8 @@ class Admin(Reader):
             dead_letter_queue=f"{queue}.{group}.dead-letter",
             oldest_ms=min(oldest, default=None),
             config=await self._settings(queue, native),
+            paused=paused is not None,
+            rate_limit=None if rate is None else float(rate),
         )
 
     async def _progress(self, stream: str, group: str, facts: dict[bytes, Any]) -> tuple[int, int, int, int | None]:
@@ -208,6 +213,24 @@ class Admin(Reader):
             start = start_of(place) if isinstance(place, str) else names.entry_before(place)
             await self._run(scripts.SEEK, [stream, names.retry(stream, native)], native, start)
 
+    async def pause_group(self, queue: str, group: str, paused: bool) -> GroupInfo:
+        """Pause or resume a group. Raises 1404 when missing."""
+        field, _, _ = names.throttle(names.NAMING.group(group))
+        return await self._throttle(queue, group, field, "1" if paused else None)
+
+    async def limit_group(self, queue: str, group: str, rate_limit: float | None) -> GroupInfo:
+        """Set or remove a group's rate limit. Raises 1404 when missing."""
+        _, field, _ = names.throttle(names.NAMING.group(group))
+        return await self._throttle(queue, group, field, None if rate_limit is None else repr(rate_limit))
+
+    async def _throttle(self, queue: str, group: str, field: str, value: str | None) -> GroupInfo:
+        await self._group(names.stream(queue, 0, await self._current_partitions(queue)), group)
+        if value is None:
+            await self._ask("HDEL", names.groups(queue), field)
+        elif await self._ask("HSET", names.groups(queue), field, value):  # it is new: let the consumers learn of it
+            await asyncio.sleep(2 * CLAIM_INTERVAL)
+        return await self.describe_group(queue, group)
+
     async def delete_group(self, queue: str, group: str) -> None:
         """Raises 1404 when missing."""
         native = names.NAMING.group(group)
@@ -215,7 +238,7 @@ class Admin(Reader):
         await self._group(streams[0], group)
         commands = [("XGROUP", "DESTROY", stream, native) for stream in streams]
         forgotten = [("DEL", *[names.retry(stream, native) for stream in streams])]
-        await self._link.execute(*commands, *forgotten, ("HDEL", names.groups(queue), native))
+        await self._link.execute(*commands, *forgotten, ("HDEL", names.groups(queue), native, *names.throttle(native)))
 
     async def _group(self, stream: str, group: str) -> dict[bytes, Any]:
         """A group's XINFO. Raises 1404."""

@@ -74,6 +74,8 @@ class RedisDriver(Admin):
             Capability.BROADCAST,
             Capability.ATOMIC_BATCH,
             Capability.ADMIN,
+            Capability.PAUSE,
+            Capability.RATE_LIMIT,
         }
     )
     max_body_bytes = 16 << 20

@@ -41,6 +41,12 @@ def groups(queue: str) -> str:
     return f"__oms:groups/{NAMING.native(queue)}"
 
 
+def throttle(group: str) -> tuple[str, str, str]:
+    """The fields of a group in that hash: set during a pause; its rate limit; the time of its last turn, in ms. No
+    group's name has a slash."""
+    return f"{group}/paused", f"{group}/rate", f"{group}/turn"
+
+
 def retry(of_stream: str, group: str) -> str:
     """Key of the retry set: entry ids sorted by the time of their next attempt, in ms since the epoch."""
     return f"__oms:retry/{of_stream}/{group}"

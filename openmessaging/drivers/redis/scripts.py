@@ -60,13 +60,29 @@ return answer
 """
 
 CLAIM = """
--- Claim entries whose retry is due or whose lease expired. KEYS: stream and retry set of each partition.
--- ARGV: group, consumer, how many, the lease of other clients' consumers in ms, the retry consumer.
--- Returns ms until the next retry (-1: none), then partition, id, attempt, fields of each.
+-- Claim entries whose retry is due or whose lease expired. KEYS: stream and retry set of each partition, then the
+-- groups of the queue. ARGV: group, consumer, how many, the lease of other clients' consumers in ms, the retry
+-- consumer, the partition to begin after, the burst in ms, the three fields of the throttle.
+-- Returns ms until it is worth asking again (-1: not known); partition, id, attempt, fields of each; 1 if throttled.
+-- A paused or limited group gets its new entries here too, by the algorithm of `broker/receiving/throttle.py`.
 local group, me, left, waiting = ARGV[1], ARGV[2], tonumber(ARGV[3]), ARGV[5]
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
-local found, soonest = {}, -1
+local found, soonest, groups = {}, -1, KEYS[#KEYS]
+local paused, rate, last = unpack(redis.call('HMGET', groups, ARGV[8], ARGV[9], ARGV[10]))
+if paused then return {-1, found, 1} end
+local interval, turn = rate and 1000 / rate, nil
+if interval then
+  last = tonumber(last) or -interval
+  if last > now + 1 then -- the clock was set back
+    last = now
+    redis.call('HSET', groups, ARGV[10], string.format('%.3f', last))
+  end
+  turn = last + interval
+  if now < turn then return {math.ceil(turn - now), found, 1} end
+  if now - turn > tonumber(ARGV[7]) then turn = now - math.floor(ARGV[7] / interval) * interval end
+  left = math.min(left, math.floor((now - turn) / interval) + 1)
+end
 local function take(at, id, idle)
   local entry = redis.call('XCLAIM', KEYS[at], group, me, idle, id)[1]
   if entry then
@@ -75,7 +91,7 @@ local function take(at, id, idle)
     left = left - 1
   end
 end
-for at = 1, #KEYS, 2 do
+for at = 1, #KEYS - 1, 2 do
   local stream, retry = KEYS[at], KEYS[at + 1]
   if left > 0 then
     for _, id in ipairs(redis.call('ZRANGE', retry, '-inf', now, 'BYSCORE', 'LIMIT', 0, left)) do
@@ -97,7 +113,19 @@ for at = 1, #KEYS, 2 do
   local first = redis.call('ZRANGE', retry, 0, 0, 'WITHSCORES')[2]
   if first and (soonest < 0 or first - now < soonest) then soonest = math.max(first - now, 0) end
 end
-return {soonest, found}
+if not interval then return {soonest, found, 0} end
+local partitions = (#KEYS - 1) / 2
+for step = 1, partitions do
+  local partition = (ARGV[6] + step) % partitions
+  local read = left > 0
+    and redis.call('XREADGROUP', 'GROUP', group, me, 'COUNT', left, 'STREAMS', KEYS[partition * 2 + 1], '>')
+  for _, entry in ipairs(read and read[1][2] or {}) do
+    found[#found + 1] = {partition, entry[1], 1, entry[2]}
+    left = left - 1
+  end
+end
+if #found > 0 then redis.call('HSET', groups, ARGV[10], string.format('%.3f', turn + (#found - 1) * interval)) end
+return {soonest, found, 1}
 """
 
 TRANSFER = """

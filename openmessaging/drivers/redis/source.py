@@ -2,13 +2,15 @@
 
 A lease is an entry in the group's pending entries list. Its idle time is the lease's age, and its duration is part of
 the owning consumer's name. A nacked entry moves to the consumer `oms-waiting`, and a sorted set holds its due time.
-Consumers claim due and expired entries every `CLAIM_INTERVAL` seconds.
+Consumers claim due and expired entries every `CLAIM_INTERVAL` seconds. The same call tells them of a pause or a rate
+limit; while there is one, they get new entries only through that call.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
+import random
 import secrets
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
@@ -21,10 +23,13 @@ from openmessaging.drivers.consuming import Received
 from openmessaging.drivers.redis import names, scripts
 from openmessaging.drivers.redis.entries import from_entry
 from openmessaging.drivers.redis.link import ConnectionLost, Link, script, translate_error
+from openmessaging.model.rate import BURST_MS
 from openmessaging.model.spi import SubscriptionSpec
 
 CLAIM_INTERVAL = 0.2
 """Seconds."""
+_JITTER = 0.02
+"""Seconds by which a throttled consumer may ask late, so that the nearest one does not get every turn."""
 _MAX_TRACKED = 20_000
 """Expired entries are pruned once more than this many are tracked."""
 
@@ -65,6 +70,7 @@ class RedisSource:
         self._loop = asyncio.get_running_loop()
         self._held: set[PendingEntry] = set()
         self._claim_at = 0.0
+        self._throttled = False
         self._lost = False
         self._closed = False
         self._pulling = asyncio.Lock()
@@ -92,16 +98,16 @@ class RedisSource:
             self._lost = False
             if found:
                 return found
-        pause = CLAIM_INTERVAL
-        if self._loop.time() >= self._claim_at:
+        if self._throttled or self._loop.time() >= self._claim_at:
             soonest, found = await self._claim(maximum)
-            self._claim_at = self._loop.time() + CLAIM_INTERVAL
+            pause = CLAIM_INTERVAL if found or soonest < 0 else min(CLAIM_INTERVAL, soonest / 1000)
+            self._claim_at = self._loop.time() + pause
             if found:
                 return found
-            if soonest >= 0:
-                pause = min(pause, soonest / 1000)
-                self._claim_at = self._loop.time() + pause
-        return await self._read_new(maximum, min(left, pause))
+            if self._throttled:
+                await asyncio.sleep(min(left, pause + _JITTER * random.random()))  # noqa: S311 - jitter
+                return []
+        return await self._read_new(maximum, min(left, self._claim_at - self._loop.time()))
 
     async def _read_new(self, maximum: int, wait: float) -> list[Received]:
         share = max(maximum // len(self._streams), 1)
@@ -121,12 +127,15 @@ class RedisSource:
     async def _claim(self, maximum: int) -> tuple[int, list[Received]]:
         keys = [key for pair in zip(self._streams, self._retries, strict=True) for key in pair]
         lease = max(int(self._invisible * 1000), 1)
+        keys.append(names.groups(self._spec.destination))
+        throttle = secrets.randbelow(len(self._streams)), BURST_MS, *names.throttle(self._group)
         (answer,) = await self._pulls.ask(
-            script(scripts.CLAIM, keys, self._group, self._me, maximum, lease, names.WAITING)
+            script(scripts.CLAIM, keys, self._group, self._me, maximum, lease, names.WAITING, *throttle)
         )
         if isinstance(answer, ResponseError):
             raise translate_error(answer, self._spec.destination)
-        soonest, rows = answer
+        soonest, rows, throttled = answer
+        self._throttled = bool(throttled)
         return soonest, [received for partition, *row in rows for received in self._received(partition, [row])]
 
     async def _recover(self) -> list[Received]:

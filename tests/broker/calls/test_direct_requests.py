@@ -107,6 +107,18 @@ def test_who_is_free_gets_the_request_and_the_log_gets_the_record(tmp_path):
     again.store.close()
 
 
+def test_a_request_waits_in_the_queue_of_a_paused_or_limited_service(tmp_path):
+    case = Case(tmp_path)
+    case.admin.pause_group(QUEUE, "g", True)
+    assert not case.give(request(1))
+    case.admin.limit_group(QUEUE, "g", 5.0)
+    case.admin.pause_group(QUEUE, "g", False)
+    assert not case.give(request(2))
+    case.admin.limit_group(QUEUE, "g", None)
+    assert case.give(request(3))
+    case.store.close()
+
+
 def test_closing_writes_the_record(tmp_path):
     case = Case(tmp_path)
     assert case.give(request(1))

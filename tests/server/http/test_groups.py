@@ -34,3 +34,19 @@ def test_wrong_seeks(client: httpx.Client, queue: str) -> None:
     ):
         assert client.post(f"{path}/seek", json=wrong).json()["code"] == 1418
     assert client.put(path, json={"broadcast": True}).json()["field"] == "broadcast"
+
+
+def test_pause_and_limit(client: httpx.Client, queue: str) -> None:
+    def change(**fields: object) -> tuple[bool, float | None]:
+        group = client.patch(path, json=fields).json()
+        return group["paused"], group["rateLimit"]
+
+    path = f"/v1/queues/{queue}/groups/g"
+    assert client.patch(path, json={"paused": True}).json()["code"] == 1404
+    client.put(path, json={})
+    assert client.patch(path, json={"paused": True, "rateLimit": "often"}).json()["code"] == 1418
+    assert change() == (False, None)
+    assert change(paused=True, rateLimit="120/m") == (True, 2)
+    assert client.put(path, json={"invisible_time": 5}).json()["paused"]
+    assert change(paused=False) == (False, 2)
+    assert change(rateLimit=None) == (False, None)
