@@ -41,7 +41,7 @@ class Command(click.Command):
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command; its exit code."""
         if not all(map(find_spec, ("yaml", "jmespath"))):
-            raise error(1101, "the extra `connect` is not installed", next_step='pip install "openmessaging[connect]"')
+            raise error(1418, "the extra `connect` is not installed", next_step='pip install "openmessaging[connect]"')
         try:
             with _logging():
                 result = super().invoke(ctx)
