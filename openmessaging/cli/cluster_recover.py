@@ -68,7 +68,7 @@ def recover(
             for path, each in held.items()
         }
         chosen = copies.pop(directory)
-        others = [*reversed(copies.values()), *_running(url, held[directory].cluster)]
+        others = [*reversed(copies.values()), *_running(url, held[directory].cluster, force)]
         compared = {each.node for each in (chosen, *others) if _comparable(each, chosen) or each.last_index < 0}
         unseen = sorted(set(held[directory].members) - compared)
         if not as_json:
@@ -113,7 +113,7 @@ def _comparable(copy: Copy, chosen: Copy) -> bool:
     return copy.cluster_id == chosen.cluster_id and copy.last_term is not None
 
 
-def _running(url: str | None, cluster: str) -> list[Copy]:
+def _running(url: str | None, cluster: str, force: bool) -> list[Copy]:
     """The logs of the cluster's nodes that answer at a URL."""
     if not url or resolve(url).driver not in ("oms", "http", "https"):
         return []
@@ -125,7 +125,8 @@ def _running(url: str | None, cluster: str) -> list[Copy]:
     try:
         views = asyncio.run(ask())
     except OMSRuntimeException as failure:
-        if failure.code != Code.CANNOT_BUILD_AN_ACCESS_POINT and failure.field != "url":  # "url": a single server
+        no_nodes = failure.code == Code.CANNOT_BUILD_AN_ACCESS_POINT or failure.field == "url"  # or a single server
+        if not (no_nodes or force):
             raise
         click.echo(escape_controls(f"no running node was compared: {failure.reason}"), err=True)
         return []

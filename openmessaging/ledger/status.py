@@ -108,5 +108,6 @@ def waiting_for(core: Core, peer_problems: dict[str, str]) -> str | None:
     if core.doubt is not None and (core.membership_index >= 0 or core.doubt is not Doubt.EMPTY):
         return f"{_DOUBTS[core.doubt]}; an election needs a majority of {voters} without it{peers}"
     if core.membership_index < 0:
-        return f"a new cluster needs all of {voters} running, and an existing one must add this node{peers}"
+        existing = "an existing one a leader that refills or adds this node"
+        return f"a new cluster needs all of {voters} running, and {existing}{peers}"
     return f"no leader is known; an election needs a majority of {voters}{peers}"

@@ -14,11 +14,14 @@ MAX_SKEW = 1.0
 WAIT = "Wait until it has caught up; if it does not, check its disk and the network"
 READ_LOG = "If that lasts, read its log"
 COPY_USERS = "Give all nodes the same one: copy the users file"
+_CHECK_OTHERS = "If that lasts, check the other nodes and the links to them"
 _STEPS = {
     "behind": WAIT,
     "commit": "Bring back the other nodes, and check their disks and the network",
     "failed": "Read its log, and start it again",
     "full": "Free space on its disk",
+    "joining": _CHECK_OTHERS,
+    "leader": _CHECK_OTHERS,
     "low": "Free space on its disk",
     "stalled": "Check its disk",
 }

@@ -9,7 +9,7 @@ from openmessaging.server.cluster.watch import Watch
 from openmessaging.serving.exposition import Family, single
 from openmessaging.wire.cluster import ClusterStatus, Finding
 
-_LOGGED = frozenset(("behind", "link", "clock", "users"))
+_LOGGED = frozenset(("no_leader", "behind", "link", "clock", "users"))
 """The kinds of findings that are logged nowhere else."""
 _LASTING = 2.0
 """Seconds for which a finding must last to be logged. A restart, or a file that is being copied, takes less."""

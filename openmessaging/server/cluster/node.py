@@ -189,7 +189,10 @@ class ClusterNode(Node):
             self.watch.links.update(self._peers())
             view = self._view()
             self.leadership.replica.core.reluctant = clock_is_odd(view)
-            for bad, line in log.lines(findings(view, {}, self.now_ms() / 1000, self.timing.behind), time.monotonic()):
+            found = findings(view, {}, self.now_ms() / 1000, self.timing.behind)
+            if view.leader is None:
+                found.append(Finding("no_leader", "this node knows no leader", "See `oms cluster status`"))
+            for bad, line in log.lines(found, time.monotonic()):
                 logger.log(logging.WARNING if bad else logging.INFO, "%s", line)
             await self.leadership.changed(_REPORT_INTERVAL)
 

@@ -2,6 +2,8 @@
 
 import re
 import shutil
+import subprocess
+from collections import defaultdict
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from unittest.mock import patch
@@ -16,6 +18,7 @@ from openmessaging.testing.servers import free_port
 from tests.server.cluster.nodes import PATIENT, Nodes
 from tests.server.http.clients import CLIENT
 from tests.serving.security.test_tls import Files
+from tests.test_docs import blocks, environment
 from tests.waiting import PATIENCE, until
 
 WHOLE = "cluster", "status", "--wait", str(PATIENCE)
@@ -170,3 +173,17 @@ def test_a_certificate_warns_and_then_fails_new_connections_while_all_stay_ready
         until(lambda: any("not accepted: certificate has expired" in each for each in nodes["a"].status().problems))
         assert all(nodes[name].health().ready for name in "abc")
         until(lambda: "Renew its certificate" in cli("cluster", "status", code=1).stderr)
+
+
+@pytest.mark.slow
+def test_the_first_block_of_the_page_works_when_pasted_whole(tmp_path):
+    ports = defaultdict(free_port)
+    file, script = (
+        re.sub(r"(?<=127.0.0.1:)\d+", lambda port: str(ports[port[0]]), text)
+        for _, _, text in blocks(PAGE.with_name("cluster.md"))[:2]
+    )
+    (tmp_path / "cluster.toml").write_text(file)
+    command = "bash", "-c", f"trap 'kill -9 $(jobs -p); wait' EXIT\nset -e\n{script}"
+    done = subprocess.run(command, cwd=tmp_path, env=environment(tmp_path), capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "any one node may be stopped" in done.stdout

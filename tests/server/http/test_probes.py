@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from unittest.mock import PropertyMock, patch
 
 import httpx
 from prometheus_client.parser import text_string_to_metric_families as parse
 
+from openmessaging.model.errors import error
 from openmessaging.server.http import probes
 from openmessaging.server.http.router import Route
 from tests.server.http.clients import CLIENT
@@ -27,6 +29,14 @@ def test_health(node: Serving, client: httpx.Client) -> None:
     finally:
         node.node.draining = False
     assert (ending.status_code, ending.json()) == (503, {"ready": False, "reasons": ["it is stopping"]})
+
+
+def test_a_store_that_has_failed_is_not_live(tmp_path: Path) -> None:
+    with serving(str(tmp_path), http={"listen": "0"}) as server:
+        failure = PropertyMock(return_value=error(1501, "a sync has failed"))
+        with patch.object(type(server.node.driver.runner), "failure", failure):
+            answer = CLIENT.get(f"{server.http}/healthz")
+        assert (answer.status_code, answer.json()) == (503, {"live": False})
 
 
 def test_metrics(client: httpx.Client, queue: str) -> None:
