@@ -7,7 +7,7 @@
         async for message in mq.receive("orders", group="kitchen"):
             await message.ack()
 
-Less common names are in parts: `admin`, `errors`, `formats`, `interceptors`, `routing`, `rpc`, `testing` and
+Less common names are in parts: `admin`, `errors`, `formats`, `interceptors`, `jobs`, `routing`, `rpc`, `testing` and
 `transactions`. `openmessaging.blocking` has the same names for threads. Everything here is loaded on first use.
 """
 
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from openmessaging import errors as errors
     from openmessaging import formats as formats
     from openmessaging import interceptors as interceptors
+    from openmessaging import jobs as jobs
     from openmessaging import rpc as rpc
     from openmessaging import transactions as transactions
     from openmessaging.app.application import App
@@ -71,7 +72,7 @@ if TYPE_CHECKING:
 
 sys.meta_path.insert(0, _MovedModules())  # first, or a module of a moved package would be loaded a second time
 
-_PARTS = ("admin", "blocking", "errors", "formats", "interceptors", "routing", "rpc", "testing", "transactions")
+_PARTS = ("admin", "blocking", "errors", "formats", "interceptors", "jobs", "routing", "rpc", "testing", "transactions")
 _TOP_LEVEL = {
     "AccessPoint": "runtime.aio.access_point",
     "App": "app.application",
@@ -221,7 +222,9 @@ if not TYPE_CHECKING:  # or type checkers would accept any name
         elif name in _PARTS:
             value = importlib.import_module(f"openmessaging.{name}")
         else:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+            from openmessaging.model.other_words import missing_from_package
+
+            raise missing_from_package(__name__, name)
         globals()[name] = value
         return value
 

@@ -63,6 +63,7 @@ if TYPE_CHECKING:
     from openmessaging import formats as formats
     from openmessaging import from_cloudevent as from_cloudevent
     from openmessaging import interceptors as interceptors
+    from openmessaging import jobs as jobs
     from openmessaging import routing as routing
     from openmessaging import rpc as rpc
     from openmessaging import testing as testing
@@ -115,7 +116,9 @@ if not TYPE_CHECKING:  # or type checkers would accept any name
             return value
         if not name.startswith("_") and name in {*package.__all__, *dir(package)}:
             return getattr(package, name)
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from openmessaging.model.other_words import missing_from_package
+
+        raise missing_from_package(__name__, name)
 
 
 def __dir__() -> list[str]:

@@ -1,39 +1,38 @@
-"""`App`: the registry of listeners and services, and their lifecycle."""
+"""`App`: what an application is made of, and its lifecycle."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import math
 import os
-import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
+from openmessaging.app.call_site import runs_if_discarded
 from openmessaging.app.callee import Callee, Middleware, Rule, Rules, Watch
+from openmessaging.app.declarations import Declarations
 from openmessaging.app.injection import Call
-from openmessaging.app.listener import Listener, queues_of
-from openmessaging.app.listener import listener as make_listener
+from openmessaging.app.jobs.calls import JobCalls
+from openmessaging.app.listener import Listener
+from openmessaging.app.module import Module
 from openmessaging.app.outbox.relay import Outbox, Relay
 from openmessaging.app.route import AppRoute
-from openmessaging.app.route import route as make_route
 from openmessaging.app.runner import AppResources, Health, check
-from openmessaging.app.sender import Publisher, Sender, StandaloneSender
+from openmessaging.app.schedules import provide_schedules
+from openmessaging.app.selection import Names, Selection, select
+from openmessaging.app.sender import Connection, Publisher, StandaloneConnection
 from openmessaging.app.service import Service
-from openmessaging.app.service import service as make_service
 from openmessaging.model.access_point import PathLike, resolve
-from openmessaging.model.codec import Codec, JsonCodec, encode
+from openmessaging.model.codec import Codec, JsonCodec
 from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.errors import Code, OMSDestinationException, error
-from openmessaging.model.keywords import QueueSettings, ScheduleSettings
-from openmessaging.model.routing import Operator
-from openmessaging.model.spi import Backoff
+from openmessaging.model.other_words import explains_attributes, explains_keywords
 from openmessaging.model.timing import Seconds, seconds
 from openmessaging.runtime.aio.access_point import AccessPoint, connect
 from openmessaging.runtime.aio.producing.producer import Producer
-from openmessaging.runtime.arguments import backoff_of, count_of
 from openmessaging.runtime.state import ServiceState, not_started
 
 if TYPE_CHECKING:
@@ -41,13 +40,13 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("openmessaging.app")
 F = TypeVar("F", bound=Callable[..., Any])
-T = TypeVar("T")
 ASGIApp = Callable[[Any, Any, Any], Any]
 Lifespan = Callable[[Any], AbstractAsyncContextManager[Any]]
 """Called with the app. Code before `yield` runs before the listeners start, the rest after they stop."""
 
 
-class App(Sender):
+@explains_attributes("app")
+class App(Declarations, JobCalls):
     """An application made of listeners. Run it with `oms run`, `await app.run()` or `async with app:`.
 
     A listener's parameters are filled by type: `oms.Message` gets the message, `oms.ListenerContext` its context,
@@ -66,7 +65,7 @@ class App(Sender):
         namespace: the namespace of bare queue names.
         requires: required capabilities, see `connect`.
         emulate: capabilities that may be emulated, see `connect`.
-        title: the app's name in logs and in its AsyncAPI document.
+        title: the app's name in logs and in its AsyncAPI document. It also tells whose schedules are whose.
         version: its version in that document.
         description: its description in that document.
         group: the default consumer group of its listeners.
@@ -79,6 +78,7 @@ class App(Sender):
             registry of the app's own store. Or a registry's URL, or a client from `openmessaging.schemas.connect`.
     """
 
+    @explains_keywords
     def __init__(
         self,
         url: str | PathLike,
@@ -129,229 +129,16 @@ class App(Sender):
         """A dict for your own values, such as resources that the lifespan opens."""
         self._started_in: int | None = None
         self._borrowed = False
-        self._standalone: dict[int, StandaloneSender] = {}
+        self._standalone: dict[int, StandaloneConnection] = {}
         self._running: AppResources | None = None
 
-    def listener(
-        self,
-        queue: str | Iterable[str],
-        group: str | None = None,
-        *,
-        sends_to: str | None = None,
-        retry: Backoff | None = None,
-        concurrency: int | None = None,
-        order: Literal["none", "key"] = "none",
-        start: str = "earliest",
-        filter: str | None = None,
-        batch: int | None = None,
-        prefetch: int = 32,
-        codec: Codec | None = None,
-        invisible_time: Seconds = 30.0,
-        max_processing: Seconds | None = 900.0,
-        on_error: Rules | None = None,
-        middleware: Iterable[Middleware] = (),
-    ) -> Callable[[F], F]:
-        """Decorate a function to be called for each message. See `App` for its parameters and return value.
-
-        Args:
-            queue: one queue or several. A name with `*` matches existing and future queues.
-            group: the consumer group; None: the app's.
-            sends_to: the queue for return values other than None; they are sent with the message's key.
-            retry: the redelivery delays, and the number of deliveries before a message is dead-lettered.
-            concurrency: maximum concurrent calls; None: 16 with `order="key"`, otherwise one per partition, in order.
-            order: with `key`, messages with the same key are handled one at a time.
-            start: where a new group begins: `earliest`, `latest`, `offset:<n>` or `ts:<ms>`.
-            filter: an SQL condition on properties and headers; the group skips messages that do not match. It replaces
-                the group's existing filter.
-            batch: call the function with lists of up to this many messages.
-            prefetch: messages fetched while all calls are busy; 0 leaves them to idle processes.
-            codec: the encoding of bodies and results; None: the app's.
-            invisible_time: seconds that a message is hidden from the rest of its group; renewed during a call.
-            max_processing: seconds that a call may take; None: no limit.
-            on_error: exception rules that take precedence over the app's.
-            middleware: wraps this listener, inside the app's middleware.
-
-        Raises OMSRuntimeException 1418 for an unfillable parameter, a bad filter, or a group's second listener.
-        """
-        names = sys._getframe(1).f_locals
-        queues = queues_of(queue, "listener")
-
-        def add(function: F) -> F:
-            made = make_listener(
-                function,
-                names,
-                queues=queues,
-                group=group or self.group,
-                sends_to=sends_to,
-                codec=codec or self.codec,
-                concurrency=concurrency,
-                order=order,
-                start=start,
-                filter=filter,
-                retry=backoff_of(retry or None, "retry"),
-                batch=batch,
-                prefetch=count_of(prefetch, "prefetch"),
-                invisible_time=seconds(invisible_time, "invisible_time"),
-                max_processing=math.inf if max_processing is None else seconds(max_processing, "max_processing"),
-                rules=on_error or {},
-                middleware=tuple(middleware),
-            )
-            self._check_alone(made)
-            self.listeners.append(made)
-            return function
-
-        return add
-
-    def service(
-        self,
-        queue: str,
-        group: str | None = None,
-        *,
-        concurrency: int = 16,
-        retry: Backoff | None = None,
-        codec: Codec | None = None,
-        invisible_time: Seconds = 10.0,
-        on_error: Rules | None = None,
-        middleware: Iterable[Middleware] = (),
-    ) -> Callable[[F], F]:
-        """Decorate a function that answers the requests on a queue with its return value.
-
-        Its parameters are filled like a listener's, with `oms.rpc.Request` for the request and no
-        `oms.ListenerContext`. A generator replies with a stream. An exception reaches the requester as
-        `OMSRemoteException`, an undecodable body as error 1400 naming the field. Middleware gets None as the context.
-
-        Args:
-            queue: the request queue.
-            group: services in one group share the requests; each group gets all. None: the app's.
-            concurrency: maximum requests handled at once.
-            retry: redelivery of an idempotent request whose service crashed; None: 3 deliveries.
-            codec: the encoding of requests and replies; None: the app's.
-            invisible_time: seconds until a request goes to another service if this one crashes.
-            on_error: exception rules that take precedence over the app's. A rule's return value becomes the reply.
-            middleware: wraps this service, inside the app's middleware.
-
-        Raises OMSRuntimeException 1418 for an unfillable parameter, or a second function for a queue and group.
-        """
-        names = sys._getframe(1).f_locals
-        queues = queues_of(queue, "service")
-        backoff = backoff_of(retry, "retry") if retry else None
-        hidden = seconds(invisible_time, "invisible_time")
-
-        def add(function: F) -> F:
-            made = make_service(
-                function,
-                names,
-                queues=queues,
-                group=group or self.group,
-                codec=codec or self.codec,
-                concurrency=concurrency,
-                retry=backoff,
-                invisible_time=hidden,
-                rules=on_error or {},
-                middleware=tuple(middleware),
-            )
-            self._check_alone(made)
-            self.services.append(made)
-            return function
-
-        return add
-
-    @overload
-    def publisher(
-        self, queue: str, kind: type[T], *, codec: Codec | None = None, description: str = ""
-    ) -> Publisher[T]: ...
-    @overload
-    def publisher(
-        self, queue: str, kind: Any = Any, *, codec: Codec | None = None, description: str = ""
-    ) -> Publisher[Any]: ...
-    def publisher(
-        self, queue: str, kind: Any = Any, *, codec: Codec | None = None, description: str = ""
-    ) -> Publisher[Any]:
-        """Declare a queue that this app sends to and its body type: `await invoices.send(invoice)`."""
-        made: Publisher[Any] = Publisher(self, queue, kind, codec or self.codec, description)
-        self.publishers.append(made)
-        return made
-
-    def queue(self, queue: str, partitions: int = 1, **settings: Unpack[QueueSettings]) -> None:
-        """Declare a queue to create at startup, as with `ResourceManager.create_queue`.
-
-        An existing queue gets the settings and keeps its partitions. Starting raises OMSRuntimeException 1418 naming an
-        invalid setting.
-        """
-        self.queues[queue] = (partitions, dict(settings))
-
-    def schedule(
-        self, name: str, queue: str, value: Any, *, codec: Codec | None = None, **settings: Unpack[ScheduleSettings]
-    ) -> None:
-        """Declare a schedule, created or updated at each start. It keeps sending while the app is not running.
-
-        Args:
-            name: the schedule's name.
-            queue: the queue to send to.
-            value: the body. Bytes and str are sent as they are, other values through the codec.
-            codec: None: the app's.
-            **settings: `cron` or `every` (seconds), and other arguments of `ResourceManager.create_schedule`.
-
-        Starting raises the errors of `create_schedule`.
-        """
-        self.schedules[name] = (queue, encode(codec or self.codec, value), dict(settings))
-
-    def route(
-        self,
-        source: str,
-        targets: str | Sequence[str],
-        operators: Iterable[Operator | str] = (),
-        *,
-        name: str | None = None,
-        start: str = "latest",
-        trace: bool = False,
-        retry: Backoff | None = None,
-        codec: Codec | None = None,
-        middleware: Iterable[Middleware] = (),
-    ) -> Callable[[F], F]:
-        """Decorate a function that transforms a queue's messages into other queues. The source keeps its messages.
-
-        Its parameters are filled like a listener's, without `oms.ListenerContext`. It returns the new body, a message,
-        a list of messages, or None to drop the message. The output is stored once, atomically with the route's
-        position. After an exception the message is retried, and finally dead-lettered. The route outlives the app and
-        resumes where it stopped.
-
-        Args:
-            source: the queue to read.
-            targets: one queue or up to 8.
-            operators: applied before the function, such as `"filter amount > 100"`; see `create_routing`.
-            name: the route's name; None: the function's.
-            start: the start position in the source when the route is created.
-            trace: record each message's path in the property `route.hops`.
-            retry: the redelivery delays, and the number of deliveries before a message is dead-lettered.
-            codec: the encoding of bodies and results; None: the app's.
-            middleware: wraps this function, inside the app's middleware.
-
-        Raises OMSRuntimeException 1418 for an unfillable parameter or an invalid operator. Starting raises
-        OMSDestinationException 1406 if a route of that name has different settings.
-        """
-        names = sys._getframe(1).f_locals
-
-        def add(function: F) -> F:
-            made = make_route(
-                function,
-                names,
-                queues=(source,),
-                group="",
-                codec=codec or self.codec,
-                rules={},
-                middleware=tuple(middleware),
-                title=name or function.__name__,
-                targets=(targets,) if isinstance(targets, str) else tuple(targets),
-                operators=tuple(operators),
-                start=start,
-                trace=trace,
-                retry=backoff_of(retry or None, "retry"),
-            )
-            self.routes.append(made)
-            return function
-
-        return add
+    def include(self, *modules: Module) -> None:
+        """Add what modules declare, now and later. Raises as their decorators would on the app."""
+        for module in modules:
+            if not isinstance(module, Module):
+                step = "Write `jobs = oms.jobs.Module()` and @jobs.listener(…) in that file, and include `jobs`"
+                raise error(1418, f"{module!r} is not an oms.jobs.Module", next_step=step, field="modules")
+            module._join(self)
 
     def relay(self, outbox: Outbox, *, name: str = "outbox", interval: float = 0.5, batch: int = 100) -> Relay:
         """Relay a transactional outbox while the app runs: each committed row becomes one message.
@@ -388,24 +175,56 @@ class App(Sender):
 
         return add
 
-    async def start(self) -> None:
-        """Connect, enter the lifespan and start the listeners, unless already started."""
-        await self._launch(self._connect(), _unwatched, self.schemas)
+    async def start(self, *, only: Names = None, exclude: Names = None) -> None:
+        """Connect, enter the lifespan and start the listeners, unless already started.
+
+        Args:
+            only: run only these: names of functions, of the queues that they consume, or of relays. None: all. The
+                queues, schedules and routes of the others are still created.
+            exclude: do not run these.
+
+        Raises OMSRuntimeException 1418 for an unknown name, with the known ones.
+        """
+        await self._launch(self._connect(), _unwatched, self.schemas, select(self, only, exclude))
 
     async def launch(self, access_point: AccessPoint, watch: Watch) -> None:
         """Like `start`, but with the given access point and a wrapper around each call; for test kits."""
         self._borrowed |= self._running is None
-        await self._launch(access_point, watch, bool(self.schemas))  # a test must not write to the real registry
+        # A test must not write to the real registry.
+        await self._launch(access_point, watch, bool(self.schemas), select(self))
 
-    async def _launch(self, access_point: AccessPoint, watch: Watch, schemas: bool | str | Registry) -> None:
+    async def _launch(
+        self, access_point: AccessPoint, watch: Watch, schemas: bool | str | Registry, chosen: Selection | None
+    ) -> None:
+        if self._running is not None and self._running.chosen is None and chosen is not None:
+            raise error(1418, "the app is open for sending only", next_step="Start it outside of `app.sending()`")
         if self._running is None:
-            self._running = AppResources(self, access_point, watch)
+            self._running = AppResources(self, access_point, watch, chosen)
             self._started_in = os.getpid()
             try:
                 await self._running.open(schemas)
             except BaseException:
                 self._end()
                 raise
+
+    @asynccontextmanager
+    async def sending(self, framework: Any = None) -> AsyncIterator[None]:
+        """Keep a connection for sending and for asking about jobs: `FastAPI(lifespan=app.sending)`.
+
+        It creates the declared queues. No listener runs, and the app's lifespan is not entered. Sending also works
+        without this, but then a wrong URL shows only at the first send. If the app runs already, as under `TestApp`,
+        this does nothing.
+        """
+        del framework
+        if self._running is not None:
+            yield
+            return
+        self._borrowed = True
+        await self._launch(self._connect(), _unwatched, False, None)
+        try:
+            yield
+        finally:
+            await self.stop()
 
     async def stop(self) -> None:
         """Stop receiving, wait up to `grace` for running calls, release the remaining messages and leave the
@@ -419,22 +238,27 @@ class App(Sender):
 
     def _end(self) -> None:
         self._running = None
-        if self._borrowed:  # a test kit's run does not count as a start, after which sending would fail
+        if self._borrowed:  # `launch` and `sending` do not count as a start, after which sending would fail
             self._started_in, self._borrowed = None, False
 
-    async def run(self, *, once: bool = False) -> None:
+    @runs_if_discarded
+    async def run(self, *, once: bool = False, only: Names = None, exclude: Names = None) -> None:
         """Start, run until SIGTERM or SIGINT, then stop.
 
         A second signal ends the process at once, and so does an event loop that is still blocked after `grace`.
+        In a script without an event loop, the statement `app.run()` does what `asyncio.run(app.run())` does.
 
         Args:
-            once: also stop when no message is due. Messages waiting for a retry stay queued.
+            once: also stop when no message is due. Messages that wait for a retry or in a paused group stay queued.
+            only: as for `start`.
+            exclude: as for `start`.
         """
         from openmessaging.app.signals import StopSignals
 
         with StopSignals(self.grace) as signals:
+            await self.start(only=only, exclude=exclude)
             async with self:
-                counts = len(self.listeners), len(self.services)
+                counts = len(self.running.consumers), len(self.running.endpoints)
                 logger.info("%s runs on %s: %d listener(s), %d service(s)", self.title, self.url, *counts)
                 if once:
                     await self.running.drain(signals.came)
@@ -456,7 +280,7 @@ class App(Sender):
 
     @asynccontextmanager
     async def asgi_lifespan(self, framework: Any) -> AsyncIterator[None]:
-        """Run this app for the lifespan of an ASGI application: `FastAPI(lifespan=app.asgi_lifespan)`."""
+        """Run this app, listeners included, for the lifespan of an ASGI application; see also `sending`."""
         del framework
         async with self:
             yield
@@ -493,14 +317,13 @@ class App(Sender):
 
     async def provide(self, access_point: AccessPoint) -> None:
         """Create the declared queues, schedules and routes."""
-        await self._create_queues(access_point)
-        manager = access_point.resource_manager()
-        for name, (queue, body, settings) in self.schedules.items():
-            await manager.create_schedule(name, queue, body, replace=True, **settings)
+        await self.create_queues(access_point)
+        await provide_schedules(self, access_point)
         for route in self.routes:
             await route.provide(access_point)
 
-    async def _create_queues(self, access_point: AccessPoint) -> None:
+    async def create_queues(self, access_point: AccessPoint) -> None:
+        """Create the declared queues, or update their settings."""
         manager = access_point.resource_manager()
         for queue, (partitions, settings) in self.queues.items():
             try:
@@ -516,24 +339,26 @@ class App(Sender):
             self.url, self.attributes, namespace=self.namespace, requires=self.requires, emulate=self.emulate
         )
 
-    def _with_connection(self, call: Callable[[Sender], Awaitable[T]]) -> Awaitable[T]:
+    def _declare(self, declaration: Callable[[App], object]) -> None:
+        declaration(self)
+
+    def _known_listeners(self) -> tuple[Sequence[Listener], str]:
+        return self.listeners, self.group
+
+    def _connection(self) -> Connection:
         pid = os.getpid()  # a forked child inherits neither connection
         if self._started_in == pid:
-            return call(self)
+            return self._running or self.running
         if pid not in self._standalone:
-            self._standalone.setdefault(pid, StandaloneSender(self._connect(), self.codec, self._create_queues))
-        return self._standalone[pid]._with_connection(call)
+            access_point = self._connect()
+            self._standalone.setdefault(
+                pid, StandaloneConnection(access_point, partial(self.create_queues, access_point))
+            )
+        return self._standalone[pid]
 
     def _own_loop(self) -> asyncio.AbstractEventLoop | None:
         running = self._running
         return running.loop if running is not None and self._started_in == os.getpid() else None
-
-    def _check_alone(self, made: Listener | Service) -> None:
-        for other in (*self.listeners, *self.services):
-            shared = set(made.queues) & set(other.queues)
-            if shared and made.group == other.group:
-                text = f"{made.name} and {other.name} would share the messages of {min(shared)} in group {made.group}"
-                raise error(1418, text, next_step="Give one of them another group", field="group")
 
 
 def _unwatched(_: Callee, call: Call) -> Call:

@@ -1,4 +1,4 @@
-"""Tells whether the caller of a method hands the result to asyncio, by reading the caller's bytecode.
+"""Tells whether the caller of a method hands the result to asyncio or drops it, by reading the caller's bytecode.
 
 Outside an event loop, `app.request(…)` returns the reply, but programs of 0.1.0 write
 `run_coroutine_threadsafe(app.request(…), loop)` and need a coroutine. No value is both None and a coroutine, and after
@@ -10,12 +10,14 @@ from __future__ import annotations
 import asyncio
 import dis
 import inspect
+import sys
 from collections import ChainMap
-from collections.abc import Mapping, Sequence
-from functools import lru_cache
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from functools import lru_cache, wraps
 from types import CodeType, FrameType, FunctionType, ModuleType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar, cast
 
+F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 _RUNNERS = (asyncio.run, asyncio.Runner.run, asyncio.create_task, asyncio.ensure_future, asyncio.wait_for)
 _RUNNER_NAMES = ("run_coroutine_threadsafe", "run_until_complete")
 """Runners that are known by their name, wherever they are taken from."""
@@ -44,6 +46,46 @@ class _Step(NamedTuple):
     def does(self, verb: str) -> bool:
         """Whether it is a `LOAD` or a `STORE` of a variable."""
         return self.operation.startswith(tuple(f"{verb}_{kind}" for kind in _VARIABLE))
+
+
+def in_place_of(method: F, call: Callable[..., Any]) -> F:
+    """Make a plain function pass for a coroutine function, since mocks and frameworks ask whether to await it."""
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(call)
+    else:  # the flag is all that `inspect` reads, and does not change how the code runs
+        call.__code__ = call.__code__.replace(co_flags=call.__code__.co_flags | inspect.CO_COROUTINE)
+    return cast(F, wraps(method)(call))
+
+
+def runs_if_discarded(method: F) -> F:
+    """Let a coroutine function run in an event loop of its own where none runs and its caller drops the result."""
+
+    def call(*arguments: Any, **named: Any) -> Any:
+        coroutine = method(*arguments, **named)
+        if asyncio._get_running_loop() is None and is_discarded(sys._getframe(1)):
+            return asyncio.run(coroutine)
+        return coroutine
+
+    return in_place_of(method, call)
+
+
+def is_discarded(caller: FrameType | None) -> bool:
+    """Whether plain code drops the result of the call that it is making, itself or after returning it."""
+    while caller is not None and not caller.f_code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
+        following = _after_call(caller.f_code, caller.f_lasti)
+        if following != "RETURN_VALUE":
+            return following == "POP_TOP"
+        caller = caller.f_back
+    return False
+
+
+@lru_cache(1024)
+def _after_call(code: CodeType, offset: int) -> str:
+    """The instruction that takes the result of the call at an offset; empty if no call is there."""
+    steps = list(dis.get_instructions(code))
+    running = [step for step in steps if step.offset <= offset][-1]  # in 3.11, maybe a PRECALL
+    names = [step.opname for step in steps if step.offset >= running.offset and step.opname not in _PADDING]
+    return names[1] if len(names) > 1 and names[0].startswith("CALL") else ""
 
 
 def wants_coroutine(caller: FrameType) -> bool:

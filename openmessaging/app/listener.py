@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Literal, get_args, get_origin
 
+from msgspec.structs import replace
+
 from openmessaging.app.callee import Callee, decoder_of
-from openmessaging.app.signature import bad, signature, without_none
+from openmessaging.app.jobs.context import JobContext, job_context
+from openmessaging.app.signature import Depends, Signature, bad, signature, without_none
 from openmessaging.filters import compile_condition
 from openmessaging.model.errors import error
 from openmessaging.model.spi import Backoff
+from openmessaging.runtime.aio.consuming.consumer import is_pattern
 from openmessaging.runtime.listener import Reject
 
 
@@ -26,6 +30,11 @@ class Listener(Callee, frozen=True, eq=False):
     prefetch: int
     invisible_time: float
     max_processing: float
+    rate_limit: float | None = None
+    """Messages per second."""
+    keep_results: float | None = None
+    skips: bool = False
+    """Whether it is a cron function with `skip_if_running`."""
 
     @property
     def takes_batches(self) -> bool:
@@ -60,6 +69,12 @@ def queues_of(given: str | Iterable[str], what: str) -> tuple[str, ...]:
 def listener(function: Callable[..., Any], names: Mapping[str, Any] | None, **settings: Any) -> Listener:
     """Create a listener. Raises OMSRuntimeException 1418 for an unfillable parameter or an invalid filter."""
     made = Listener(function=function, signature=signature(function, names), **settings)
+    made = replace(made, signature=_with_job_context(made))
+    for field in ("rate_limit", "keep_results"):
+        if getattr(made, field) is not None and any(map(is_pattern, made.queues)):
+            raise error(
+                1418, f"{field} does not go with a `*` in a queue's name", next_step="List the queues", field=field
+            )
     if made.filter:
         compile_condition(made.filter)
     bodies = made.bodies
@@ -70,3 +85,15 @@ def listener(function: Callable[..., Any], names: Mapping[str, Any] | None, **se
             raise bad(function, bodies[0].name, "a batch gets a list", "Annotate it as list[...]")
     decoder_of(made)  # report an unsupported type now, not at the first message
     return made
+
+
+def _with_job_context(made: Listener) -> Signature:
+    """A listener's signature, in which parameters of the type `JobContext` are dependencies."""
+    parameters = list(made.signature.parameters)
+    for at, parameter in enumerate(parameters):
+        if without_none(parameter.kind) is JobContext and parameter.depends is None:
+            if made.keep_results is None or made.takes_batches:
+                text = "only a listener with keep_results and without batch has a JobContext"
+                raise bad(made.function, parameter.name, text, "Add keep_results=86400, or take an oms.ListenerContext")
+            parameters[at] = replace(parameter, depends=Depends(job_context))
+    return replace(made.signature, parameters=tuple(parameters))

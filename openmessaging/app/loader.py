@@ -11,6 +11,8 @@ from importlib.util import find_spec
 from openmessaging.app.application import App
 from openmessaging.model.errors import OMSRuntimeException, error
 
+_DJANGO_NOT_SET_UP = ("ImproperlyConfigured", "AppRegistryNotReady")
+
 
 def load(target: str) -> App:
     """Import the app `module:name` (default name `app`). The current directory is searched too.
@@ -58,4 +60,7 @@ def _failed(name: str, cause: Exception) -> OMSRuntimeException:
         frames = [each for each in traceback.extract_tb(cause.__traceback__) if not each.filename.startswith("<frozen")]
         where, what = f"{frames[-1].filename}, line {frames[-1].lineno}", str(cause)
     text = f"importing {name} failed in {where}: {type(cause).__name__}: {what}"
-    return error(1418, text, next_step="Fix it, and run this again", field="target")
+    step = "Fix it, and run this again"
+    if type(cause).__name__ in _DJANGO_NOT_SET_UP and "DJANGO_SETTINGS_MODULE" not in os.environ:
+        step = "Set DJANGO_SETTINGS_MODULE=mysite.settings, so that Django is set up first"
+    return error(1418, text, next_step=step, field="target")

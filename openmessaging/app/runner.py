@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import logging
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
 from types import NoneType
 from typing import TYPE_CHECKING, Any
@@ -11,39 +12,46 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from openmessaging.app.callee import Watch
+from openmessaging.app.cron import Serve, skipping
 from openmessaging.app.handler import apply_rules, handler
+from openmessaging.app.jobs import queues as job_queues
+from openmessaging.app.jobs.tracker import Tracker
 from openmessaging.app.listener import Listener
+from openmessaging.app.results import replies_of, send_and_ack
 from openmessaging.app.route import routing
+from openmessaging.app.selection import Selection
+from openmessaging.app.sender import Connection
 from openmessaging.app.service import Service, answering
-from openmessaging.model.codec import encode
-from openmessaging.model.message import Message
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.rate import rate_text
 from openmessaging.model.spi import Capability, GroupInfo
 from openmessaging.runtime.aio.access_point import AccessPoint
-from openmessaging.runtime.aio.consuming.message import ReceivedMessage
 from openmessaging.runtime.aio.consuming.push import PushConsumer
 from openmessaging.runtime.aio.consuming.router import Router
 from openmessaging.runtime.aio.requesting.service import ServiceEndpoint
 from openmessaging.runtime.listener import ListenerContext, Reject, Retry
+from openmessaging.runtime.requirements import require
 
 if TYPE_CHECKING:
     from openmessaging.app.application import App
     from openmessaging.app.callee import Callee
     from openmessaging.schemas import Registry
 
+logger = logging.getLogger("openmessaging.app")
 POLL_INTERVAL = 0.1
 """Seconds between checks of the backlog."""
 
 
-class AppResources:
+class AppResources(Connection):
     """The resources of an app between start and stop."""
 
-    def __init__(self, app: App, access_point: AccessPoint, watch: Watch) -> None:
+    def __init__(self, app: App, access_point: AccessPoint, watch: Watch, chosen: Selection | None) -> None:
+        super().__init__(access_point, asyncio.get_running_loop())
         self._app = app
         self._watch = watch
         self._stack = AsyncExitStack()
-        self.loop = asyncio.get_running_loop()
-        self.access_point = access_point
-        self.producer = self.access_point.create_producer()
+        self.chosen = chosen
+        """What runs here; None if the app only sends."""
         self.consumers: dict[Listener, PushConsumer] = {}
         self.endpoints: dict[Service, ServiceEndpoint] = {}
         self.router: Router | None = None
@@ -60,28 +68,65 @@ class AppResources:
 
                 await register_types(self._app, self.access_point, schemas)
             await self._stack.enter_async_context(self.producer)
-            await self._app.provide(self.access_point)
-            if self._app.lifespan is not None:
-                await self._stack.enter_async_context(self._app.lifespan(self._app))
-            for relay in self._app.relays:
-                await relay.start()
-                self._stack.push_async_callback(relay.stop)
-            for listener in self._app.listeners:
-                consumer = self._consumer(listener)
-                await consumer.bind_queue(listener.queues, self._served(listener), batch=listener.batch is not None)
-                self.consumers[listener] = consumer
-                await consumer.start()
-            for service in self._app.services:
-                endpoint = self.endpoints[service] = self._endpoint(service)
-                await endpoint.start()
-            if self._app.routes:
-                functions = {route.title: routing(route, self._app, self._watch) for route in self._app.routes}
-                self.router = self.access_point.create_router(functions)
-                await self.router.start()
+            self._stack.push_async_callback(self._finish_unawaited)
+            if self.chosen is None:
+                await self._app.create_queues(self.access_point)
+            else:
+                await self._start(self.chosen)
             self.ready = True
         except BaseException:
             await self.close()
             raise
+
+    async def _start(self, chosen: Selection) -> None:
+        await self._app.provide(self.access_point)
+        for listener in chosen.listeners:
+            await self._prepare(listener)
+        if self._app.lifespan is not None:
+            await self._stack.enter_async_context(self._app.lifespan(self._app))
+        for relay in chosen.relays:
+            await relay.start()
+            self._stack.push_async_callback(relay.stop)
+        for listener in chosen.listeners:
+            consumer = self._consumer(listener)
+            await self._bind(consumer, listener)
+            self.consumers[listener] = consumer
+            await consumer.start()
+        for service in chosen.services:
+            endpoint = self.endpoints[service] = self._endpoint(service)
+            await endpoint.start()
+        if chosen.routes:
+            functions = {route.title: routing(route, self._app, self._watch) for route in chosen.routes}
+            self.router = self.access_point.create_router(functions)
+            await self.router.start()
+        if Capability.PAUSE in self.access_point.capabilities:
+            with suppress(OMSRuntimeException):  # only a hint
+                await self._warn_of_held_groups()
+
+    async def _prepare(self, listener: Listener) -> None:
+        """Create what a listener needs, before any listener runs."""
+        if listener.keep_results is not None:
+            for queue in listener.queues:
+                await job_queues.provide(self.access_point, listener, queue, update=True)
+        if listener.rate_limit is not None:
+            require(self.access_point.capabilities, Capability.RATE_LIMIT)
+            # This creates the group without receiving, so that the very first messages are limited too.
+            async with self.access_point.create_pull_consumer(listener.queues, **_group_settings(listener)):
+                for queue in listener.queues:
+                    await self.access_point.resource_manager().limit_group(queue, listener.group, listener.rate_limit)
+
+    async def _warn_of_held_groups(self) -> None:
+        for listener, group in await self._groups():
+            where = f"{group.queue} {group.name}"
+            if group.paused:
+                logger.warning("%s gets no messages until `oms group resume %s`", listener.name, where)
+            if group.rate_limit is not None and listener.rate_limit is None:
+                text = "%s has no rate_limit=, but its group is limited to %s until `oms group limit %s none`"
+                logger.warning(text, listener.name, rate_text(group.rate_limit), where)
+
+    async def _finish_unawaited(self) -> None:
+        if self.unawaited:
+            await asyncio.wait(self.unawaited)
 
     async def close(self) -> None:
         """Stop listeners and services, then close the rest in reverse order."""
@@ -103,30 +148,25 @@ class AppResources:
         """Wait until two checks in a row find no due messages and no progress, or until `stop` is set."""
         before: object = None
         while not stop.is_set():
-            groups = await self._groups()
+            groups = [group for _, group in await self._groups()]
             done = [group.committed_offsets for group in groups]
-            if done == before and not any(group.in_flight or group.lag > group.retrying for group in groups):
+            due = any(group.in_flight or (group.lag > group.retrying and not group.paused) for group in groups)
+            if done == before and not due:
                 return
             before = done
             with suppress(TimeoutError):
                 async with asyncio.timeout(POLL_INTERVAL):
                     await stop.wait()
 
-    async def _groups(self) -> list[GroupInfo]:
+    async def _groups(self) -> list[tuple[Listener, GroupInfo]]:
         manager = self.access_point.resource_manager()
         bound = [(consumer.get_bind_queues() or (), listener) for listener, consumer in self.consumers.items()]
-        pairs = [(queue, listener.group) for queues, listener in bound for queue in sorted(queues)]
-        return [await manager.describe_group(queue, group) for queue, group in pairs]
+        pairs = [(queue, listener) for queues, listener in bound for queue in sorted(queues)]
+        return [(listener, await manager.describe_group(queue, listener.group)) for queue, listener in pairs]
 
     def _consumer(self, listener: Listener) -> PushConsumer:
         return self.access_point.create_push_consumer(
-            listener.group,
-            order=listener.order,
-            start=listener.start,
-            invisible_time=listener.invisible_time,
-            backoff=listener.retry,
-            update=True,
-            filter=listener.filter,
+            **_group_settings(listener),
             concurrency=listener.concurrency,
             batch_size=listener.batch or 1,
             prefetch=listener.prefetch,
@@ -145,54 +185,60 @@ class AppResources:
             grace=self._app.grace,
         )
 
-    def _served(self, listener: Listener) -> Callable[[Any, ListenerContext], Any]:
-        """Build the push consumer's listener, which calls the handler, applies exception rules and sends the result."""
+    async def _bind(self, consumer: PushConsumer, listener: Listener) -> None:
+        """Bind the function that calls the handler, applies exception rules and sends the result."""
         handle = handler(listener, self._app, self._app.dependency_overrides, self._watch)
         rules = (listener.rules, self._app.rules)
-        if listener.sends_to is None and listener.signature.result is NoneType and not any(rules):
-            return handle
+        driver = await self.access_point.get_driver()
 
-        async def serve(message: Any, context: ListenerContext) -> None:
+        async def call(message: Any, context: ListenerContext) -> Any:
             try:
-                result = await handle(message, context)
+                return await handle(message, context)
             except (Reject, Retry):
                 raise
             except Exception as failure:
-                result = await apply_rules(rules, failure, message)
-            if result is not None and (replies := self._replies(listener, message, result)):
-                await self._reply([message] if listener.batch is None else message, replies)
+                return await apply_rules(rules, failure, message)
+
+        if listener.keep_results is not None:
+            for queue in map(self.access_point.full, listener.queues):
+                tracker = Tracker(listener, queue, driver, self.producer, call)
+                self._stack.push_async_callback(tracker.stop)
+                consumer.add_interceptor(tracker)
+                await consumer.bind_queue(queue, tracker.serve, batch=listener.takes_batches)
+            return
+        has_no_result = listener.sends_to is None and listener.signature.result is NoneType and not any(rules)
+        serve = handle if has_no_result else self._replying(listener, call)
+        if listener.skips:
+            serve = skipping(serve, listener.name, driver, self.producer)
+        await consumer.bind_queue(listener.queues, serve, batch=listener.takes_batches)
+
+    def _replying(self, listener: Listener, call: Callable[[Any, ListenerContext], Awaitable[Any]]) -> Serve:
+        """Wrap a call to send its result, atomically with the acknowledgement if the system has transactions."""
+
+        async def serve(message: Any, context: ListenerContext) -> None:
+            result = await call(message, context)
+            if result is None:
+                return
+            received = message if listener.takes_batches else [message]
+            if replies := replies_of(listener, self.producer, received, result):
+                if Capability.TRANSACTIONS in self.access_point.capabilities:
+                    await send_and_ack(self.producer, received, replies)
+                else:
+                    await self.producer.send(replies)
 
         return serve
 
-    async def _reply(self, received: list[ReceivedMessage], replies: list[Message]) -> None:
-        """Send the result, atomically with the acknowledgement if the system has transactions."""
-        if Capability.TRANSACTIONS not in self.access_point.capabilities:
-            await self.producer.send(replies)
-            return
-        async with self.producer.transaction() as transaction:
-            await transaction.send(replies)
-            await transaction.ack([each for each in received if each.leased_offset in each.lease.pending])
 
-    def _replies(self, listener: Listener, message: Any, result: Any) -> list[Message]:
-        """Convert a listener's result to messages."""
-        several = isinstance(result, list | tuple)
-        if several and (listener.batch is not None or all(isinstance(each, Message) for each in result)):
-            key, results = None, result
-        else:
-            key, results = message.message_key if listener.batch is None else None, [result]
-        made = []
-        for each in results:
-            if isinstance(each, Message) and not isinstance(each, ReceivedMessage):
-                made.append(each)
-            elif listener.sends_to is not None:
-                made.append(self._reply_of(listener, listener.sends_to, key, each))
-        return made
-
-    def _reply_of(self, listener: Listener, queue: str, key: str | None, result: Any) -> Message:
-        if isinstance(result, ReceivedMessage):  # forwarded
-            key, properties = result.message_key, dict(result.properties)
-            return self.producer.create_message(queue, result.data, message_key=key, properties=properties)
-        return self.producer.create_message(queue, encode(listener.codec, result), message_key=key)
+def _group_settings(listener: Listener) -> dict[str, Any]:
+    return {
+        "group": listener.group,
+        "order": listener.order,
+        "start": listener.start,
+        "invisible_time": listener.invisible_time,
+        "backoff": listener.retry,
+        "update": True,
+        "filter": listener.filter,
+    }
 
 
 class Health(msgspec.Struct, frozen=True):

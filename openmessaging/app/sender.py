@@ -3,27 +3,27 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
+import logging
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Sequence
 from contextlib import asynccontextmanager
-from functools import wraps
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack, overload
 
-from openmessaging.app.call_site import wants_coroutine
+from openmessaging.app.call_site import in_place_of, is_discarded, wants_coroutine
 from openmessaging.model.codec import Codec, decoder, encode
 from openmessaging.model.errors import error
 from openmessaging.model.keywords import MessageFields, Properties, SendHeaders
 from openmessaging.model.message import Message
+from openmessaging.runtime.arguments import NO_BODY, messages_of
 from openmessaging.runtime.result import SendResult
 from openmessaging.runtime.state import ServiceState, not_started
 from openmessaging.system.loops import runs_here
 
 if TYPE_CHECKING:
-    from openmessaging.app.application import App
+    from openmessaging.app.jobs.group import GroupJobs
     from openmessaging.runtime.aio.access_point import AccessPoint
-    from openmessaging.runtime.aio.producing.producer import Producer
 
+logger = logging.getLogger("openmessaging.app")
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
@@ -31,24 +31,23 @@ F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 def await_optional(method: F) -> F:
     """Let a coroutine method of an app or a publisher act at once and return its result where no event loop runs.
 
-    Released programs call it so. Others, of 0.1.0, hand the call to asyncio from a thread, and get a coroutine.
+    Released programs call it so. Others, of 0.1.0, hand the call to asyncio from a thread, and get a coroutine. A plain
+    function that drops the result cannot await it, so its call is made as well when a coroutine has called it.
     """
 
     def call(self: Sender | Publisher[Any], *arguments: Any, **named: Any) -> Any:
-        if asyncio._get_running_loop() is not None:
-            return method(self, *arguments, **named)
         sender = self._app if isinstance(self, Publisher) else self
-        if sender._is_paused() or wants_coroutine(sys._getframe(1)):
+        if (loop := asyncio._get_running_loop()) is not None:
+            if not is_discarded(sys._getframe(1)):
+                return method(self, *arguments, **named)
+            if loop is sender._own_loop():
+                return sender._connection().in_background(method(self, *arguments, **named))
+        elif (sender._is_paused() and not is_discarded(sys._getframe(1))) or wants_coroutine(sys._getframe(1)):
             return sender._in_own_loop(lambda: method(self, *arguments, **named))
         result = sender._block(lambda: method(self, *arguments, **named))
         return _AwaitableResult(result.origin, result.position) if type(result) is SendResult else result
 
-    # Mocks and frameworks ask whether a function is to be awaited.
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(call)
-    else:  # the flag is all that `inspect` reads, and does not change how the code runs
-        call.__code__ = call.__code__.replace(co_flags=call.__code__.co_flags | inspect.CO_COROUTINE)
-    return cast(F, wraps(method)(call))
+    return in_place_of(method, call)
 
 
 class _AwaitableResult(SendResult, frozen=True, gc=False, eq=False):
@@ -68,17 +67,65 @@ class _AwaitableResult(SendResult, frozen=True, gc=False, eq=False):
         pass
 
 
+class Connection:
+    """An access point with its producer, for the calls of one event loop."""
+
+    def __init__(self, access_point: AccessPoint, loop: asyncio.AbstractEventLoop | None) -> None:
+        self.access_point = access_point
+        self.producer = access_point.create_producer()
+        self.loop = loop
+        """None: the bridge's background loop."""
+        self.jobs: dict[tuple[str, str], GroupJobs] = {}
+        """What was read of the jobs of a queue and group."""
+        self.unawaited: set[asyncio.Task[Any]] = set()
+        """The calls of `in_background` that have not ended."""
+
+    def run(self, call: Callable[[Connection], Coroutine[Any, Any, T]]) -> Awaitable[T]:
+        """Make a call in the connection's event loop, from any."""
+        loop = self.loop or _background_loop()
+        if runs_here(loop) or (self.loop is not None and not loop.is_running()):
+            return call(self)
+        return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call(self), loop))
+
+    def in_background(self, call: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Make a call that nobody can wait for, and log its failure."""
+
+        def ended(task: asyncio.Task[T]) -> None:
+            self.unawaited.discard(task)
+            if not task.cancelled() and (failure := task.exception()) is not None:
+                logger.error("a send of a plain function in the event loop has failed", exc_info=failure)
+
+        task = asyncio.create_task(call)
+        self.unawaited.add(task)
+        task.add_done_callback(ended)
+        return task
+
+
+class StandaloneConnection(Connection):
+    """The connection of a process that does not run the app. Its first call opens it, and calls `prepare`."""
+
+    def __init__(self, access_point: AccessPoint, prepare: Callable[[], Awaitable[None]]) -> None:
+        super().__init__(access_point, None)
+        self._prepare = prepare
+
+    def run(self, call: Callable[[Connection], Coroutine[Any, Any, T]]) -> Awaitable[T]:
+        """See `Connection.run`."""
+
+        async def opened(connection: Connection) -> T:
+            if self.producer.current_state is not ServiceState.STARTED:
+                await self._prepare()  # or the send would create a declared queue with default settings
+                await self.producer.start()
+            return await call(connection)
+
+        return super().run(opened)
+
+
 class Sender:
     """The sending methods of `App`. Each coroutine has a twin for sync code, whose name ends with `_sync`."""
 
     codec: Codec
 
-    @property
-    def producer(self) -> Producer:
-        """The producer to send with."""
-        raise NotImplementedError
-
-    @await_optional
+    @overload
     async def send(
         self,
         queue: str,
@@ -88,8 +135,25 @@ class Sender:
         properties: Properties | None = None,
         codec: Codec | None = None,
         **headers: Unpack[SendHeaders],
-    ) -> SendResult:
+    ) -> SendResult: ...
+    @overload
+    async def send(self, queue: Message, /) -> SendResult: ...
+    @overload
+    async def send(self, queue: Sequence[Message], /) -> Sequence[SendResult]: ...
+    @await_optional
+    async def send(
+        self,
+        queue: Any,
+        value: Any = NO_BODY,
+        *,
+        key: str | None = None,
+        properties: Properties | None = None,
+        codec: Codec | None = None,
+        **headers: Unpack[SendHeaders],
+    ) -> SendResult | Sequence[SendResult]:
         """Send a value and return when it is stored.
+
+        `send(message)` takes a result of `message`, and `send([…])` stores a list of them atomically.
 
         In a process that has never started the app, such as a script or a web server, the first call opens a
         connection of its own and keeps it. No listeners run there.
@@ -104,12 +168,18 @@ class Sender:
 
         Raises as `Producer.send`, and TypeError for a value that the codec cannot encode.
         """
-        return await self._with_connection(
-            lambda sender: sender.producer.send(
-                sender.message(queue, value, key=key, properties=properties, codec=codec, **headers)
-            )
-        )
+        if value is not NO_BODY:
+            queue = self.message(queue, value, key=key, properties=properties, codec=codec, **headers)
+        elif isinstance(queue, str):
+            raise TypeError(f"send() needs a value for the queue {queue!r}; None is one")
+        elif key is not None or properties or codec or headers:
+            raise TypeError("send() takes no options with messages; give them to app.message()")
+        elif not isinstance(queue, Message):
+            queue = messages_of(queue)
+        sent: SendResult | Sequence[SendResult] = await self._connection().run(lambda its: its.producer.send(queue))
+        return sent
 
+    @overload
     def send_sync(
         self,
         queue: str,
@@ -119,12 +189,45 @@ class Sender:
         properties: Properties | None = None,
         codec: Codec | None = None,
         **headers: Unpack[SendHeaders],
-    ) -> SendResult:
+    ) -> SendResult: ...
+    @overload
+    def send_sync(self, queue: Message, /) -> SendResult: ...
+    @overload
+    def send_sync(self, queue: Sequence[Message], /) -> Sequence[SendResult]: ...
+    def send_sync(
+        self,
+        queue: Any,
+        value: Any = NO_BODY,
+        *,
+        key: str | None = None,
+        properties: Properties | None = None,
+        codec: Codec | None = None,
+        **headers: Unpack[SendHeaders],
+    ) -> SendResult | Sequence[SendResult]:
         """`send` for sync code, such as a plain listener, a script or a Django view. It blocks.
 
         Raises as `send`, and OMSRuntimeException 1418 in the thread of the app's event loop, which it would block.
         """
         return self._block(lambda: self.send(queue, value, key=key, properties=properties, codec=codec, **headers))
+
+    async def send_once(
+        self, queue: str, value: Any, *, once_key: str, codec: Codec | None = None, **fields: Unpack[MessageFields]
+    ) -> SendResult:
+        """Send a value unless one with the same `once_key` was sent within the queue's `deduplication_window`.
+
+        The result of a duplicate describes the original, so its `message_id` is that job's, and has `duplicate` set.
+        Declare the window with `app.queue(queue, deduplication_window=3600)`. Other arguments as `send`.
+
+        Raises as `send` and `Producer.send_once`.
+        """
+        message = self.message(queue, value, codec=codec, **fields)
+        return await self._connection().run(lambda its: its.producer.send_once(message, key=once_key))
+
+    def send_once_sync(
+        self, queue: str, value: Any, *, once_key: str, codec: Codec | None = None, **fields: Unpack[MessageFields]
+    ) -> SendResult:
+        """`send_once` for sync code. It blocks, and raises as `send_once` and `send_sync`."""
+        return self._block(lambda: self.send_once(queue, value, once_key=once_key, codec=codec, **fields))
 
     @overload
     async def request(
@@ -181,10 +284,9 @@ class Sender:
         codec's error.
         """
         codec = codec or self.codec
-        answer = await self._with_connection(
-            lambda sender: sender.producer.request(
-                sender.message(queue, value, codec=codec, **fields), timeout, idempotent=idempotent, call_id=call_id
-            )
+        message = self.message(queue, value, codec=codec, **fields)
+        answer = await self._connection().run(
+            lambda its: its.producer.request(message, timeout, idempotent=idempotent, call_id=call_id)
         )
         return decoder(codec, kind)(answer.data)
 
@@ -241,7 +343,7 @@ class Sender:
 
         Arguments as `request`. Raises what `Producer.resume` raises.
         """
-        answer = await self._with_connection(lambda sender: sender.producer.resume(queue, call_id, timeout))
+        answer = await self._connection().run(lambda its: its.producer.resume(queue, call_id, timeout))
         return decoder(codec or self.codec, kind)(answer.data)
 
     def resume_sync(
@@ -270,7 +372,7 @@ class Sender:
         codec = codec or self.codec
         message = self.message(queue, value, codec=codec, **fields)
         decode = decoder(codec, kind)
-        async with self.producer.request_stream(message, timeout, window=window) as replies:
+        async with self._connection().producer.request_stream(message, timeout, window=window) as replies:
             yield (decode(reply.data) async for reply in replies)
 
     def message(
@@ -285,19 +387,19 @@ class Sender:
     ) -> Message:
         """Create a message without sending it, for a listener's return value, a transaction or a batch.
 
-        Arguments as `send`. Raises OMSRuntimeException 1503 unless the app runs, OMSMessageFormatException 1400, 1413,
-        TypeError for a value that the codec cannot write.
+        Arguments as `send`. Raises OMSRuntimeException 1503 after the app has stopped, OMSMessageFormatException 1400,
+        1413, TypeError for a value that the codec cannot write.
         """
         body = encode(codec or self.codec, value)
-        return self.producer.create_message(queue, body, key=key, properties=properties, **headers)
+        return self._connection().producer.create_message(queue, body, key=key, properties=properties, **headers)
 
-    def _with_connection(self, call: Callable[[Sender], Awaitable[T]]) -> Awaitable[T]:
-        """Make a call with the sender that has the connection."""
-        return call(self)
+    def _connection(self) -> Connection:
+        """This process's connection. Raises OMSRuntimeException 1503 after the app has stopped."""
+        raise NotImplementedError
 
     def _own_loop(self) -> asyncio.AbstractEventLoop | None:
         """The event loop that started the app; None if it was never started in this process."""
-        return None
+        raise NotImplementedError
 
     def _is_paused(self) -> bool:
         """Whether the app's event loop is not running, as between two calls of `run_until_complete`."""
@@ -324,35 +426,6 @@ class Sender:
         return asyncio.run_coroutine_threadsafe(self._in_own_loop(call), loop).result()
 
 
-class StandaloneSender(Sender):
-    """Sends in a process that does not run the app, using the bridge's background event loop."""
-
-    def __init__(
-        self, access_point: AccessPoint, codec: Codec, prepare: Callable[[AccessPoint], Awaitable[None]]
-    ) -> None:
-        self.codec = codec
-        self._access_point = access_point
-        self._prepare = prepare
-        self._producer = access_point.create_producer()
-
-    @property
-    def producer(self) -> Producer:
-        """The producer, started by the first call."""
-        return self._producer
-
-    def _with_connection(self, call: Callable[[Sender], Awaitable[T]]) -> Awaitable[T]:
-        loop = _background_loop()
-        if runs_here(loop):
-            return self._run(call)
-        return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._run(call), loop))
-
-    async def _run(self, call: Callable[[Sender], Awaitable[T]]) -> T:
-        if self._producer.current_state is not ServiceState.STARTED:
-            await self._prepare(self._access_point)  # or the send would create a declared queue with default settings
-            await self._producer.start()
-        return await call(self)
-
-
 def _background_loop() -> asyncio.AbstractEventLoop:
     from openmessaging.runtime.bridge import bridge_loop  # an app that runs does not need it
 
@@ -362,7 +435,7 @@ def _background_loop() -> asyncio.AbstractEventLoop:
 class Publisher(Generic[T]):
     """Sends bodies of one type to one queue. Created by `App.publisher`."""
 
-    def __init__(self, app: App, queue: str, kind: Any, codec: Codec, description: str) -> None:
+    def __init__(self, app: Sender, queue: str, kind: Any, codec: Codec, description: str) -> None:
         self.queue = queue
         self.kind = kind
         """The type of the bodies."""

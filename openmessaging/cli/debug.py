@@ -79,6 +79,8 @@ def _find(app: App, queue: str, message_id: str) -> Message:
 
 async def _handle(app: App, message: Message) -> Outcome:
     """Run the app on the message alone."""
+    from openmessaging.app.jobs.queues import CANCELLATIONS, STATES
+    from openmessaging.app.schedules import OWNERS
     from openmessaging.model.batch import encode_own
     from openmessaging.model.message import Record
     from openmessaging.model.spi import OutgoingBatch
@@ -101,6 +103,8 @@ async def _handle(app: App, message: Message) -> Outcome:
                     outcome.failures.append(call.error)
                     outcome.calls.append(f"{callee.name} raised {_describe_error(call.error)}")
         for name in sorted(await app.access_point.resource_manager().list_queues()):
+            if name.endswith((STATES, CANCELLATIONS, f"://{OWNERS}")):  # the library's own
+                continue
             for found in test.messages(name):
                 reason = found.properties.get(f"{PREFIX}reason")
                 if reason is not None:

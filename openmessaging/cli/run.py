@@ -9,6 +9,7 @@ import signal
 import sys
 import threading
 import time
+from typing import NamedTuple
 
 import click
 
@@ -19,6 +20,13 @@ LINGER = 2.0
 """Seconds that threads and coroutines of an app have to end after the app has."""
 
 
+class Choice(NamedTuple):
+    """The names of `--only` (None: all) and `--except`."""
+
+    only: list[str] | None
+    exclude: list[str]
+
+
 @click.command("run")
 @click.argument("target", metavar="MODULE:APP")
 @click.option("--reload", is_flag=True, help="Restart when a Python file below this directory changes.")
@@ -27,6 +35,8 @@ LINGER = 2.0
 )
 @click.option("--health", callback=address, metavar="[HOST:]PORT", help="Answer /health/live, /health/ready, /docs.")
 @click.option("--once", is_flag=True, help="End when all waiting messages are handled.")
+@click.option("--only", multiple=True, metavar="NAME", help="Run only this function or queue; repeat, or use commas.")
+@click.option("--except", "exclude", multiple=True, metavar="NAME", help="Run all but this function or queue.")
 @click.option("--quiet", is_flag=True, help="Log warnings only.")
 @click.option("--line", type=int, hidden=True)
 def command(
@@ -35,6 +45,8 @@ def command(
     workers: int,
     health: tuple[str, int] | None,
     once: bool,
+    only: tuple[str, ...],
+    exclude: tuple[str, ...],
     quiet: bool,
     line: int | None,
 ) -> int:
@@ -46,26 +58,37 @@ def command(
     belongs to one process, so --workers must be 1 there; raise the `concurrency` of listeners instead.
     """
     from openmessaging.app.loader import load
+    from openmessaging.app.selection import select
     from openmessaging.app.signals import end_by
     from openmessaging.model.access_point import resolve
 
     if os.getpid() == 1:  # PID 1 of a container ignores unhandled signals, and loading takes a while
         signal.signal(signal.SIGTERM, end_by)
-    if workers > 1 and resolve(load(target).url).driver == "memory":
-        raise click.UsageError(
-            "a store in memory is held by one process, so --workers is 1 there; raise `concurrency` of the listeners"
-        )
+    choice = Choice(_names(only) if only else None, _names(exclude))
+    if workers > 1:
+        app = load(target)
+        select(app, *choice)  # once here, not in each start of each worker
+        if resolve(app.url).driver == "memory":
+            raise click.UsageError(
+                "a store in memory is held by one process, so --workers is 1 there; raise the listeners' `concurrency`"
+            )
     if not reload and workers == 1:
-        _run(target, health, once, quiet, line)
+        _run(target, choice, health, once, quiet, line)
         return 0
     if once:
         raise click.UsageError("--once runs a single process without restarts: leave out --reload and --workers")
     if workers > 1 and health is not None:
         raise click.UsageError("--health answers for one process; with --workers mount app.asgi() in a server")
-    return _supervise(target, reload, workers, health, quiet)
+    return _supervise(target, choice, reload, workers, health, quiet)
 
 
-def _run(target: str, health: tuple[str, int] | None, once: bool, quiet: bool, line: int | None) -> None:
+def _names(options: tuple[str, ...]) -> list[str]:
+    return [name.strip() for option in options for name in option.split(",")]
+
+
+def _run(
+    target: str, choice: Choice, health: tuple[str, int] | None, once: bool, quiet: bool, line: int | None
+) -> None:
     from openmessaging.app.asgi import served
     from openmessaging.app.loader import load
     from openmessaging.app.supervisor import Line
@@ -79,11 +102,11 @@ def _run(target: str, health: tuple[str, int] | None, once: bool, quiet: bool, l
     async def main() -> None:
         try:
             if health is None:
-                await app.run(once=once)
+                await app.run(once=once, only=choice.only, exclude=choice.exclude)
             else:
                 async with served(app, *health) as port:
                     logging.getLogger("openmessaging.app").info("health on http://%s:%d/health/ready", health[0], port)
-                    await app.run(once=once)
+                    await app.run(once=once, only=choice.only, exclude=choice.exclude)
         except Exception:
             if supervisor is not None:
                 supervisor.failed()
@@ -109,13 +132,16 @@ def _end_soon(failure: BaseException | None, loop: asyncio.AbstractEventLoop) ->
     os._exit(code)
 
 
-def _supervise(target: str, reload: bool, workers: int, health: tuple[str, int] | None, quiet: bool) -> int:
+def _supervise(
+    target: str, choice: Choice, reload: bool, workers: int, health: tuple[str, int] | None, quiet: bool
+) -> int:
     import sys
     from pathlib import Path
 
     from openmessaging.app.supervisor import Supervisor
 
     command = [sys.executable, "-m", "openmessaging.cli", "run", target]
+    command += [f"--only={name}" for name in choice.only or ()] + [f"--except={name}" for name in choice.exclude]
     command += ["--quiet"] if quiet else []
     command += ["--health", f"{health[0]}:{health[1]}"] if health is not None else []
 

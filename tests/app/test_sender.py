@@ -224,3 +224,69 @@ async def test_mocks_of_the_coroutines_are_awaitable() -> None:
     with mock.patch.object(app, "send") as patched:
         await asyncio.to_thread(invoices.send_sync, 1)
     patched.assert_awaited_once()
+
+
+async def test_a_plain_function_that_a_coroutine_calls_sends_too(caplog: pytest.LogCaptureFixture) -> None:
+    app = oms.App("oms:memory:never-opened")
+    mails = app.publisher("mails", int)
+
+    def view() -> None:
+        app.send("mails", 1)
+        mails.send(2)
+        for callback in (lambda: app.send("mails", 3), lambda: app.send("mails", object())):  # as Django's on_commit
+            callback()
+
+    def helper():
+        return app.send("mails", 4)
+
+    async with TestApp(app) as test:
+        view()
+        await test.settle()
+        assert inspect.iscoroutine(pending := helper())
+        await pending
+        assert test.sent("mails") == [1, 2, 3, 4]
+    assert "cannot be written" in caplog.text
+
+
+async def test_a_value_is_sent_once() -> None:
+    app = oms.App("oms:memory:never-opened")
+    app.queue("mails", deduplication_window=60)
+    async with TestApp(app) as test:
+        first = await app.send_once("mails", 1, once_key="order 7", key="ann")
+        again = await asyncio.to_thread(app.send_once_sync, "mails", 2, once_key="order 7")
+        assert (again.duplicate, again.message_id, test.sent("mails")) == (True, first.message_id, [1])
+
+
+async def test_a_web_server_keeps_a_connection_and_runs_no_listener(tmp_path: Path) -> None:
+    app = oms.App(tmp_path)
+    app.listener("mails")(lambda: None)
+    for _ in range(2):
+        async with app.sending(object()):
+            await app.send(app.message("mails", 1))
+            await asyncio.to_thread(asyncio.run, app.send("mails", 2))  # from the loop of a test client
+            assert app.health().ready
+            info = await app.access_point.resource_manager().describe_queue("mails")
+    assert (info.messages, info.groups) == (4, [])
+    async with TestApp(app) as test:
+        async with app.sending():
+            pass
+        await test.send("mails", 1)
+
+
+FORKS = """
+import os
+import openmessaging as oms
+
+app = oms.App("./store")
+app.listener("mails", keep_results=60)(lambda: None)
+[first] = app.send_sync([app.message("mails", 0)])
+if not (child := os.fork()):
+    sent = app.send_sync([app.message("mails", 1), app.message("mails", 2)])
+    os._exit([app.job_sync(each.message_id).state for each in (first, *sent)] != ["waiting"] * 3)
+assert os.waitpid(child, 0)[1] == 0
+assert app.send_sync("mails", 3).offset == 3
+"""
+
+
+def test_a_forked_web_worker_sends_lists_and_asks_for_jobs(tmp_path: Path) -> None:
+    run(ROOT, "-W", "ignore::DeprecationWarning", "-c", FORKS, directory=tmp_path)

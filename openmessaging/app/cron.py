@@ -1,0 +1,47 @@
+"""Functions that run by cron or at an interval: a schedule sends to a queue of their own, and they listen to it."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any
+
+from openmessaging.model.spi import Driver
+from openmessaging.runtime.aio.consuming.message import ReceivedMessage
+from openmessaging.runtime.listener import ListenerContext
+
+if TYPE_CHECKING:
+    from openmessaging.runtime.aio.producing.producer import Producer
+
+logger = logging.getLogger("openmessaging.app")
+PREFIX = "cron."
+"""With the function's name, the name of its queue and its schedule."""
+KEY = "run"
+"""The key of the messages of a function that must not overlap: its group has one message of a key in flight."""
+ENDED = "cron.ended"
+"""The property of the message that marks the end of a run."""
+Serve = Callable[[Any, ListenerContext], Awaitable[Any]]
+
+
+def skipping(serve: Serve, name: str, driver: Driver, producer: Producer) -> Serve:
+    """Wrap a listener so that it runs only for a message that is the last in its queue.
+
+    Each run ends by appending a mark. So a message with another behind it either came while a run lasted, or has been
+    overtaken by a later one while no worker ran. That needs no clock, and no state outside the queue.
+    """
+    ends: dict[int, int] = {}
+
+    async def serve_last(message: ReceivedMessage, context: ListenerContext) -> None:
+        if ENDED in message.properties:
+            return
+        partition, following = message.partition or 0, message.leased_offset + 1
+        if ends.get(partition, 0) <= following:
+            ends[partition] = (await driver.describe_queue(message.destination)).offsets[partition][1]
+            if ends[partition] > following:
+                logger.info("%s skips the runs that came due while it was running or had no worker", name)
+        if ends[partition] > following:
+            return
+        await serve(message, context)
+        await producer.send(message.destination, b"", key=KEY, properties={ENDED: True})
+
+    return serve_last

@@ -1,0 +1,48 @@
+"""What a listener knows of the job that it runs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from openmessaging.app.jobs.state import PROGRESS, written
+from openmessaging.model.message import Message, body_too_large
+from openmessaging.runtime.listener import ListenerContext
+
+ATTRIBUTE = "openmessaging.job"
+"""Its key in `ListenerContext.attributes`."""
+MAX_PROGRESS_BYTES = 64 << 10
+
+
+class JobContext:
+    """The running job. A listener with `keep_results` gets it in a parameter of this type. Any thread may use it."""
+
+    def __init__(self, message: Message, context: ListenerContext, report: Callable[[str, bytes], object]) -> None:
+        self.id: str = message.message_id or ""
+        """The job's id, which is that of its message."""
+        self.attempt: int = message.delivery_count or 1
+        """The number of this attempt, from 1."""
+        self._context = context
+        self._report = report
+
+    @property
+    def cancelled(self) -> bool:
+        """Whether the job was cancelled or has passed its time limit. A plain function should then return."""
+        return self._context.cancelled
+
+    def progress(self, value: Any) -> None:
+        """Set `Job.progress` to a value for JSON, such as `0.5` or `{"rows": 120}`. It does not wait, and may be called
+        in a tight loop: the newest value is stored a few times a second.
+
+        Raises TypeError for another value, OMSMessageFormatException 1413 for one over 64 KiB.
+        """
+        how, body = written(PROGRESS, value)
+        if len(body) > MAX_PROGRESS_BYTES:
+            raise body_too_large(len(body), MAX_PROGRESS_BYTES)
+        self._report(how, body)
+
+
+def job_context(context: ListenerContext) -> JobContext:
+    """The dependency behind a parameter of type `JobContext`."""
+    found: JobContext = context.attributes[ATTRIBUTE]
+    return found

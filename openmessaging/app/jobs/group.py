@@ -1,0 +1,214 @@
+"""The asking side: finds the state of a job of one consumer group, and cancels it.
+
+Workers record only what they do. That a job waits is read from its queue, and that it has failed from the dead letters,
+so both are right whoever has sent it, and also when no worker was alive to write it down.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Any
+
+from openmessaging.app.jobs.index import Index
+from openmessaging.app.jobs.queues import STATES, Cancellations, record
+from openmessaging.app.jobs.state import (
+    ENDED,
+    PROGRESS,
+    Entry,
+    Job,
+    JobState,
+    Report,
+    after,
+    redrives_of,
+    report_of,
+    value_of,
+)
+from openmessaging.model import dead_letter
+from openmessaging.model.codec import Codec
+from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, OMSUnsupportException, error
+from openmessaging.model.message import Message, partition_of_key
+from openmessaging.model.spi import Capability, Driver, QueueInfo
+from openmessaging.runtime import clock
+from openmessaging.runtime.aio.admin.replay import GROUP as REDRIVING
+from openmessaging.runtime.aio.producing.producer import Producer
+
+MAX_DELAYED = 100_000
+"""The most delayed messages that a lookup lists, on a server that cannot find one by its id."""
+_MESSAGE_ID = re.compile("[0-9a-f]{32}")
+LOST = "its worker has stopped without ending it"
+
+
+class GroupJobs:
+    """The jobs of a group in a queue, which is given by its full name."""
+
+    def __init__(self, driver: Driver, queue: str, group: str, codec: Codec) -> None:
+        self.queue = queue
+        self.group = group
+        self._driver = driver
+        self._codec = codec
+        self._stem = f"{queue}.{group}"
+        self._states = Index(driver, self._stem + STATES, _take_record)
+        self._letters = Index(driver, dead_letter.queue_of(queue, group), _take_letter)
+        self._backlog = Index(driver, queue, self._take_message)
+        self._cancellations = Cancellations(driver, self._stem)
+        self._retention = 0.0
+
+    async def has_record(self, job_id: str) -> bool:
+        """Whether a worker has begun the job, or it was cancelled. Raises as `find`."""
+        return (await self._entry(job_id))[1] is not None
+
+    async def find(self, job_id: str, kind: Any = Any) -> Job[Any]:
+        """Look a job up. Raises OMSDestinationException 1404 if the group keeps no results; the codec's error."""
+        partition, entry = await self._entry(job_id)
+        unknown: Job[Any] = Job(job_id, JobState.UNKNOWN)
+        stored = None if entry is None else await self._states.message(partition, entry)
+        report = None if stored is None else report_of(stored)
+        if entry is None or stored is None or report is None:
+            return await self._dead(job_id, None, 0.0) or await self._waiting(job_id, 0) or unknown
+        lapsed = entry.has_lapsed(_now_ms())
+        if entry.state is JobState.DONE:
+            if lapsed:
+                return unknown
+            return Job(job_id, entry.state, entry.attempt, result=value_of(self._codec, report.body, stored.data, kind))
+        if entry.state is JobState.CANCELLED or (entry.cancelling and lapsed):
+            if lapsed and not entry.cancelling:
+                return await self._waiting(job_id, 0, only_cancelled=True) or unknown
+            return Job(job_id, JobState.CANCELLED, entry.attempt)
+        if dead := await self._dead(job_id, entry, 0.0 if entry.state is JobState.RUNNING else report.lasts):
+            return dead
+        if entry.state is JobState.FAILED:
+            failed: Job[Any] = Job(job_id, entry.state, entry.attempt, error=report.error)
+            return await self._waiting(job_id, entry.redrives + 1) or (unknown if lapsed else failed)
+        if entry.state is JobState.RUNNING and not lapsed:
+            return Job(job_id, entry.state, entry.attempt, value_of(PROGRESS, report.body, stored.data))
+        if report.offset is not None and report.offset < await self._floor(report.partition):
+            return await self._waiting(job_id, entry.redrives + 1) or unknown
+        if entry.state is JobState.RUNNING:
+            return Job(job_id, JobState.RETRYING, entry.attempt, error=LOST)
+        return Job(job_id, entry.state, entry.attempt, error=report.error)
+
+    async def cancel(self, producer: Producer, job_id: str) -> None:
+        """Ask the workers to stop a job, or not to begin it. Call `find` first."""
+        await producer.send(self._cancellations.queue, b"1", key=job_id)
+        await producer.send(record(producer, self._stem, job_id, Report(JobState.CANCELLED, self._retention)))
+
+    async def _entry(self, job_id: str) -> tuple[int, Entry | None]:
+        """The partition of a job's records, and what they add up to."""
+        info = await self._describe(self._states.queue)
+        if info is None:
+            text = f"the group {self.group} of {self.queue} keeps no results"
+            raise error(1404, text, next_step="Give its listener keep_results=, and start it")
+        self._retention = info.config.get("retention_age") or 0.0
+        partition = partition_of_key(job_id, info.partitions)
+        entries = await self._states.entries(partition, *info.offsets[partition], self._since_ms())
+        return partition, entries.get(job_id)
+
+    async def _dead(self, job_id: str, entry: Entry | None, keep: float) -> Job[Any] | None:
+        """The job if its latest attempt has left a dead letter, which counts for `keep` seconds (0: the most)."""
+        info = await self._describe(self._letters.queue)
+        for partition, (start, end) in enumerate(info.offsets if info else ()):
+            letter = (await self._letters.entries(partition, start, end, self._since_ms())).get(job_id)
+            if letter is None or (entry is not None and letter.redrives < entry.redrives):
+                continue
+            # A copy in the queue may also be one that was sent back for another group.
+            if info and REDRIVING in info.groups and (redriven := await self._waiting(job_id, letter.redrives + 1)):
+                return redriven
+            if keep and letter.stored_ms + keep * 1000 <= _now_ms():
+                return Job(job_id, JobState.UNKNOWN)
+            if message := await self._letters.message(partition, letter):
+                reason = str(message.properties.get(f"{dead_letter.PREFIX}reason", ""))
+                return Job(job_id, JobState.FAILED, letter.attempt, error=reason)
+        return None
+
+    async def _waiting(self, job_id: str, redrives: int, *, only_cancelled: bool = False) -> Job[Any] | None:
+        """The job if the group has yet to settle its message, one that was redriven at least so often."""
+        if not await self._is_queued(job_id, redrives):
+            return None
+        await self._cancellations.refresh()
+        if job_id in self._cancellations.ids:  # which outlasts the record
+            return Job(job_id, JobState.CANCELLED)
+        return None if only_cancelled else Job(job_id, JobState.WAITING)
+
+    async def _is_queued(self, job_id: str, redrives: int) -> bool:
+        info = await self._describe(self.queue)
+        if info is None:
+            return False
+        floors = await self._floors()
+        for partition, (start, end) in enumerate(info.offsets):
+            floor = max(start, floors[partition] if partition < len(floors) else 0)
+            entry = (await self._backlog.entries(partition, floor, end)).get(job_id)
+            if entry is not None and entry.redrives >= redrives and not entry.has_lapsed(_now_ms()):
+                return True
+        return not redrives and info.delayed > 0 and await self._is_delayed(job_id)
+
+    async def _is_delayed(self, job_id: str) -> bool:
+        if Capability.RECALL not in self._driver.capabilities or not _MESSAGE_ID.fullmatch(job_id):
+            return False
+        try:
+            return await self._driver.find_delayed(self.queue, job_id) is not None
+        except OMSRuntimeException as failure:
+            if not isinstance(failure, OMSUnsupportException) and failure.field != "operation":  # an older server
+                raise
+        return any(each.message_id == job_id for each in await self._driver.list_delayed(self.queue, MAX_DELAYED))
+
+    async def _floor(self, partition: int) -> int:
+        floors = await self._floors()
+        return floors[partition] if partition < len(floors) else 0
+
+    async def _floors(self) -> Sequence[int]:
+        try:
+            return (await self._driver.describe_group(self.queue, self.group)).committed_offsets
+        except OMSDestinationException:  # no worker has started yet
+            return ()
+
+    async def _describe(self, queue: str) -> QueueInfo | None:
+        try:
+            return await self._driver.describe_queue(queue)
+        except OMSDestinationException:
+            return None
+
+    def _since_ms(self) -> int:
+        return _now_ms() - int(self._retention * 1000) if self._retention else 0
+
+    def _take_message(self, entries: dict[str, Entry], message: Message) -> None:
+        stored_ms = _stored_ms(message)
+        expires_ms = message.get_header("expireTime") or 0
+        until_ms = expires_ms if expires_ms >= stored_ms else 0
+        entry = Entry(JobState.WAITING, message.offset or 0, stored_ms, until_ms, redrives_of(message))
+        _put(entries, message.message_id, entry)
+
+
+def _take_record(entries: dict[str, Entry], message: Message) -> None:
+    report, job_id = report_of(message), message.key
+    if report is None or job_id is None:
+        return
+    stored_ms = _stored_ms(message)
+    lapses = report.state is JobState.RUNNING or report.state in ENDED
+    until_ms = stored_ms + int(report.lasts * 1000) if lapses else 0
+    old = entries.get(job_id)
+    new = after(old, Entry(report.state, message.offset or 0, stored_ms, until_ms, report.redrives, report.attempt))
+    if new is not old:
+        _put(entries, job_id, new)
+
+
+def _take_letter(entries: dict[str, Entry], message: Message) -> None:
+    count = message.properties.get(f"{dead_letter.PREFIX}delivery-count")
+    attempt = count if isinstance(count, int) else 0
+    entry = Entry(JobState.FAILED, message.offset or 0, _stored_ms(message), 0, redrives_of(message), attempt)
+    _put(entries, message.message_id, entry)
+
+
+def _put(entries: dict[str, Entry], job_id: str | None, entry: Entry) -> None:
+    if job_id is not None:
+        entries.pop(job_id, None)
+        entries[job_id] = entry
+
+
+def _stored_ms(message: Message) -> int:
+    stored_ms: int = message.get_header("storeTimestamp") or message.get_header("bornTimestamp") or 0
+    return stored_ms
+
+
+def _now_ms() -> int:
+    return clock.time_ns() // 1_000_000

@@ -1,0 +1,72 @@
+"""Finds a job among several groups, waits for its end, and cancels it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+from openmessaging.app.jobs.group import GroupJobs
+from openmessaging.app.jobs.state import Job, JobState
+from openmessaging.model.errors import OMSSecurityException, error
+from openmessaging.model.spi import Capability, Driver
+from openmessaging.runtime.aio.producing.producer import Producer
+
+FIRST_PAUSE, LONGEST_PAUSE = 0.01, 0.5
+"""Seconds between two lookups while waiting."""
+
+
+async def find(
+    driver: Driver, groups: Sequence[GroupJobs], job_id: str, kind: Any = Any, wait: float = 0.0
+) -> Job[Any]:
+    """Look a job up, for up to `wait` seconds until it has ended.
+
+    Raises OMSRuntimeException 1418 if several groups have it, and as `GroupJobs.find`.
+    """
+    loop = asyncio.get_running_loop()
+    deadline, pause = loop.time() + wait, FIRST_PAUSE
+    while found := await _locate(driver, groups, job_id, kind):
+        if len(found) > 1:
+            names = " and ".join(each.group for each, _ in found)
+            raise error(1418, f"the groups {names} each run the job {job_id}", next_step="Name one", field="group")
+        [(group, job)] = found
+        left = deadline - loop.time()
+        if job.ended or left <= 0:
+            return job
+        await asyncio.sleep(min(pause, left))
+        groups, pause = [group], min(pause * 1.5, LONGEST_PAUSE)
+    return Job(job_id, JobState.UNKNOWN)
+
+
+async def cancel(driver: Driver, producer: Producer, groups: Sequence[GroupJobs], job_id: str) -> bool:
+    """Cancel a job in each group where it has not ended; return whether any group has it cancelled."""
+    cancelled = False
+    for group, job in await _locate(driver, groups, job_id, bytes):
+        if not job.ended:
+            await group.cancel(producer, job_id)
+            job = await group.find(job_id, bytes)
+        cancelled |= job.state in (JobState.CANCELLED, JobState.RUNNING)
+    return cancelled
+
+
+async def _locate(
+    driver: Driver, groups: Sequence[GroupJobs], job_id: str, kind: Any
+) -> list[tuple[GroupJobs, Job[Any]]]:
+    """The groups that know a job, with its state in each."""
+    if len({each.queue for each in groups}) > 1:  # spare the backlogs of the other queues
+        queues = {each.queue for each in groups if await each.has_record(job_id)}
+        groups = [each for each in groups if each.queue in queues] or groups
+    if found := await _known(groups, job_id, kind):
+        return found
+    # A job moves from the delayed messages to its queue, and on to the records or the dead letters. It may have moved
+    # between two reads, or its new place may not be readable yet: an empty commit waits for that.
+    if Capability.TRANSACTIONS in driver.capabilities:
+        with suppress(OMSSecurityException):
+            await driver.commit((), ())
+    return await _known(groups, job_id, kind)
+
+
+async def _known(groups: Sequence[GroupJobs], job_id: str, kind: Any) -> list[tuple[GroupJobs, Job[Any]]]:
+    found = [(each, await each.find(job_id, kind)) for each in groups]
+    return [(group, job) for group, job in found if job.state is not JobState.UNKNOWN]

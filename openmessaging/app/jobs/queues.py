@@ -1,0 +1,87 @@
+"""The two queues that a group with `keep_results` has beside its dead letters."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from openmessaging.app.jobs.state import PROPERTY, Report
+from openmessaging.model.errors import Code, OMSDestinationException, OMSUnsupportException
+from openmessaging.model.message import Message
+from openmessaging.model.spi import Capability, Driver
+from openmessaging.runtime.positions import READ_MESSAGES, end_of, messages_of
+
+if TYPE_CHECKING:
+    from openmessaging.app.listener import Listener
+    from openmessaging.runtime.aio.access_point import AccessPoint
+    from openmessaging.runtime.aio.producing.producer import Producer
+
+STATES = ".job-states"
+CANCELLATIONS = ".job-cancellations"
+PARTITIONS = 16
+"""A lookup reads only the partition of its id."""
+CANCELLATION_AGE = 30 * 86_400.0
+"""Seconds that a request to cancel lasts where queues cannot be compacted."""
+_NEEDED = frozenset((Capability.ADMIN, Capability.BROWSE, Capability.KEEP))
+
+
+def require_support(access_point: AccessPoint) -> None:
+    """Raises OMSUnsupportException if the system cannot keep the state of jobs."""
+    if missing := sorted(_NEEDED - access_point.capabilities):
+        text = f"keep_results needs {', '.join(missing)}, which this system lacks"
+        step = "Leave it out, or use a directory, `oms serve`, Redis or NATS"
+        raise OMSUnsupportException(1400, text, next_step=step, field="keep_results")
+
+
+async def provide(access_point: AccessPoint, listener: Listener, queue: str, *, update: bool) -> None:
+    """Create the queues of a listener for one of its queues. Raises OMSUnsupportException."""
+    require_support(access_point)
+    stem = f"{access_point.full(queue)}.{listener.group}"
+    driver = await access_point.get_driver()
+    # A job that waits for its next attempt writes nothing, so its last record has to outlast the back-off.
+    pause = listener.retry.maximum * (1 + listener.retry.jitter) + 2 * listener.invisible_time
+    states = {"retention": "keep", "retention_age": max(listener.keep_results or 0.0, pause)}
+    cancellations: dict[str, Any] = {"retention": "keep", "retention_age": CANCELLATION_AGE}
+    if Capability.TABLE in driver.capabilities:
+        cancellations = {"compact": True}
+    await _create(driver, stem + CANCELLATIONS, 1, cancellations)
+    if not await _create(driver, stem + STATES, PARTITIONS if access_point.is_own else 1, states) and update:
+        await driver.update_queue(stem + STATES, states)
+
+
+async def _create(driver: Driver, queue: str, partitions: int, settings: dict[str, Any]) -> bool:
+    """Create a queue; return False if it exists."""
+    try:
+        await driver.create_queue(queue, partitions, settings)
+    except OMSDestinationException as failure:
+        if failure.code != Code.DESTINATION_ALREADY_EXISTS:
+            raise
+        return False
+    return True
+
+
+def record(producer: Producer, stem: str, job_id: str, report: Report, body: bytes = b"") -> Message:
+    """A message for the states of the group `<queue>.<group>`. Raises OMSMessageFormatException 1413."""
+    properties = {PROPERTY: msgspec.json.encode(report).decode()}
+    return producer.create_message(stem + STATES, body, key=job_id, properties=properties)
+
+
+class Cancellations:
+    """The ids of the jobs that are cancelled and that no worker has taken from the queue yet."""
+
+    def __init__(self, driver: Driver, stem: str) -> None:
+        self.queue = stem + CANCELLATIONS
+        self.ids: set[str] = set()
+        self._driver = driver
+        self._position = 0
+
+    async def refresh(self, wait: float = 0.0) -> None:
+        """Read all changes that are stored by now, waiting up to `wait` seconds if there is none. Raises 1404."""
+        while deliveries := await self._driver.read(self.queue, 0, self._position, READ_MESSAGES, wait):
+            for message in messages_of(deliveries):
+                if (message.offset or 0) >= self._position:  # or a concurrent call has been here
+                    (self.ids.add if message.data else self.ids.discard)(message.key or "")
+            self._position, wait = max(self._position, end_of(deliveries)), 0.0
+            await asyncio.sleep(0)

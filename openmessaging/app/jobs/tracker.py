@@ -1,0 +1,239 @@
+"""The worker's side: records what happens to each job of a listener, and stops those that are cancelled."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from openmessaging.app.jobs.context import ATTRIBUTE, JobContext
+from openmessaging.app.jobs.queues import Cancellations, record
+from openmessaging.app.jobs.state import JobState, Report, redrives_of, written
+from openmessaging.app.results import is_pending, is_to_send, replies_of, send_and_ack
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.message import Message
+from openmessaging.model.spi import Capability, Driver
+from openmessaging.runtime.aio.consuming.message import ReceivedMessage
+from openmessaging.runtime.aio.primitives import Future
+from openmessaging.runtime.failures import storable
+from openmessaging.runtime.interceptor import ConsumerInterceptor, InterceptContext
+from openmessaging.runtime.listener import ListenerContext, Reject, Retry
+
+if TYPE_CHECKING:
+    from openmessaging.app.listener import Listener
+    from openmessaging.runtime.aio.producing.producer import Producer
+
+logger = logging.getLogger("openmessaging.app")
+PROGRESS_INTERVAL = 0.25
+"""Seconds between two records of a job's progress."""
+_RENEWALS = 4
+"""`running` is renewed after 1/N of the time for which it holds, or at the latest after twice that."""
+_MAX_WAIT = 10.0
+"""Longest single wait for a cancellation, in seconds."""
+
+
+class _Run:
+    """One call of the listener."""
+
+    def __init__(self, messages: Sequence[ReceivedMessage], context: ListenerContext, now: float) -> None:
+        self.messages = messages
+        self.context = context
+        self.reported = now
+        """When its last record was written, by the event loop's clock."""
+        self.progress = "", b""
+        self.is_due = False
+        """Whether a record of its progress is on its way."""
+
+
+class Tracker(ConsumerInterceptor):
+    """Keeps the state of the jobs in one queue of a listener.
+
+    Args:
+        queue: its full name.
+        call: calls the listener and returns its result.
+    """
+
+    def __init__(
+        self,
+        listener: Listener,
+        queue: str,
+        driver: Driver,
+        producer: Producer,
+        call: Callable[[Any, ListenerContext], Awaitable[Any]],
+    ) -> None:
+        self._listener = listener
+        self._queue = queue
+        self._stem = f"{queue}.{listener.group}"
+        self._capabilities = driver.capabilities
+        self._producer = producer
+        self._call = call
+        self._cancellations = Cancellations(driver, self._stem)
+        self._loop = asyncio.get_running_loop()
+        self._runs: set[_Run] = set()
+        self._watcher: asyncio.Task[None] | None = None
+
+    async def serve(self, given: Any, context: ListenerContext) -> None:
+        """The push consumer's listener."""
+        messages = given if self._listener.takes_batches else [given]
+        # In this order, either the one who cancels sees that the job runs, or the worker sees that it is cancelled.
+        await self._send([self._record(each, JobState.RUNNING) for each in messages])
+        await self._cancellations.refresh()
+        if cancelled := [each for each in messages if each.message_id in self._cancellations.ids]:
+            await self._end_cancelled(cancelled)
+            messages = [each for each in messages if each not in cancelled]
+        if messages:
+            await self._finish(messages, await self._run(messages, context))
+
+    def on_error(self, message: Message, context: InterceptContext, error: BaseException) -> None:  # noqa: ARG002
+        """Record a failed attempt, whose message has been nacked or rejected."""
+        if isinstance(message, ReceivedMessage) and message.destination == self._queue and not _is_acked(message):
+            last = isinstance(error, Reject) or (message.delivery_count or 1) >= self._listener.retry.max_delivery
+            self._post(message, JobState.FAILED if last else JobState.RETRYING, error=_reason(error))
+
+    async def stop(self) -> None:
+        """Stop watching for cancellations."""
+        if self._watcher is not None:
+            self._watcher.cancel()
+            await asyncio.wait([self._watcher])
+
+    async def _run(self, messages: list[ReceivedMessage], context: ListenerContext) -> Any:
+        run = _Run(messages, context, self._loop.time())
+        context.attributes[ATTRIBUTE] = JobContext(messages[0], context, partial(self._on_progress, run))
+        self._runs.add(run)
+        if self._watcher is None or self._watcher.done():
+            self._watcher = self._loop.create_task(self._watch())
+        try:
+            try:
+                return await self._call(messages if self._listener.takes_batches else messages[0], context)
+            finally:
+                self._runs.discard(run)
+        except BaseException as failure:
+            stopped = isinstance(failure, asyncio.CancelledError) and not context.timed_out
+            if stopped and context.cancelled:
+                await self._end_cancelled(messages)
+                raise
+            for each in messages:
+                if _is_acked(each):  # early, or by qos 1: no attempt and no dead letter follows
+                    self._post(each, JobState.FAILED, error=_reason(failure))
+                elif stopped:  # the app stops, and releases it
+                    self._post(each, JobState.WAITING)
+            raise
+
+    async def _finish(self, messages: list[ReceivedMessage], result: Any) -> None:
+        """Store the results together with the acknowledgement."""
+        listener = self._listener
+        handled = [each for each in messages if is_pending(each) or _is_acked(each)]
+        results = dict(zip(handled, self._results(result, handled), strict=True))
+        records = []
+        for each in messages:
+            if each not in results:  # the listener has nacked or rejected it; a dead letter takes precedence
+                records.append(self._record(each, JobState.RETRYING))
+                continue
+            try:
+                records.append(self._record(each, JobState.DONE, *written(listener.codec, results[each])))
+            except Exception as failure:  # another attempt would repeat the work, and end the same way
+                raise Reject(f"the result of {listener.name} cannot be kept: {_reason(failure)}") from failure
+        replies = replies_of(listener, self._producer, messages, result)
+        await self._commit(messages, replies, records)
+
+    def _results(self, result: Any, handled: Sequence[ReceivedMessage]) -> list[Any]:
+        """The result of each job. A batch has results if it returns one for each of its messages."""
+        results = [result] * len(handled)
+        if self._listener.takes_batches:
+            fits = isinstance(result, list | tuple) and len(result) == len(handled)
+            results = list(result) if fits else [None] * len(handled)
+        return [None if isinstance(each, Message) or is_to_send(self._listener, each) else each for each in results]
+
+    async def _end_cancelled(self, messages: Sequence[ReceivedMessage]) -> None:
+        records = [self._record(each, JobState.CANCELLED) for each in messages]
+        if Capability.TABLE in self._capabilities:
+            queue = self._cancellations.queue
+            records += [self._producer.create_message(queue, b"", key=each.message_id) for each in messages]
+        await self._commit(messages, [], records)
+        for each in messages:
+            logger.info("the job %s of %s is cancelled", each.message_id, self._queue)
+
+    async def _commit(
+        self, messages: Sequence[ReceivedMessage], replies: list[Message], records: list[Message]
+    ) -> None:
+        if Capability.TRANSACTIONS in self._capabilities:
+            await send_and_ack(self._producer, messages, [*replies, *records])
+            return
+        if replies:
+            await self._producer.send(replies)
+        await self._send(records)
+        for each in filter(is_pending, messages):
+            await each.ack()
+
+    async def _send(self, records: list[Message]) -> None:
+        await self._producer.send(records[0] if len(records) == 1 else records)
+
+    async def _watch(self) -> None:
+        """While jobs run, stop those that are cancelled and renew the state of the others."""
+        interval = self._listener.invisible_time / _RENEWALS
+        while self._runs:
+            try:
+                await self._cancellations.refresh(min(interval, _MAX_WAIT))
+            except OMSRuntimeException as failure:
+                logger.warning("cancellations of %s cannot be read, trying again: %s", self._queue, failure)
+                await asyncio.sleep(min(interval, 1.0))
+            for run in list(self._runs):
+                if not self._listener.takes_batches and run.messages[0].message_id in self._cancellations.ids:
+                    run.context.cancel()
+                elif self._loop.time() - run.reported >= interval:
+                    self._report(run)
+
+    def _on_progress(self, run: _Run, how: str, body: bytes) -> None:
+        """Called in any thread."""
+        is_first = not run.progress[0]
+        run.progress = how, body
+        if not run.is_due:
+            run.is_due = True
+            delay = 0.0 if is_first else PROGRESS_INTERVAL
+            with suppress(RuntimeError):  # the loop is closed, and a thread has outlived it
+                self._loop.call_soon_threadsafe(self._loop.call_later, delay, self._report, run)
+
+    def _report(self, run: _Run) -> None:
+        run.is_due = False
+        if run in self._runs:
+            run.reported = self._loop.time()
+            for each in run.messages:
+                self._post(each, JobState.RUNNING, *run.progress)
+
+    def _post(
+        self, message: ReceivedMessage, state: JobState, how: str = "", body: bytes = b"", error: str | None = None
+    ) -> None:
+        """Write a record without waiting. If it is lost, the state is still right once `running` has lapsed."""
+        with suppress(OMSRuntimeException):  # the producer has stopped
+            self._producer.send_async(self._record(message, state, how, body, error)).add_listener(_log_if_lost)
+
+    def _record(
+        self, message: ReceivedMessage, state: JobState, how: str = "", body: bytes = b"", error: str | None = None
+    ) -> Message:
+        listener = self._listener
+        lasts = listener.invisible_time if state is JobState.RUNNING else listener.keep_results or 0.0
+        place = message.partition or 0, message.offset
+        report = Report(state, lasts, message.delivery_count or 1, redrives_of(message), *place, how, error)
+        return record(self._producer, self._stem, message.message_id or "", report, body)
+
+
+def _is_acked(message: ReceivedMessage) -> bool:
+    if is_pending(message):
+        return False
+    try:
+        message.lease.ack_one(message.leased_offset)  # allowed twice, but not after a nack
+    except OMSRuntimeException:
+        return False
+    return True
+
+
+def _reason(failure: BaseException) -> str:
+    return storable(failure.reason if isinstance(failure, Reject | Retry) else failure)
+
+
+def _log_if_lost(future: Future[Any]) -> None:
+    if (failure := future.get_throwable()) is not None:
+        logger.warning("the state of a job was not stored: %s", failure)

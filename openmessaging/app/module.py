@@ -1,0 +1,66 @@
+"""`Module`: a part of an app that is written without importing the app."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
+
+from openmessaging.app.declarations import Declarations
+from openmessaging.app.jobs.calls import JobCalls
+from openmessaging.app.sender import Connection
+from openmessaging.model.codec import Codec
+from openmessaging.model.errors import error
+from openmessaging.model.other_words import explains_attributes
+
+if TYPE_CHECKING:
+    from openmessaging.app.application import App
+    from openmessaging.app.listener import Listener
+
+
+@explains_attributes("app")
+class Module(Declarations, JobCalls):
+    """Listeners, services, cron functions, queues and schedules for `App.include`.
+
+    It has the app's methods for declaring, sending and asking for jobs. Declarations are checked when it is included,
+    and take the app's group, codec, middleware and rules. Calls go through the app that included it last, and raise
+    OMSRuntimeException 1503 before that.
+    """
+
+    def __init__(self) -> None:
+        self._declarations: list[Callable[[App], object]] = []
+        self._apps: list[App] = []
+
+    @property
+    def codec(self) -> Codec:  # type: ignore[override] # an app's can be set
+        """The app's codec."""
+        return self._app.codec
+
+    @property
+    def _app(self) -> App:
+        if not self._apps:
+            step = "Call app.include(module), and have this process import the file that does so when it starts"
+            raise error(1503, "no app includes this module", next_step=step)
+        return self._apps[-1]
+
+    def _join(self, app: App) -> None:
+        if app in self._apps:
+            self._apps.remove(app)
+        else:
+            for declaration in self._declarations:
+                declaration(app)
+        self._apps.append(app)
+
+    def _declare(self, declaration: Callable[[App], object]) -> None:
+        for app in self._apps:
+            declaration(app)
+        self._declarations.append(declaration)
+
+    def _connection(self) -> Connection:
+        return self._app._connection()
+
+    def _own_loop(self) -> asyncio.AbstractEventLoop | None:
+        return self._app._own_loop()
+
+    def _known_listeners(self) -> tuple[Sequence[Listener], str]:
+        return self._app._known_listeners()

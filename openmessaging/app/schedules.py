@@ -1,0 +1,72 @@
+"""Creates the schedules of an app, and warns of those that it declared earlier and that still send.
+
+They are not deleted: during a rolling deploy, a worker of the old version would delete those of the new one.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from openmessaging.app import cron
+from openmessaging.model.destination import DEFAULT_NAMESPACE
+from openmessaging.model.errors import Code, OMSDestinationException, OMSSecurityException
+from openmessaging.model.spi import Capability
+
+if TYPE_CHECKING:
+    from openmessaging.app.application import App
+    from openmessaging.runtime.aio.access_point import AccessPoint
+
+logger = logging.getLogger("openmessaging.app")
+OWNERS = "app.schedules"
+"""A table of the title of the app that has declared a schedule, by the schedule's name."""
+
+
+async def provide_schedules(app: App, access_point: AccessPoint) -> None:
+    """Create or update the declared schedules. Raises the errors of `create_schedule`."""
+    manager = access_point.resource_manager()
+    declared = []
+    for name, (queue, body, settings) in app.schedules.items():
+        # Schedules have no namespace, but functions of one name in two namespaces need one each.
+        apart = name == queue and name.startswith(cron.PREFIX) and access_point.namespace != DEFAULT_NAMESPACE
+        declared.append(f"{access_point.namespace}.{name}" if apart else name)
+        await manager.create_schedule(declared[-1], queue, body, replace=True, **settings)
+    if {Capability.SCHEDULE, Capability.TABLE} <= access_point.capabilities:
+        try:
+            await _compare(app.title, declared, access_point)
+        except OMSSecurityException as refusal:
+            if declared:
+                logger.warning("a schedule that is renamed or removed will not be noticed: %s", refusal)
+
+
+async def _compare(title: str, declared: list[str], access_point: AccessPoint) -> None:
+    manager = access_point.resource_manager()
+    owners: dict[str, str] = {}
+    with suppress(OMSDestinationException):
+        owners = {each.key or "": each.text async for each in manager.browse(OWNERS)}
+    if declared and not owners:
+        try:
+            await manager.create_queue(OWNERS, compact=True)
+        except OMSDestinationException as failure:
+            if failure.code != Code.DESTINATION_ALREADY_EXISTS:
+                raise
+    for name in declared:
+        if owners.get(name) != title:
+            await access_point.send(OWNERS, title, key=name)
+            if owners.get(name):
+                text = "the schedule %s was declared by the app %r. If both apps still run, give it another name in one"
+                logger.warning(text, name, owners[name])
+    left = {name for name, owner in owners.items() if owner == title and name not in declared}
+    if not left:
+        return
+    for info in await manager.list_schedules():
+        if info.name in left and info.next_ms is not None:
+            logger.warning(
+                "the schedule %s still sends to %s, but the app %r no longer declares it. Stop it with "
+                "`oms schedule delete %s`; or, if it is another app's, give each app a title= of its own",
+                *(info.name, info.queue, title, info.name),
+            )
+        left.discard(info.name)
+    for name in left:  # deleted since
+        await access_point.send(OWNERS, b"", key=name)

@@ -1,0 +1,116 @@
+"""Cron functions, and schedules that an app no longer declares."""
+
+import asyncio
+from datetime import datetime
+from zoneinfo import ZoneInfo
+
+import pytest
+
+import openmessaging as oms
+from openmessaging.testing import TestApp
+from tests.waiting import until_async
+
+
+async def test_a_function_runs_by_cron_in_its_zone():
+    app, times = oms.App("memory://never-opened"), []
+
+    @app.cron("30 3 * * *", zone="Asia/Tokyo")
+    def nightly(message: oms.Message) -> None:
+        times.append(datetime.fromtimestamp(message.properties["schedule.time"] / 1000, ZoneInfo("Asia/Tokyo")))
+
+    async with TestApp(app) as test:
+        await test.advance(2 * 86_400)
+    assert [(each.hour, each.minute) for each in times] == [(3, 30)] * 2
+
+
+@pytest.mark.parametrize(("skips", "expected"), [(True, [10, 40, 50]), (False, [10, 20, 30, 40, 50])])
+async def test_runs_that_come_due_while_one_lasts(skips, expected):
+    app, due, may_end = oms.App("memory://never-opened"), [], asyncio.Event()
+
+    @app.cron(every=10, skip_if_running=skips)
+    async def slow(message: oms.Message) -> None:
+        due.append(message.properties["schedule.time"] // 1000)
+        while len(due) == 1 and not may_end.is_set():  # noqa: ASYNC110 - the test kit knows a call by its timer
+            await asyncio.sleep(1)
+
+    async with TestApp(app) as test:
+        await test.advance(35)
+        may_end.set()
+        await test.advance(20)
+    assert [each - due[0] + 10 for each in due] == expected
+
+
+async def test_of_the_runs_that_piled_up_only_the_newest_is_made():
+    app = oms.App("memory://never-opened")
+
+    @app.cron(every=10, skip_if_running=True)
+    async def tick() -> None: ...
+
+    async with TestApp(app) as test:
+        manager = app.access_point.resource_manager()
+        await manager.pause_group("cron.tick", "default")
+        await test.advance(55)
+        await manager.resume_group("cron.tick", "default")
+        await test.advance(1)
+        assert [call.message.offset for call in test.calls(tick)] == [4]
+
+
+async def test_runs_do_not_overlap_in_several_workers(tmp_path):
+    running, may_end = [], asyncio.Event()
+
+    def worker():
+        app = oms.App(tmp_path)
+
+        @app.cron(every=0.1, skip_if_running=True)
+        async def slow(message: oms.Message) -> None:
+            running.append(message.offset)
+            await may_end.wait()
+
+        return app
+
+    async with worker() as app, worker():
+        manager = app.access_point.resource_manager()
+        await until_async(lambda: running)
+        sent = (await manager.describe_queue("cron.slow")).offsets[0][1]
+        await until_async(lambda: manager.describe_queue("cron.slow"), lambda info: info.offsets[0][1] >= sent + 3)
+        assert len(running) == 1
+        may_end.set()
+        await until_async(lambda: len(running) > 1)
+    assert running[1] > sent + 3
+
+
+def test_mistakes_are_named():
+    app = oms.App("memory://never-opened")
+
+    def work() -> None: ...
+
+    for wrong in (lambda: app.cron(work), app.cron, lambda: app.cron("* * * * *", every=1), lambda: app.cron(60)):
+        with pytest.raises(oms.OMSRuntimeException, match=r"@app\.cron"):
+            wrong()
+    with pytest.raises(oms.OMSRuntimeException, match="no body"):
+        app.cron(every=1)(lambda day: None)
+    app.cron(every=1)(work)
+    with pytest.raises(oms.OMSRuntimeException, match="name="):
+        app.cron(every=2)(work)
+
+
+async def test_a_start_warns_of_the_apps_own_schedules_that_it_no_longer_declares(tmp_path, caplog):
+    async def warnings(title, *names, only=None):
+        app = oms.App(tmp_path, title=title)
+        app.listener("invoices")(lambda: None)
+        for name in names:
+            app.cron(every=86_400, name=name)(lambda: None)
+        caplog.clear()
+        await app.start(only=only)
+        await app.stop()
+        return [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
+
+    assert await warnings("billing", "nightly") == []
+    assert await warnings("billing", "nightly", only="invoices") == []
+    assert await warnings("mailer", "digest") == []
+    for names in (["renamed"], []):
+        assert "oms schedule delete cron.nightly" in (await warnings("billing", *names))[0]
+    async with oms.connect(tmp_path) as mq:
+        await mq.resource_manager().delete_schedule("cron.nightly")
+    assert await warnings("billing", "renamed") == []
+    assert "declared by the app 'billing'" in (await warnings("mailer", "digest", "renamed"))[0]
