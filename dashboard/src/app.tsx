@@ -1,5 +1,6 @@
 // The frame around the pages: who one is, where one is, what is said.
 import { useEffect, useRef } from "preact/hooks";
+import { several } from "./format";
 import { ClusterPage, useCluster } from "./pages/cluster";
 import { ConnectionsPage } from "./pages/connections";
 import { DeadLettersPage } from "./pages/dead-letters";
@@ -73,6 +74,7 @@ function Navigation({ cluster }: { cluster: Cluster | null }) {
           <li key={path}>
             <a href={path ? to(path) : "#/"} aria-current={here === path ? "page" : undefined}>
               {name}
+              {path === "cluster" && !!cluster?.problems.length && <span class="tag wrong">{several(cluster.problems.length, "problem")}</span>}
             </a>
           </li>
         ))}

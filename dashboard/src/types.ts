@@ -245,6 +245,12 @@ export interface Member {
   installing: boolean;
 }
 
+export interface Finding {
+  text: string;
+  nextStep: string;
+  warning: boolean;
+}
+
 export interface Cluster {
   cluster: string;
   node: string;
@@ -256,5 +262,7 @@ export interface Cluster {
   lastIndex: number;
   appliedIndex: number;
   problems: string[];
+  /** Missing when there is none, and from a leader of an earlier release. */
+  findings?: Finding[];
   members: Member[];
 }

@@ -28,7 +28,7 @@ def row(page, node):
 
 
 @pytest.mark.timeout(600)
-def test_signing_in_on_a_follower_on_the_leader_and_without_a_quorum(visit, tmp_path):
+def test_signing_in_on_a_follower_and_without_a_quorum(visit, tmp_path):
     token = add_user(tmp_path / "users.json", "root", "* *")
     (tmp_path / "secret").write_text("s" * 32)
     with Nodes(tmp_path, head='secret_file = "secret"', security={"users": str(tmp_path / "users.json")}) as nodes:
@@ -44,17 +44,13 @@ def test_signing_in_on_a_follower_on_the_leader_and_without_a_quorum(visit, tmp_
             sign_in(page, "root", "wrong")
             expect(page.get_by_role("alert").first).to_contain_text("does not know this account and key")
             sign_in(page, "", token)
+            expect(page.locator("h1")).to_have_text("Queues")  # from the leader, through this follower
+            page.get_by_role("link", name=re.compile(r"Cluster ?\d problems?")).click()
             expect(row(page, leader)).to_contain_text("leader")
-            expect(page.get_by_role("navigation").get_by_role("link")).to_have_text(["Cluster"])
-            look(page, "follower")
-
-            page.get_by_role("link", name="Open the leader's dashboard").click()
-            sign_in(page, "", token)  # another origin
-            expect(page.locator("h1")).to_have_text("Queues")
-            page.get_by_role("link", name="Cluster").click()
+            expect(page.locator(".failure", has_text=f"node {stopped}").first).to_be_visible()
             expect(row(page, follower)).to_contain_text(re.compile("follower ?reachable ?0"))
             expect(row(page, stopped)).to_contain_text("unreachable")
-            look(page, "leader")
+            look(page, "follower")
 
         nodes.stop(follower)
         nodes.stop(leader)
@@ -62,4 +58,5 @@ def test_signing_in_on_a_follower_on_the_leader_and_without_a_quorum(visit, tmp_
         with visit(http=nodes[leader].http_url, refused=401) as page:
             sign_in(page, "", token)
             expect(page.get_by_text("Electing a leader takes 2 of the 3 voters")).to_be_visible()
+            expect(page.get_by_role("navigation").get_by_role("link")).to_have_count(1)
             look(page, "no-quorum")

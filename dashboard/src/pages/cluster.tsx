@@ -4,7 +4,7 @@ import { get } from "../api";
 import { count } from "../format";
 import { Failure, Page, Tile } from "../parts/page";
 import { type Column, Table } from "../parts/table";
-import type { Cluster, Member } from "../types";
+import type { Cluster, Finding, Member } from "../types";
 import { type Loaded, useLoaded } from "../use";
 
 /** The leader's view of the cluster, or else this node's, each second; null on a single node, which is asked only once. */
@@ -18,6 +18,12 @@ export function useCluster(): Loaded<Cluster | null> {
 }
 
 const known = (value: number | null): string => (value === null || value < 0 ? "–" : count(value));
+
+/** What is wrong, the problems before the warnings. */
+function findings(cluster: Cluster): Finding[] {
+  const all = cluster.findings ?? cluster.problems.map((text) => ({ text, nextStep: "", warning: false }));
+  return [...all].sort((one, other) => Number(one.warning) - Number(other.warning));
+}
 
 function state(member: Member) {
   if (!member.reachable) return <span class="tag wrong">unreachable</span>;
@@ -42,7 +48,7 @@ function columns(cluster: Cluster): Column<Member>[] {
 }
 
 function Directions({ cluster }: { cluster: Cluster }) {
-  if (cluster.serving) return <>Lag is the number of log entries that a node has not synced yet.</>;
+  if (cluster.serving) return <>Lag is the number of log entries that a node has not synced yet. Before you stop a node, run <code>oms cluster status</code>, which asks all of them.</>;
   if (cluster.leader === cluster.node) return <>{cluster.node} leads, but does not serve clients at the moment.</>;
   if (!cluster.leader) {
     const voters = cluster.members.filter((each) => each.role !== "learner").length;
@@ -61,8 +67,10 @@ export function ClusterPage({ cluster, failure }: { cluster: Cluster; failure: s
   return (
     <Page title={`Cluster ${cluster.cluster}`}>
       <Failure text={failure && `${failure}. This is its last answer.`} />
-      {cluster.problems.map((text) => (
-        <Failure key={text} text={text.charAt(0).toUpperCase() + text.slice(1)} />
+      {findings(cluster).map(({ text, nextStep, warning }) => (
+        <p key={text} class={warning ? "warning" : "failure"}>
+          <strong>{warning ? "Warning" : "Problem"}:</strong> {text}. {nextStep}
+        </p>
       ))}
       <dl class="tiles names">
         <Tile name="Seen by" value={cluster.node} note={cluster.role} wrong={cluster.role === "failed"} />

@@ -13,7 +13,7 @@ function rule({ cron, zone, every }: Schedule) {
   if (every !== null) return `every ${every < 60 ? `${every} s` : span(every * 1000)}`;
   return (
     <>
-      <span class="mono whole">{cron}</span> <span class="muted">{zone}</span>
+      <span class="mono whole">{cron}</span> <span class="muted wide">{zone}</span>
     </>
   );
 }
