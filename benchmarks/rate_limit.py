@@ -28,7 +28,7 @@ def work(url: str, log: str) -> None:
     notes = os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
 
     @app.listener("jobs", group="workers", rate_limit=RATE)
-    async def job(number: int) -> None:
+    async def job(_number: int) -> None:
         os.write(notes, f"{time.time()}\n".encode())
 
     app.run()

@@ -43,7 +43,7 @@ from openmessaging.broker.queue import Partition
 from openmessaging.broker.reindex import rebuild_indexes
 from openmessaging.broker.stored import UNREADABLE_MS
 from openmessaging.broker.timers import schedules
-from openmessaging.broker.wakeups import ReceiverWakeups, Wake, Wakeups
+from openmessaging.broker.wakeups import Place, ReceiverWakeups, Wake, Wakeups
 from openmessaging.model.batch import Batch, BatchContinuation
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.model.spi import Delivery, Durability, OutgoingBatch, Placement
@@ -389,11 +389,18 @@ class Runner:
     # ---- receiving -----------------------------------------------------------------------------------------------
 
     def receive(
-        self, group: Group, max_messages: int, max_bytes: int, wake: Wake | None, remote: bool = False
+        self,
+        group: Group,
+        max_messages: int,
+        max_bytes: int,
+        wake: Wake | None,
+        remote: bool = False,
+        place: Place | None = None,
     ) -> list[Delivery] | None:
         """Lease and read messages. If there are none, register `wake` to be called once when there may be some.
 
-        None means that messages were only skipped: call again at once. `remote` marks a consumer in another process.
+        None means that messages were only skipped: call again at once. `remote` marks a consumer in another process,
+        and `place` keeps its place in the line from one call to the next.
 
         Raises OMSRuntimeException 1404 when the group was deleted, 1501 for damage in the log (with its position).
         """
@@ -401,7 +408,7 @@ class Runner:
         try:
             while True:
                 with self.lock:
-                    found = self._lease_locked(group, max_messages, max_bytes, wake, remote, leases)
+                    found = self._lease_locked(group, max_messages, max_bytes, wake, remote, place, leases)
                 if not found:
                     return None if found is None else []
                 damaged: Damaged = {}
@@ -425,7 +432,14 @@ class Runner:
             raise
 
     def _lease_locked(
-        self, group: Group, max_messages: int, max_bytes: int, wake: Wake | None, remote: bool, leases: list[Lease]
+        self,
+        group: Group,
+        max_messages: int,
+        max_bytes: int,
+        wake: Wake | None,
+        remote: bool,
+        place: Place | None,
+        leases: list[Lease],
     ) -> list[Found] | None:
         """Lease messages into `leases` and look up their batches; otherwise as `receive`."""
         leases.clear()
@@ -441,11 +455,16 @@ class Runner:
                 if group.id in self.receivers.waiting and group.may_have_more():
                     self._call_receiver(group, now_ms)
             if leases:
+                if place is not None:
+                    place.lease_id = leases[0].lease_id
                 return self.contents.found(leases, self.engine, budget)
             if entry.operations:
                 return None
             if wake is not None:
-                self.receivers.add(group.id, wake)
+                if place is None or group.throttle is None:
+                    self.receivers.add(group.id, wake)
+                else:
+                    self.receivers.add_at(group.id, wake, place)
                 self._is_held_back(group, now_ms)  # sets the alarm for its turn
         except BaseException as cause:
             self._recover(cause)
@@ -453,7 +472,7 @@ class Runner:
         return []
 
     def _call_receiver(self, group: Group, now_ms: int) -> None:
-        """Wake a group's longest-waiting consumer, unless it would get nothing and only lose its place in the line."""
+        """Wake the first of a group's waiting consumers, unless it would get nothing."""
         if not self._is_held_back(group, now_ms):
             self.receivers.call(group.id)
 

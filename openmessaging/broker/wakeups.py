@@ -2,10 +2,42 @@
 
 from __future__ import annotations
 
+from bisect import insort
 from collections.abc import Callable, Iterable
 
 Wake = Callable[[], None]
 """Called once, or again after an interruption; must not block or call into the store."""
+
+
+class Place:
+    """A consumer's place among those of a limited group: the id of its last lease, the lowest first.
+
+    The order of waiting would not do. Consumers end and renew their waits, in a rhythm that can match the limit's.
+    """
+
+    __slots__ = ("lease_id",)
+
+    def __init__(self, lease_id: int) -> None:
+        self.lease_id = lease_id
+
+
+class _Placed:
+    """A `Wake` with its consumer's place. It equals the plain one, so that it can be forgotten by that."""
+
+    __slots__ = ("lease_id", "wake")
+
+    def __init__(self, wake: Wake, place: Place) -> None:
+        self.wake = wake
+        self.lease_id = place.lease_id
+
+    def __call__(self) -> None:
+        self.wake()
+
+    def __eq__(self, other: object) -> bool:
+        return self.wake == other
+
+    def __hash__(self) -> int:
+        return hash(self.wake)
 
 
 class Wakeups:
@@ -56,8 +88,12 @@ class ReceiverWakeups(Wakeups):
         self._late: set[int] = set()
         """`notified` as of the last `wake_overdue`."""
 
+    def add_at(self, key: int, wake: Wake, place: Place) -> None:
+        """Register behind the consumers that were served earlier, and before those served later."""
+        insort(self.waiting.setdefault(key, []), _Placed(wake, place), key=lambda each: getattr(each, "lease_id", 0))
+
     def call(self, key: int) -> None:
-        """Wake the longest-waiting consumer."""
+        """Wake the first consumer in line."""
         waiting = self.waiting.get(key)
         if waiting:
             waiting[0]()

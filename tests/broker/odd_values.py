@@ -215,6 +215,7 @@ GOOD: dict[str, Callable[[Scene], object]] = {
     **dict.fromkeys(("body", "data"), lambda _: b"x"),
     "call_id": lambda s: s.producer.request(s.request, PATIENCE, call_id="call") and "call",
     "commit": lambda _: True,
+    "rate_limit": lambda _: 1_000_000,
     "functions": lambda _: {"f": lambda message: message},
     "delete_namespace.namespace": lambda s: s.made(s.admin.create_namespace),
     "switch_namespace.namespace": lambda s: s.made(s.admin.create_namespace),

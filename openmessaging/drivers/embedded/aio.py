@@ -225,12 +225,12 @@ class EmbeddedSubscription(SubscriptionDefaults):
         Without `take`, nothing is leased during the wait, so cancelling is safe. With it, a lone producer on this event
         loop may lease messages and pass them to `take` inside its send; they are returned one iteration later.
         """
-        group, remote = self.group, self._remote
+        group, remote, place = self.group, self._remote, self._blocking.place
         receive = self.runner.receive
 
         return await until(
             wait,
-            lambda wake: receive(group, max_messages, max_bytes, wake, remote),
+            lambda wake: receive(group, max_messages, max_bytes, wake, remote, place),
             lambda wake: self.runner.forget_receiver(group, wake),
             None if take is None else lambda wake, found: WaitingFetch(wake, found, take, max_messages, remote),
         )

@@ -17,7 +17,7 @@ from openmessaging.broker.maintenance.backups import BackupAdmin
 from openmessaging.broker.receiving.in_flight import counted_offsets
 from openmessaging.broker.runner import Runner
 from openmessaging.broker.store import Store
-from openmessaging.broker.wakeups import Wake
+from openmessaging.broker.wakeups import Place, Wake
 from openmessaging.model.errors import ErrorKind, OMSDestinationException, OMSRuntimeException, error
 from openmessaging.model.limits import MAX_BODY_BYTES
 from openmessaging.model.replay import Refused
@@ -197,6 +197,7 @@ class BlockingSubscription(SubscriptionDefaults):
         self.runner = driver.runner
         self.group = group
         self.remote = spec.outside
+        self.place = Place(self.runner.engine.next_lease_id - 1)
         self._broadcast = spec.broadcast
         self.in_flight_tracker = None if spec.outside else driver.in_flight_tracker()
         """Records which messages the consumer has started to process."""
@@ -207,7 +208,7 @@ class BlockingSubscription(SubscriptionDefaults):
         return until(
             runner,
             wait,
-            lambda wake: runner.receive(group, max_messages, max_bytes, wake, remote),
+            lambda wake: runner.receive(group, max_messages, max_bytes, wake, remote, self.place),
             lambda wake: runner.forget_receiver(group, wake),
         )
 

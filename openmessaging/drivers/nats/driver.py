@@ -63,7 +63,12 @@ class NatsDriver(PartialDriver):
         self._delays = Delays(connection, self._reader)
         self.max_body_bytes = connection.client.max_payload - HEADER_ROOM
         version = connection.version
-        newer = {Capability.EXPIRY: (2, 11), Capability.DELAY: (2, 12), Capability.RECALL: (2, 12)}
+        newer = {
+            Capability.EXPIRY: (2, 11),
+            Capability.PAUSE: (2, 11),
+            Capability.DELAY: (2, 12),
+            Capability.RECALL: (2, 12),
+        }
         self.capabilities = _ALWAYS | {each for each, since in newer.items() if version >= since}
 
     # ---- sending ---------------------------------------------------------------------------------------------------
@@ -241,12 +246,18 @@ class NatsDriver(PartialDriver):
             dead_letter_queue=dead_letter.queue_of(stream.queue, group.name),
             oldest_ms=oldest,
             config=group.config,
+            paused=group.paused,
         )
 
     async def seek_group(self, queue: str, group: str, to: str | Sequence[int | None]) -> None:
         """Seek a group by recreating its JetStream consumer."""
         stream, info = await self._streams.look_up(queue)
         await self._groups.seek(stream, group, to, _ends(info))
+
+    async def pause_group(self, queue: str, group: str, paused: bool) -> GroupInfo:
+        """Pause or resume a group's JetStream consumer."""
+        await self._groups.pause((await self._streams.look_up(queue))[0], group, paused)
+        return await self.describe_group(queue, group)
 
     async def delete_group(self, queue: str, group: str) -> None:
         """Delete a group's consumers."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections.abc import Sequence
 from typing import Any
 
@@ -21,6 +22,8 @@ _NOT_WRITTEN = 10012
 _TRIES, _PAUSE = 50, 0.1
 MARGIN = 0.1
 """Seconds by which `ack_wait` exceeds the lease, so that the lease ends here before the server redelivers."""
+_PAUSED_MS = 100 * 365 * 86_400_000
+"""NATS pauses a consumer until a time."""
 _BROADCAST_EXPIRY = 60.0
 """Seconds of inactivity after which a broadcast consumer's group is deleted."""
 
@@ -36,6 +39,11 @@ class Group(msgspec.Struct):
     def consumer(self) -> str:
         """Its name."""
         return str(self.info["name"])
+
+    @property
+    def paused(self) -> bool:
+        """Whether the server delivers nothing to it."""
+        return bool(self.info.get("paused"))
 
     @property
     def floor(self) -> int:
@@ -72,7 +80,7 @@ class Groups:
     async def _manage(self, stream: Stream, group: str, name: str, body: Any = None) -> dict[str, Any]:
         return await self._connection.manage(f"group {group} of {stream.queue}", name, body)
 
-    async def _create(self, stream: Stream, name: str, config: GroupConfig, own: bool) -> Group:
+    async def _create(self, stream: Stream, name: str, config: GroupConfig, own: bool, paused: bool = False) -> Group:
         consumer = NAMES.group(name)
         wanted = {
             "name": consumer,
@@ -84,6 +92,7 @@ class Groups:
             "filter_subject": stream.filter(None),
             **_settings(name, config),
             **start_of(config.start),
+            **_pause(paused),
         }
         if own:
             wanted["inactive_threshold"] = round(_BROADCAST_EXPIRY * 1e9)
@@ -120,6 +129,10 @@ class Groups:
                 found.append(_group_of(metadata.get(_NAME, info["name"]), info))
         return found
 
+    async def pause(self, stream: Stream, name: str, paused: bool) -> None:
+        """Pause or resume a group. Needs server 2.11. Raises 1404 when missing."""
+        await self._manage(stream, name, f"CONSUMER.PAUSE.{stream.native}.{NAMES.group(name)}", _pause(paused))
+
     async def delete(self, stream: Stream, name: str) -> None:
         """Raises 1404 when missing."""
         await self._manage(stream, name, f"CONSUMER.DELETE.{stream.native}.{NAMES.group(name)}")
@@ -139,7 +152,7 @@ class Groups:
             position = f"offset:{places.pop()}"
         start_of(position)  # raises 1418 before anything is done
         await self.delete(stream, name)
-        await self._create(stream, name, msgspec.structs.replace(group.config, start=position), False)
+        await self._create(stream, name, msgspec.structs.replace(group.config, start=position), False, group.paused)
 
 
 def _settings(name: str, config: GroupConfig) -> dict[str, Any]:
@@ -148,6 +161,10 @@ def _settings(name: str, config: GroupConfig) -> dict[str, Any]:
         "ack_wait": round((config.invisible_time + MARGIN) * 1e9),
         "metadata": {_NAME: name, _CONFIG: msgspec.json.encode(config).decode()},
     }
+
+
+def _pause(paused: bool) -> dict[str, Any]:
+    return {"pause_until": rfc3339(time.time_ns() // 1_000_000 + _PAUSED_MS)} if paused else {}
 
 
 def start_of(start: str) -> dict[str, Any]:

@@ -11,7 +11,7 @@ from openmessaging.model.batch import size_of
 from openmessaging.model.destination import DEFAULT_NAMESPACE, full_name
 from openmessaging.model.errors import error
 from openmessaging.model.message import Message
-from openmessaging.runtime.aio.admin.replay import MAX_REDRIVES, letters
+from openmessaging.runtime.aio.admin.replay import MAX_REDRIVES, letters, other_groups_warning
 from openmessaging.runtime.positions import choice
 from openmessaging.server.http.groups import GROUP, MessageList, group_of
 from openmessaging.server.http.messages import PAGE_BYTES, BodyForm, MessageView, to_view, within_page
@@ -69,9 +69,9 @@ class LettersQuery(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class RedriveOrder(msgspec.Struct, rename="camel", forbid_unknown_fields=True):
-    """Selection and target of a redrive. Default: all dead letters, each to its original queue."""
+    """Selection and target of a redrive. Default: all dead letters, each to its own queue and group."""
 
-    to: Annotated[str, Meta(description="Another queue, bare or full.")] | None = None
+    to: Annotated[str, Meta(description="Another queue, bare or full. All its groups get them.")] | None = None
     where: Condition | None = None
     message_ids: Annotated[list[str], Meta(max_length=MAX_REDRIVEN)] | None = None
     limit: Annotated[int, Meta(ge=1, le=MAX_REDRIVEN)] = MAX_REDRIVEN
@@ -87,7 +87,7 @@ class NotRedriven(msgspec.Struct):
     reason: str
 
 
-class Redriven(msgspec.Struct):
+class Redriven(msgspec.Struct, omit_defaults=True):
     """Result of a redrive."""
 
     found: int
@@ -97,6 +97,8 @@ class Redriven(msgspec.Struct):
     redriven: int
     """Dead letters sent back."""
     kept: list[NotRedriven]
+    warning: str | None = None
+    """Names the other groups of the queue if they get the messages again too."""
 
 
 async def browse(request: Request) -> Page:
@@ -161,16 +163,19 @@ async def redrive(request: Request) -> Redriven:
     def where(letter: Message) -> bool:
         return (wanted is None or letter.message_id in wanted) and chosen(letter)
 
+    queue, group = queue_of(request), group_of(request)
+    target = None if order.to is None else full_name(order.to, request.query.namespace)
     report = await resources_of(request).redrive(
-        queue_of(request),
-        group_of(request),
-        to=None if order.to is None else full_name(order.to, request.query.namespace),
+        queue,
+        group,
+        to=target,
         where=where,
         limit=order.limit,
         max_redrives=order.max_redrives,
     )
     kept = [NotRedriven(each.offset, each.reason) for each in report.refused]
-    return Redriven(report.found, report.matched, report.redriven, kept)
+    warning = await other_groups_warning(request.driver, queue, group, target) if report.redriven else None
+    return Redriven(report.found, report.matched, report.redriven, kept, warning)
 
 
 ROUTES: list[Route] = [

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import Counter
+from functools import partial
 
 import pytest
 from hypothesis import given
@@ -10,6 +11,7 @@ from hypothesis import strategies as st
 from openmessaging.broker.entry import FORMAT, NEWEST_FORMAT
 from openmessaging.broker.receiving import direct
 from openmessaging.broker.receiving.direct import WaitingFetch
+from openmessaging.broker.wakeups import Place
 from openmessaging.model.message import Record
 from openmessaging.model.routing import Route
 from openmessaging.model.spi import OutgoingBatch, SubscriptionSpec
@@ -188,6 +190,24 @@ def test_new_messages_cost_no_worker_its_place_in_the_line(client, clock):
         workers.run()
         workers.run_for(clock, 1)
     assert sorted(workers.got.values()) in ([5, 5], [4, 6])
+
+
+def test_the_order_in_which_waits_are_renewed_decides_nothing(client, clock):
+    group = backlog(client, 10)
+    limit(client, 1.0)
+    client.receive(group)
+    woken, served = [], []
+    workers = [(partial(woken.append, name), Place(0)) for name in range(3)]
+    for _ in range(6):
+        for wake, place in workers:
+            assert client.runner.receive(group, 1, 1 << 20, wake, place=place) == []
+        clock.advance(1)
+        client.store.maintenance.work(full_round=False)
+        served.append(woken.pop())
+        assert client.runner.receive(group, 1, 1 << 20, None, place=workers[served[-1]][1])
+        for wake, _ in workers[: served[-1]] + workers[served[-1] + 1 :]:
+            client.runner.forget_receiver(group, wake)
+    assert (served, client.runner.receivers.waiting) == ([0, 1, 2, 0, 1, 2], {})
 
 
 def test_the_thread_that_keeps_time_is_told_of_the_next_turn(client, clock):

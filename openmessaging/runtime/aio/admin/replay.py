@@ -157,6 +157,23 @@ async def letters(
     return found
 
 
+async def other_groups_warning(driver: Driver, queue: str, group: str, target: str | None) -> str | None:
+    """Name the groups that have had a group's dead letters and would get them again by a redrive; None without any."""
+    info = await driver.describe_queue(queue)
+    others = ", ".join(name for name in info.groups if name != group)
+    if not others or target not in (None, queue):
+        return None
+    if target is not None:
+        why = "it was named as the target"
+    elif info.config.get("compact"):
+        why = "it is compacted, and each becomes the newest message of its key"
+    elif Capability.GROUP_REDRIVE not in driver.capabilities:
+        why = "this system or server cannot redrive for one group"
+    else:
+        return None
+    return f"the dead letters of {group} also go to the other groups of {queue} ({others}): {why}"
+
+
 class Redrive:
     """One run over the dead letters of a group; see `ResourceManager.redrive`."""
 
@@ -182,28 +199,12 @@ class Redrive:
         wanted = [letter for letter in found if self._chosen(letter)]
         self._limit = min(self._limit, len(wanted))
         if self._limit:
-            await self._warn_of_other_groups(queue, group)
+            if warning := await other_groups_warning(self._driver, queue, group, self._target):
+                logger.warning("%s", warning)
             name = (await self._driver.describe_group(queue, group)).dead_letter_queue
             subscription = await self._driver.subscribe(SubscriptionSpec(name, GROUP, _CONFIG, update=True))
             await self._move(subscription, len(found), progress)
         return RedriveReport(len(found), len(wanted), self._moved, self._refused)
-
-    async def _warn_of_other_groups(self, queue: str, group: str) -> None:
-        """Name the groups that have had these messages, and will get them again."""
-        info = await self._driver.describe_queue(queue)
-        others = [name for name in info.groups if name != group]
-        if not others or self._target not in (None, queue):
-            return
-        if self._target is not None:
-            why = "it was named as the target"
-        elif info.config.get("compact"):
-            why = "it is compacted, and each becomes the newest message of its key"
-        elif Capability.GROUP_REDRIVE not in self._driver.capabilities:
-            why = "this system or server cannot redrive for one group"
-        else:
-            return
-        text = "the dead letters of %s also go to the other groups of %s (%s): %s"
-        logger.warning(text, group, queue, ", ".join(others), why)
 
     async def _move(self, subscription: Subscription, left: int, progress: Callable[[int], object] | None) -> None:
         """Process `left` dead letters. Skipped ones are released only at the end, so that none is fetched twice."""
