@@ -367,8 +367,10 @@ class Sender:
         """Request a stream of replies. Enter the result with `async with` and iterate over the values.
 
         Takes the arguments of `request`. `timeout` applies to each item, and at most `window` items are unread. Leaving
-        early cancels the request.
+        early cancels the request. Raises OMSRuntimeException 1503 unless the app runs or is in `sending`.
         """
+        if self._own_loop() is None:
+            raise not_started("app", ServiceState.INITIALIZED)
         codec = codec or self.codec
         message = self.message(queue, value, codec=codec, **fields)
         decode = decoder(codec, kind)

@@ -281,10 +281,11 @@ def test_decorators_that_are_written_otherwise_say_how() -> None:
             call()
 
 
-def test_without_running_there_is_no_producer() -> None:
+def test_without_running_there_is_no_producer_but_messages_can_be_made() -> None:
     with pytest.raises(oms.OMSRuntimeException) as caught:
-        application().message("orders", b"x")
+        _ = application().producer
     assert caught.value.code == 1503
+    assert application().message("orders", b"x").data == b"x"
 
 
 async def test_returned_messages_go_to_their_queues_all_or_none() -> None:

@@ -23,27 +23,11 @@ async def test_a_function_runs_by_cron_in_its_zone():
     assert [(each.hour, each.minute) for each in times] == [(3, 30)] * 2
 
 
-@pytest.mark.parametrize(("skips", "expected"), [(True, [10, 40, 50]), (False, [10, 20, 30, 40, 50])])
-async def test_runs_that_come_due_while_one_lasts(skips, expected):
-    app, due, may_end = oms.App("memory://never-opened"), [], asyncio.Event()
-
-    @app.cron(every=10, skip_if_running=skips)
-    async def slow(message: oms.Message) -> None:
-        due.append(message.properties["schedule.time"] // 1000)
-        while len(due) == 1 and not may_end.is_set():  # noqa: ASYNC110 - the test kit knows a call by its timer
-            await asyncio.sleep(1)
-
-    async with TestApp(app) as test:
-        await test.advance(35)
-        may_end.set()
-        await test.advance(20)
-    assert [each - due[0] + 10 for each in due] == expected
-
-
-async def test_of_the_runs_that_piled_up_only_the_newest_is_made():
+@pytest.mark.parametrize(("skips", "made"), [(True, [4]), (False, [0, 1, 2, 3, 4])])
+async def test_runs_that_piled_up(skips, made):
     app = oms.App("memory://never-opened")
 
-    @app.cron(every=10, skip_if_running=True)
+    @app.cron(every=10, skip_if_running=skips)
     async def tick() -> None: ...
 
     async with TestApp(app) as test:
@@ -52,7 +36,7 @@ async def test_of_the_runs_that_piled_up_only_the_newest_is_made():
         await test.advance(55)
         await manager.resume_group("cron.tick", "default")
         await test.advance(1)
-        assert [call.message.offset for call in test.calls(tick)] == [4]
+        assert [call.message.offset for call in test.calls(tick)] == made
 
 
 async def test_runs_do_not_overlap_in_several_workers(tmp_path):

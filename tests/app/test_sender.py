@@ -242,7 +242,8 @@ async def test_a_plain_function_that_a_coroutine_calls_sends_too(caplog: pytest.
     async with TestApp(app) as test:
         view()
         await test.settle()
-        assert inspect.iscoroutine(pending := helper())
+        pending = helper()
+        assert inspect.iscoroutine(pending)
         await pending
         assert test.sent("mails") == [1, 2, 3, 4]
     assert "cannot be written" in caplog.text

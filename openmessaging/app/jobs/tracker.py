@@ -111,14 +111,13 @@ class Tracker(ConsumerInterceptor):
             finally:
                 self._runs.discard(run)
         except BaseException as failure:
-            stopped = isinstance(failure, asyncio.CancelledError) and not context.timed_out
-            if stopped and context.cancelled:
+            if context.cancelled and not context.timed_out:
                 await self._end_cancelled(messages)
                 raise
             for each in messages:
                 if _is_acked(each):  # early, or by qos 1: no attempt and no dead letter follows
                     self._post(each, JobState.FAILED, error=_reason(failure))
-                elif stopped:  # the app stops, and releases it
+                elif isinstance(failure, asyncio.CancelledError) and not context.timed_out:  # released at a stop
                     self._post(each, JobState.WAITING)
             raise
 
