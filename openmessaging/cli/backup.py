@@ -6,12 +6,21 @@ import os
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from openmessaging.cli.options import connected, store_options
 from openmessaging.cli.output import print_fields, print_json
-from openmessaging.model.errors import OMSTimeOutException
+from openmessaging.model.errors import OMSRuntimeException, OMSTimeOutException
+
+if TYPE_CHECKING:
+    from openmessaging.storage.backup import Progress, Written
+    from openmessaging.system.disk import Disk
+
+_ATTEMPTS = 3
+"""Attempts at a backup of a cluster whose leader changes meanwhile."""
 
 
 @click.command("backup")
@@ -23,12 +32,11 @@ def command(target: str, store: str | None, url: str | None, as_json: bool) -> N
 
     The backup has every send that returned before the command began. The same TARGET again copies only what is new,
     and `oms restore` can restore any moment since the first backup. Users and the hashes of their keys are included
-    if their file is in the store's directory.
+    if their file is in the store's directory. Of a cluster, the first backup from each new leader is a full copy.
     """
-    from openmessaging.model.backup import BackupPlan
     from openmessaging.model.spi import Capability
     from openmessaging.runtime.requirements import require
-    from openmessaging.storage.backup import check_target, write_backup
+    from openmessaging.storage.backup import check_target
     from openmessaging.storage.files import failed
     from openmessaging.storage.lock import StoreLock
     from openmessaging.system import SystemDisk
@@ -43,9 +51,7 @@ def command(target: str, store: str | None, url: str | None, as_json: bool) -> N
             check_target(disk, target)
             lock = StoreLock.acquire(target)
             try:
-                plan: BackupPlan = driver.begin_backup()
-                written = write_backup(disk, target, plan, lambda *place: driver.read_backup(plan.id, *place), show)
-                driver.end_backup(plan.id)
+                written = _back_up(disk, target, driver, show)
             finally:
                 lock.release()
         except OMSTimeOutException:
@@ -67,6 +73,32 @@ def command(target: str, store: str | None, url: str | None, as_json: bool) -> N
             "digest": written.digest,
         }
     )
+
+
+def _back_up(disk: Disk, target: str, driver: Any, show: Progress) -> Written:
+    from openmessaging.storage.backup import write_backup
+    from openmessaging.storage.backup_series import write_cluster_backup
+
+    for attempt in range(1, _ATTEMPTS + 1):
+        cluster = getattr(driver, "cluster", None)
+        try:
+            plan = driver.begin_backup()
+            cluster = getattr(driver, "cluster", None) or cluster
+            read = partial(driver.read_backup, plan.id)
+            if cluster is None:
+                written = write_backup(disk, target, plan, read, show)
+            else:
+                written, anew = write_cluster_backup(disk, target, cluster.id, plan, read, show)
+                if anew:
+                    click.echo("oms backup: a full copy, since this leader's log continues no earlier one", err=True)
+            driver.end_backup(plan.id)
+            break
+        except OMSRuntimeException:
+            now = getattr(driver, "cluster", None)
+            if cluster is None or attempt == _ATTEMPTS or (now is not None and now.term == cluster.term):
+                raise
+            click.echo("oms backup: the leader was lost; beginning again", err=True)
+    return written
 
 
 def when(time_ms: int) -> str:

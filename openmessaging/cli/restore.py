@@ -28,17 +28,22 @@ def command(backup: str, store: str, to: str | None, as_json: bool) -> None:
     left behind when it fails.
     """
     from openmessaging.broker.maintenance.restore import after_index, after_time, digest_of, is_backed_up_state
-    from openmessaging.storage.files import failed
-    from openmessaging.storage.restore import manifest_of, restore_backup
+    from openmessaging.model.backup import USERS_FILE
+    from openmessaging.storage.backup_series import series_for, series_in
+    from openmessaging.storage.files import failed, replace_whole
+    from openmessaging.storage.restore import restore_backup
     from openmessaging.system import SystemDisk
 
     disk = SystemDisk()
-    last = manifest_of(disk, backup).points[-1]
+    series = series_in(disk, backup)
+    newest = next(iter(series.values()))
+    last = newest.points[-1]
     index = last.index if to is None or not to.isdecimal() else int(to)
     time_ms = None if to is None or to.isdecimal() else int(moment(to).timestamp() * 1000)
     if index > last.index or (time_ms is not None and time_ms > last.time_ms):
         step = "Leave --to out to restore that"
         raise error(1418, f"the backup ends with entry {last.index}, at {when(last.time_ms)}", next_step=step)
+    source = series_for(series, index, time_ms)
     beyond = after_index(index) if time_ms is None else after_time(time_ms)
     if os.path.exists(store) and (not os.path.isdir(store) or os.listdir(store)):
         step = "Name a new directory, or move the existing one aside first"
@@ -48,7 +53,9 @@ def command(backup: str, store: str, to: str | None, as_json: bool) -> None:
     try:
         disk.make_directory(made)
         with bar("restored") as show:
-            restored = restore_backup(disk, backup, made, beyond, show)
+            restored = restore_backup(disk, source, made, beyond, show)
+        if newest.users:  # an earlier series may know keys that have been revoked since
+            replace_whole(disk, os.path.join(made, USERS_FILE), [newest.users])
         digest = digest_of(disk, made)
         if restored.expected is not None and not is_backed_up_state(disk, made, digest, restored.expected):
             step = "Restore with this backup's own release, or from another backup"
@@ -61,11 +68,12 @@ def command(backup: str, store: str, to: str | None, as_json: bool) -> None:
         raise failed(f"cannot restore to {store}", failure) from failure
     finally:
         shutil.rmtree(made, ignore_errors=True)
+    users = restored.users or bool(newest.users)
     verified = restored.expected is not None
     digest = restored.expected or digest
     if as_json:
         fields = {"index": restored.index, "entries": restored.entries, "size_bytes": restored.size_bytes}
-        found = {"digest": digest, "verified": verified, "users": restored.users}
+        found = {"digest": digest, "verified": verified, "users": users}
         print_json({"store": os.path.abspath(store), **fields, **found})
         return
     print_fields(
@@ -75,6 +83,6 @@ def command(backup: str, store: str, to: str | None, as_json: bool) -> None:
             "entries checked": f"{restored.entries:,}",
             "bytes of the log": f"{restored.size_bytes:,}",
             "digest": digest + (", as backed up" if verified else ""),
-            "users": "as at the last backup" if restored.users else "none",
+            "users": "as at the last backup" if users else "none",
         }
     )

@@ -28,7 +28,7 @@ from openmessaging.model.spi import (
     SubscriptionSpec,
 )
 from openmessaging.model.transaction import Settlement
-from openmessaging.wire.bodies import LeaseOf
+from openmessaging.wire.bodies import ClusterView, LeaseOf
 from openmessaging.wire.operations import OPERATIONS
 
 logger = logging.getLogger("openmessaging.driver")
@@ -51,6 +51,12 @@ class OmsDriver(DriverDefaults):
         self.submit = channel.submit
         self.soon = channel.soon
         self._mailboxes: dict[str, OmsMailbox] = {}
+
+    @property
+    def cluster(self) -> ClusterView | None:
+        """What the leader said when it was connected to; None for a single server, and while there is no connection."""
+        link = self._channel.link
+        return None if link is None else link.welcome.cluster
 
     def __getattr__(self, name: str) -> Any:
         if name not in OPERATIONS:
