@@ -80,6 +80,7 @@ nav:
       - explanation/storage-in-short.md
   - Clusters and logs:
       - how-to/cluster.md
+      - how-to/deploy-a-cluster.md
       - how-to/monitor-a-cluster.md
       - how-to/repair-a-cluster.md
       - how-to/chaos.md
@@ -169,6 +170,7 @@ nav:
           - design/replication.md
           - design/raft.md
           - design/failover.md
+          - design/forwarding.md
           - design/replication-testing.md
           - design/proofs.md
           - design/runtime.md

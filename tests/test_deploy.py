@@ -58,5 +58,5 @@ def test_the_image_is_run_by_no_root_and_sets_what_there_is() -> None:
     last = text.rpartition("\nFROM ")[2]
     assert re.findall(r"^USER (\S+)", last, re.MULTILINE) == ["10001"]
     assert re.search(r"^VOLUME /var/lib/openmessaging$", last, re.MULTILINE)
-    ports = re.findall(r"^EXPOSE (\d+) (\d+)$", last, re.MULTILINE)
+    ports = re.findall(r"^EXPOSE (\d+) (\d+) 7669$", last, re.MULTILINE)
     assert ports == [(config.listen.tcp.rpartition(":")[2], config.http.listen.rpartition(":")[2])]

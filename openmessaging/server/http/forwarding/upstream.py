@@ -152,10 +152,8 @@ class Upstream:
 
     def _sealed(self, request: Request) -> str:
         target = f"{request.path}?{request.query_string}" if request.query_string else request.path
-        peer = request.peer and {"subject": request.peer.get("subject", ())}
-        wrapped = Envelope(
-            self.to, request.method, target, request.headers, request.client, request.scheme, peer or None
-        )
+        peer = {"subject": request.peer.get("subject", ())} if request.peer else None
+        wrapped = Envelope(self.to, request.method, target, request.headers, request.client, request.scheme, peer)
         return envelope.seal(self._secret, wrapped)
 
 
