@@ -74,5 +74,5 @@ def interrupt(connection: socket.socket) -> None:
 def reason_of(failure: Exception) -> str:
     """Why a connection has failed, in words for an operator."""
     if isinstance(failure, ssl.SSLCertVerificationError):
-        return f"its certificate is not accepted: {failure.verify_message}"
+        return f"its certificate is not accepted: {failure.verify_message} ({failure.reason})"
     return str(getattr(failure, "strerror", None) or failure)

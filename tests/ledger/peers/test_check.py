@@ -59,7 +59,7 @@ def test_an_expired_certificate_fails():
     authority.configure_trust(dialling)
     with peer(tls=(accepting, dialling)) as address:
         found = checked(address, tls=(accepting, lambda: dialling))
-    assert found.problem == "its certificate is not accepted: certificate has expired"
+    assert found.problem == "its certificate is not accepted: certificate has expired (CERTIFICATE_VERIFY_FAILED)"
 
 
 def test_closing_ends_a_check_that_waits():
