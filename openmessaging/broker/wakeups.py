@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bisect import insort
+from bisect import bisect_right
 from collections.abc import Callable, Iterable
 
 Wake = Callable[[], None]
@@ -38,6 +38,10 @@ class _Placed:
 
     def __hash__(self) -> int:
         return hash(self.wake)
+
+
+def _lease_id(wake: Wake) -> int:
+    return wake.lease_id if isinstance(wake, _Placed) else 0
 
 
 class Wakeups:
@@ -90,7 +94,8 @@ class ReceiverWakeups(Wakeups):
 
     def add_at(self, key: int, wake: Wake, place: Place) -> None:
         """Register behind the consumers that were served earlier, and before those served later."""
-        insort(self.waiting.setdefault(key, []), _Placed(wake, place), key=lambda each: getattr(each, "lease_id", 0))
+        waiting = self.waiting.setdefault(key, [])
+        waiting.insert(bisect_right(waiting, place.lease_id, key=_lease_id), _Placed(wake, place))
 
     def call(self, key: int) -> None:
         """Wake the first consumer in line."""

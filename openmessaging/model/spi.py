@@ -647,7 +647,7 @@ def next_step_for(capability: Capability) -> str:
     """Return the next step to suggest when a capability is missing."""
     other = f"use a system that has {capability.value!r}, as embedded, oms and http do"
     if capability in (Capability.PAUSE, Capability.RATE_LIMIT):  # a server of an earlier release lacks them too
-        return f"Use a system that has {capability.value!r}: the embedded store, Redis, or an up-to-date `oms serve`"
+        return f"Use a system that has {capability.value!r}: an up-to-date `oms serve`, the embedded store, or Redis"
     if capability in EMULATIONS:
         return f"Allow an emulation, connect(…, emulate=[{capability.value!r}]), or {other}"
     return other.capitalize()
