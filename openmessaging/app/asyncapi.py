@@ -16,7 +16,7 @@ import msgspec
 
 from openmessaging.app.signature import without_none
 from openmessaging.model.access_point import resolve
-from openmessaging.model.codec import Codec, is_pydantic
+from openmessaging.model.codec import Codec, is_pydantic, schema_of_custom
 from openmessaging.model.message import Message
 from openmessaging.model.rpc import REPLY_TO
 from openmessaging.routing.text import show_operator
@@ -179,7 +179,9 @@ def _schemas(kinds: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
     found: dict[str, Any] = {name: {"type": "string"} for name, kind in kinds.items() if kind in (bytes, str)}
     models = {name: kind for name, kind in kinds.items() if is_pydantic(kind)}
     others = {name: kind for name, kind in kinds.items() if name not in found and name not in models}
-    schemas, shared = msgspec.json.schema_components(others.values(), ref_template=REFERENCE)
+    schemas, shared = msgspec.json.schema_components(
+        others.values(), ref_template=REFERENCE, schema_hook=schema_of_custom
+    )
     found.update(zip(others, schemas, strict=True))
     if models:
         from pydantic import TypeAdapter

@@ -2,16 +2,30 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from openmessaging.app.callee import Callee, Handler, Rule, Rules, Watch, decoder_of, given, is_body
+from openmessaging.app import django
+from openmessaging.app.callee import (
+    Callee,
+    Handler,
+    Rule,
+    Rules,
+    Watch,
+    decoder_of,
+    field_of,
+    given,
+    is_body,
+    whole_body_hint,
+)
 from openmessaging.app.injection import BODY, Call, Overrides, Planner, waits
 from openmessaging.model.codec import Decode
 from openmessaging.model.message import Message
 from openmessaging.runtime.aio.primitives import call
-from openmessaging.runtime.listener import ListenerContext, Reject, Retry
+from openmessaging.runtime.listener import NOT_RUN, ListenerContext, Reject, Retry, not_run
 
 if TYPE_CHECKING:
     from openmessaging.app.application import App
@@ -27,7 +41,7 @@ def handler(of: Callee, app: App, overrides: Overrides, watch: Watch) -> Handler
     arguments = []
     for parameter in of.signature.parameters:
         if is_body(parameter):
-            at = BODY if len(bodies) == 1 else planner.add(_field(parameter.name), ("body", BODY))
+            at = BODY if len(bodies) == 1 else planner.add(partial(field_of, name=parameter.name), ("body", BODY))
         else:
             found = planner.slot(of.function, parameter)
             if found is None:
@@ -40,7 +54,18 @@ def handler(of: Callee, app: App, overrides: Overrides, watch: Watch) -> Handler
     made = _batch(call, decode, of) if of.takes_batches else _single(call, decode, of)
     for middleware in reversed((*app.middlewares, *of.middleware)):
         made = middleware(made)
-    return made
+    return _with_thread_for_orm(made) if django.is_in_use() else made
+
+
+def _with_thread_for_orm(inner: Handler) -> Handler:
+    async def handle(message: Any, context: ListenerContext) -> Any:
+        thread = django.thread_for_orm()
+        try:
+            return await inner(message, context)
+        finally:
+            thread.close()
+
+    return handle
 
 
 def _without_repeated_requests(call: Call, of: Callee) -> Call:
@@ -61,12 +86,21 @@ def _without_repeated_requests(call: Call, of: Callee) -> Call:
 
 
 def _single(call: Call, decode: Decode, of: Callee) -> Handler:
-    async def handle(message: Message, context: ListenerContext) -> Any:
+    async def handle(message: Message, context: ListenerContext | None) -> Any:
         try:
             body = decode(message.record.data)
         except Exception as failure:
-            raise of.refusal(_unreadable(of, failure)) from failure
-        return await call(body, message, context)
+            raise of.refusal(_unreadable(of, failure, message)) from failure
+        if context is None:
+            return await call(body, message, context)
+        try:
+            result = await call(body, message, context)
+        except Exception:
+            if not context.cancelled:
+                raise
+        if context.cancelled:  # it swallowed the cancellation, so its outcome must not be sent or recorded
+            raise asyncio.CancelledError
+        return None if result is None else _checked(of, result)
 
     return handle
 
@@ -78,20 +112,31 @@ def _batch(call: Call, decode: Decode, of: Callee) -> Handler:
             try:
                 bodies.append(decode(message.record.data))
             except Exception as failure:
-                context.reject(message, _unreadable(of, failure))
+                context.reject(message, _unreadable(of, failure, message))
             else:
                 kept.append(message)
-        return await call(bodies, kept, context) if kept else None
+        try:
+            result = await call(bodies, kept, context) if kept else None
+        except Exception:
+            if not context.cancelled:
+                raise
+        if context.cancelled:
+            raise asyncio.CancelledError
+        return _checked(of, result)
 
     return handle
 
 
-def _unreadable(of: Callee, failure: Exception) -> str:
-    return f"{of.name} cannot read the body: {failure}"
+def _checked(of: Callee, result: Any) -> Any:
+    """A listener's result, unless it is a generator that a decorator has hidden until now."""
+    if isinstance(result, NOT_RUN):
+        raise of.refusal(f"{of.name}: {not_run(result)}. Return a list")
+    return result
 
 
-def _field(name: str) -> Callable[..., Any]:
-    return lambda body: getattr(body, name)
+def _unreadable(of: Callee, failure: Exception, message: Message) -> str:
+    hint = whole_body_hint(of, message.record.data)
+    return f"{of.name} cannot read the body: {failure}" + (f"; {hint}" if hint else "")
 
 
 async def apply_rules(rules: tuple[Rules, ...], failure: Exception, message: object) -> Any:

@@ -5,15 +5,19 @@ For each message the plan fills numbered slots: body, message, context, app, the
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Mapping, Sequence
-from contextlib import AsyncExitStack, ExitStack, aclosing, asynccontextmanager, closing, contextmanager
+from contextlib import AsyncExitStack, ExitStack, aclosing, asynccontextmanager, contextmanager
+from contextvars import copy_context
 from functools import partial
 from typing import Any, NamedTuple
 
+from openmessaging.app import django
 from openmessaging.app.signature import Parameter, bad, signature
+from openmessaging.runtime.listener import function_of, yields
 from openmessaging.system.loops import is_awaitable
-from openmessaging.system.threads import in_thread
+from openmessaging.system.user_threads import OneThread, in_user_thread
 
 BODY, MESSAGE, CONTEXT, APP = range(4)
 Overrides = Mapping[Callable[..., Any], Callable[..., Any]]
@@ -89,7 +93,7 @@ class Planner:
         """The planned call of a listener. A plain function runs in a thread, so that it may block; and so do its plain
         dependencies, unless a coroutine needs them or one of them asks for the event loop."""
         steps = tuple(self._steps)
-        if inspect.isasyncgenfunction(function) or inspect.isgeneratorfunction(function):
+        if yields(function):
             return _streaming(function, steps, arguments, app)
         if waits(function):
             return _planned(steps, function, arguments, app)
@@ -175,7 +179,7 @@ def _threaded(
 
 async def _call_in_thread(function: Callable[..., Any], /, **named: Any) -> Any:
     """Call a function in a thread, and await the result if it is a coroutine (as behind a plain decorator)."""
-    result = await in_thread(function, **named)
+    result = await in_user_thread(partial(django.with_fresh_connections, partial(function, **named)))
     return await result if is_awaitable(result) else result
 
 
@@ -197,6 +201,8 @@ def _streaming(
     async def items(body: Any, message: Any, context: Any) -> AsyncIterator[Any]:
         values = [body, message, context, app]
         async with AsyncExitStack() as stack:
+            if django.is_in_use():
+                stack.callback(django.thread_for_orm().close)
             await _fill(values, steps, stack)
             made = function(**{name: values[slot] for name, slot in arguments})
             async with aclosing(made if inspect.isasyncgen(made) else _walk(made)) as walked:
@@ -210,24 +216,30 @@ def _streaming(
 
 
 async def _walk(items: Generator[Any]) -> AsyncGenerator[Any]:
-    """Iterate over a blocking generator in threads."""
-    over = object()
-    with closing(items):
-        while (item := await in_thread(next, items, over)) is not over:
+    """Iterate over a blocking generator in one thread and one context, which its cursors and variables need."""
+    thread, over = OneThread(django.fresh_connections), object()
+    step = partial(thread.submit, copy_context().run)
+    try:
+        while (item := await asyncio.wrap_future(step(next, items, over))) is not over:
             yield item
+    except GeneratorExit:  # its cleanup comes before that of its dependencies
+        await asyncio.wrap_future(step(items.close))
+        raise
+    except asyncio.CancelledError:  # the thread may hang, so do not wait for it
+        step(items.close)
+        raise
+    finally:
+        thread.close()
 
 
 def waits(function: Callable[..., Any]) -> bool:
     """Whether a call of a function is to be awaited."""
-    inner = function.func if isinstance(function, partial) else function
-    if not inspect.isroutine(inner) and not isinstance(inner, type):
-        inner = type(inner).__call__
-    return inspect.iscoroutinefunction(inner)
+    return inspect.iscoroutinefunction(function_of(function))
 
 
 def _step(function: Callable[..., Any], arguments: tuple[tuple[str, int], ...]) -> _Step:
-    if inspect.isasyncgenfunction(function):
+    if inspect.isasyncgenfunction(function_of(function)):
         return _Step(asynccontextmanager(function), arguments, waits=True, cleans=True)
-    if inspect.isgeneratorfunction(function):
+    if inspect.isgeneratorfunction(function_of(function)):
         return _Step(contextmanager(function), arguments, waits=False, cleans=True)
     return _Step(function, arguments, waits(function), cleans=False)

@@ -14,7 +14,7 @@ from openmessaging.model.codec import encode
 from openmessaging.model.errors import error
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Backoff
-from openmessaging.runtime.listener import ListenerContext, Reject, Retry
+from openmessaging.runtime.listener import ListenerContext, Reject, Retry, yields
 from openmessaging.runtime.rpc import Request
 
 if TYPE_CHECKING:
@@ -36,13 +36,18 @@ class Service(Callee, frozen=True, eq=False):
     @property
     def streams(self) -> bool:
         """Whether it answers with a stream: a generator."""
-        return inspect.isasyncgenfunction(self.function) or inspect.isgeneratorfunction(self.function)
+        return yields(self.function)
 
     @property
     def answer(self) -> Any:
         """The type of an answer; in a stream, of each item."""
         result = self.signature.result
         return (*get_args(result), Any)[0] if self.streams else result
+
+    @property
+    def may_yield(self) -> bool:
+        """Whether it may be a generator."""
+        return True
 
     def refusal(self, why: str) -> Exception:
         """Reply with error 1400."""

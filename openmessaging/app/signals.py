@@ -50,12 +50,15 @@ class Signals:
 
     def __enter__(self) -> Self:
         if threading.current_thread() is threading.main_thread():
+            _installed.append(self)
             for each in SIGNALS:
                 self._before[each] = signal.getsignal(each)
                 self._install(each)
         return self
 
     def __exit__(self, *_: object) -> None:
+        if self in _installed:
+            _installed.remove(self)
         while self._before:
             each, handler = self._before.popitem()
             self._remove(each)
@@ -128,3 +131,34 @@ class StopSignals(Signals):
 
 def _woken() -> None:
     """Only wakes the event loop; the real signal handler has already run."""
+
+
+_installed: list[Signals] = []
+_forking = threading.local()
+
+
+def _before_fork() -> None:
+    """Hold the signals back, or one that is sent to the child at once would still meet the parent's handlers."""
+    _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS) if _installed else None
+
+
+def _after_fork() -> None:
+    if (mask := getattr(_forking, "mask", None)) is not None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def _after_fork_in_child() -> None:
+    """Give a child the signal handling of a plain program, so that `terminate()` ends it."""
+    while _installed:
+        before = _installed.pop()._before
+        while before:
+            number, handler = before.popitem()
+            if number == signal.SIGINT and callable(handler):  # that of `asyncio.run` acts on the parent's loop
+                handler = signal.default_int_handler
+            signal.signal(number, signal.SIG_DFL if handler is None else handler)
+        signal.set_wakeup_fd(-1)  # the parent's event loop reads it
+    _after_fork()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork_in_child)

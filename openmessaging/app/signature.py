@@ -5,11 +5,13 @@ from __future__ import annotations
 import inspect
 import types
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
 from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.runtime.listener import function_of
 
 
 class Depends(msgspec.Struct, frozen=True):
@@ -57,6 +59,8 @@ class Signature(msgspec.Struct, frozen=True):
 
 def name_of(function: Callable[..., Any]) -> str:
     """A function's name for logs and errors."""
+    if isinstance(function, partial) and not hasattr(function, "__name__"):
+        return name_of(function.func)
     return getattr(function, "__name__", None) or type(function).__name__
 
 
@@ -68,6 +72,8 @@ def signature(function: Callable[..., Any], names: Mapping[str, Any] | None = No
     hints = _hints(function, names)
     found: list[Parameter] = []
     for parameter in inspect.signature(function).parameters.values():
+        if isinstance(function, partial) and parameter.name in function.keywords:
+            continue
         if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD, parameter.POSITIONAL_ONLY):
             raise bad(function, parameter.name, "every parameter is passed by its name", "Write it without * and /")
         kind = hints.get(parameter.name, Any)
@@ -95,10 +101,10 @@ def bad(function: Callable[..., Any], parameter: str, what: str, step: str) -> O
 
 def _hints(function: Callable[..., Any], names: Mapping[str, Any] | None) -> dict[str, Any]:
     target: Any = function
-    if isinstance(function, type):
-        target = function.__init__  # type: ignore[misc] # read, not called
-    elif not inspect.isroutine(function):
-        target = type(function).__call__
+    if not inspect.isroutine(target):  # `inspect.signature` looks through the same wrappers
+        target = function_of(inspect.unwrap(target.func if isinstance(target, partial) else target))
+    if isinstance(target, type):
+        target = target.__init__  # type: ignore[misc] # read, not called
     try:
         return get_type_hints(target, localns=dict(names) if names else None, include_extras=True)
     except NameError as cause:

@@ -19,6 +19,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from openmessaging.app.signals import Signals
+from openmessaging.system.fork import keep_private
 
 if TYPE_CHECKING:
     from openmessaging.app.application import App
@@ -216,6 +217,7 @@ class Line:
     def __init__(self, descriptor: int, app: App) -> None:
         self._socket = socket.socket(fileno=descriptor)
         self._socket.set_inheritable(False)
+        keep_private(self._socket)
         self._around = app.lifespan
         app.lifespan = self._lifespan
         threading.Thread(target=self._watch, daemon=True).start()

@@ -5,11 +5,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any, Protocol, get_args, get_origin
+from types import NoneType, UnionType
+from typing import Annotated, Any, Literal, Protocol, Union, get_args, get_origin
 
 import msgspec
+
+from openmessaging.model.pydantic_types import adapter, inline_schema, reader, written
+from openmessaging.model.pydantic_types import is_pydantic as is_pydantic
 
 Decode = Callable[[bytes], Any]
 Encode = Callable[[Any], bytes]
@@ -44,10 +48,8 @@ class JsonCodec:
     def decoder(self, kind: Any) -> Decode:
         """See `Codec.decoder`."""
         if is_pydantic(kind):
-            from pydantic import TypeAdapter
-
-            return partial(TypeAdapter(kind).validate_json, by_name=True)  # fields with an alias are written by name
-        return msgspec.json.Decoder(kind).decode
+            return partial(adapter(kind).validate_json, by_name=True)  # fields with an alias are written by name
+        return msgspec.json.Decoder(kind, dec_hook=_hook_for(kind)).decode
 
 
 class MessagePackCodec:
@@ -61,21 +63,58 @@ class MessagePackCodec:
     def decoder(self, kind: Any) -> Decode:
         """See `Codec.decoder`."""
         if is_pydantic(kind):
-            from pydantic import TypeAdapter
-
-            validate = partial(TypeAdapter(kind).validate_python, by_name=True)
+            validate = reader(kind)
             read = msgspec.msgpack.Decoder().decode
             return lambda body: validate(read(body))
-        return msgspec.msgpack.Decoder(kind).decode
+        return msgspec.msgpack.Decoder(kind, dec_hook=_hook_for(kind)).decode
 
 
 def decoder(codec: Codec, kind: Any) -> Decode:
-    """The decoder for a type: bytes unchanged, str from UTF-8, anything else by the codec."""
+    """The decoder for a type: bytes unchanged, str from UTF-8, anything else by the codec.
+
+    A type such as `str | None` or an enum of strings also takes a bare text, as `encode` writes it.
+    """
     if kind is bytes:
         return bytes
     if kind is str:
         return bytes.decode
-    return codec.decoder(kind)
+    decode = codec.decoder(kind)
+    if not isinstance(codec, JsonCodec | MessagePackCodec):
+        return decode
+    if _admits(kind, str):
+        return partial(_or_else, codec, decode, lambda body: decode(codec.encode(body.decode())))
+    if _admits(kind, bytes):
+        return partial(
+            _or_else, codec, decode, reader(kind) if is_pydantic(kind) else lambda body: decode(codec.encode(body))
+        )
+    return decode
+
+
+def _admits(kind: Any, raw: type) -> bool:
+    """Whether a type has values of `str` or of `bytes`, which `encode` leaves as they are."""
+    kind = getattr(kind, "__supertype__", kind)  # of a NewType
+    origin, arguments = get_origin(kind), get_args(kind)
+    if origin is Literal:
+        return any(isinstance(each, raw) for each in arguments)
+    if origin in (Annotated, Union, UnionType):
+        return any(_admits(each, raw) for each in (arguments[:1] if origin is Annotated else arguments))
+    return (kind is Any and raw is str) or (isinstance(kind, type) and origin is None and issubclass(kind, raw))
+
+
+def _or_else(codec: Codec, decode: Decode, as_raw: Decode, body: bytes) -> Any:
+    try:
+        return decode(body)
+    except ValueError:
+        if _is_document(codec, body):  # an invalid `Order` is no text, even for `Order | str`
+            raise
+    return as_raw(body)
+
+
+def _is_document(codec: Codec, body: bytes) -> bool:
+    try:
+        return isinstance(codec.decoder(Any)(body), dict | list)
+    except ValueError:
+        return False
 
 
 def encode(codec: Codec, value: Any) -> bytes:
@@ -85,14 +124,56 @@ def encode(codec: Codec, value: Any) -> bytes:
     return value.encode() if isinstance(value, str) else codec.encode(value)
 
 
-def is_pydantic(kind: Any) -> bool:
-    """Whether a type is a pydantic model, or contains one in its arguments."""
-    if get_origin(kind) is not None:
-        return any(map(is_pydantic, get_args(kind)))
-    return isinstance(kind, type) and hasattr(kind, "__pydantic_core_schema__")
-
-
 def _to_builtins(value: Any) -> Any:
     if is_pydantic(type(value)):
-        return value.model_dump(mode="json") if hasattr(value, "model_dump") else vars(value)
+        return written(value)
     raise TypeError(f"a {type(value).__name__} cannot be written")
+
+
+class Checked:
+    """A value that pydantic has validated as `kind`. Subclasses let a struct have fields that only pydantic reads."""
+
+    kind: Any
+
+    def __init__(self, value: Any) -> None:
+        self.value = value
+
+
+def schema_of_custom(custom: Any) -> dict[str, Any]:
+    """The JSON Schema of a class that msgspec does not know, inside a type that `decoder` takes."""
+    kind = custom.kind if isinstance(custom, type) and issubclass(custom, Checked) else custom
+    return inline_schema(kind) if is_pydantic(kind) else {}
+
+
+def _hook_for(kind: Any) -> Callable[[type, Any], Any]:
+    """The hook that reads pydantic's types inside one of msgspec's. Raises TypeError for a class that neither reads."""
+    readers: dict[Any, Callable[[Any], Any]] = {}
+    for custom in _custom_types(msgspec.inspect.type_info(kind), set()):
+        if issubclass(custom, Checked):
+            readers[custom] = partial(_checked, custom, reader(custom.kind))
+        elif is_pydantic(custom):
+            readers[custom] = reader(custom)
+        elif not _may_be_builtin(custom):
+            raise TypeError(f"a {custom.__name__} cannot be read")
+    return lambda custom, value: readers[custom](value) if custom in readers else value
+
+
+def _checked(kind: type[Checked], read: Callable[[Any], Any], value: Any) -> Checked:
+    return kind(read(value))
+
+
+def _may_be_builtin(kind: type) -> bool:
+    """Whether decoded values can be instances of a class, such as `object` or `Hashable`."""
+    return any(issubclass(each, kind) for each in (dict, list, str, bytes, int, float, NoneType))
+
+
+def _custom_types(info: Any, seen: set[int]) -> Iterator[type]:
+    """The classes in a type of `msgspec.inspect` that msgspec does not know."""
+    if isinstance(info, msgspec.inspect.CustomType):
+        yield get_origin(info.cls) or info.cls
+    elif isinstance(info, tuple):
+        for each in info:
+            yield from _custom_types(each, seen)
+    elif isinstance(info, msgspec.inspect.Type | msgspec.inspect.Field) and id(info) not in seen:
+        seen.add(id(info))
+        yield from _custom_types(msgspec.structs.astuple(info), seen)

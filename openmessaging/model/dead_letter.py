@@ -10,6 +10,20 @@ REDRIVES = f"{PREFIX}redrives"
 """Property that counts how often a message was sent back."""
 REASON_CHARACTERS = 1_000
 """Maximum length of the reason."""
+TRACEBACK = f"{PREFIX}traceback"
+"""Property with the end of the traceback, if a listener's exception or time limit caused the last failure."""
+TRACEBACK_BYTES = 4_000
+"""Maximum size of the traceback in UTF-8."""
+TRACEBACK_MARK = "\n--- traceback ---\n"
+"""Separates the two in the `reason` of a nack, so that drivers and the protocol need no second field."""
+
+
+def end_of(traceback: str) -> str:
+    """The last `TRACEBACK_BYTES` of a traceback, which has the innermost calls there, as valid Unicode."""
+    data = traceback.encode("utf-8", "backslashreplace")
+    if len(data) <= TRACEBACK_BYTES:
+        return data.decode()
+    return "..." + data[3 - TRACEBACK_BYTES :].decode(errors="ignore")
 
 
 def queue_of(queue: str, group: str) -> str:
@@ -21,6 +35,7 @@ def gained(
     reason: str, queue: str, group: str, partition: int, attempt: int, now_ms: int, offset: int | None
 ) -> dict[str, PropertyValue]:
     """The properties added to a dead letter: reason, origin (`offset` None if unknown), delivery count and time."""
+    reason, _, traceback = reason.partition(TRACEBACK_MARK)
     facts: dict[str, PropertyValue] = {
         f"{PREFIX}reason": reason[:REASON_CHARACTERS],
         f"{PREFIX}queue": queue,
@@ -31,4 +46,6 @@ def gained(
     }
     if offset is not None:
         facts[f"{PREFIX}offset"] = offset
+    if traceback:
+        facts[TRACEBACK] = end_of(traceback)
     return facts

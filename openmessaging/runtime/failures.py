@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import threading
+import traceback
 from collections.abc import Hashable
 from typing import Any
 
 from openmessaging.model.conversion import (
     as_given,
 )
-from openmessaging.model.dead_letter import REASON_CHARACTERS
+from openmessaging.model.dead_letter import REASON_CHARACTERS, TRACEBACK_MARK, end_of
 from openmessaging.runtime.intervals import INTERVALS
 
 SHOWN = 10
@@ -41,6 +42,11 @@ def storable(reason: object) -> str:
         else:
             reason = "" if reason is None else str(as_given(reason))
     return reason[:REASON_CHARACTERS].encode("utf-8", "backslashreplace").decode()
+
+
+def traceback_of(failure: BaseException) -> str:
+    """The end of an exception's traceback, to be appended to the reason of a nack."""
+    return TRACEBACK_MARK + end_of("".join(traceback.format_exception(failure)))
 
 
 def is_interrupt(raised: BaseException) -> bool:

@@ -231,19 +231,22 @@ class Lease:
         with self._mutex:
             self.pending.difference_update(offsets)
 
-    def nack(self, offsets: Sequence[int], delay: float | None, reason: str) -> None:
-        """Nack messages. Raises OMSRuntimeException 1418 if one is settled or the lease has expired."""
+    def nack(self, offsets: Sequence[int], delay: float | None, reason: str, traceback: str = "") -> None:
+        """Nack messages; `traceback` is from `traceback_of`.
+
+        Raises OMSRuntimeException 1418 if one is settled or the lease has expired.
+        """
         with self._mutex:
             self._check_pending(offsets)
-            self.settler.nack(self.id, offsets, delay, storable(reason))
+            self.settler.nack(self.id, offsets, delay, storable(reason) + traceback)
             self.pending.difference_update(offsets)
             self._failed.update(offsets)
 
-    def reject(self, offsets: Sequence[int], reason: str) -> None:
+    def reject(self, offsets: Sequence[int], reason: str, traceback: str = "") -> None:
         """Dead-letter messages. Raises as `nack`."""
         with self._mutex:
             self._check_pending(offsets)
-            self.settler.reject(self.id, offsets, storable(reason))
+            self.settler.reject(self.id, offsets, storable(reason) + traceback)
             self.pending.difference_update(offsets)
             self._failed.update(offsets)
 

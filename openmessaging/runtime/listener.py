@@ -5,12 +5,19 @@ Source: runtime interface 1.0.0, "message listener".
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import inspect
+from collections.abc import Callable, Sequence
+from functools import partial
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, Protocol
 
 from openmessaging.model.errors import ErrorKind, error
+from openmessaging.model.other_words import explains_keywords
 from openmessaging.model.timing import Seconds, seconds
 from openmessaging.runtime.lease import Lease, MessageReceipt
+
+NOT_RUN = (GeneratorType, AsyncGeneratorType, CoroutineType)
+"""Types of results that show that a listener's code has not run."""
 
 
 class Held(Protocol):
@@ -28,10 +35,29 @@ class Held(Protocol):
 class ListenerContext:
     """Second argument of a listener: acknowledges or rejects the messages of this call, without waiting."""
 
+    _cancelled = _timed_out = False
+
     def __init__(self, messages: Sequence[Held], attributes: dict[str, Any]) -> None:
         self.attributes = attributes
         """A dict for your own values, shared with interceptors."""
         self._messages = messages
+
+    @property
+    def cancelled(self) -> bool:
+        """Whether the call should end now, because of its time limit or `cancel`. Its result no longer counts.
+
+        A coroutine also gets `asyncio.CancelledError`. A thread cannot be stopped, so a long one should check this.
+        """
+        return self._cancelled
+
+    @property
+    def timed_out(self) -> bool:
+        """Whether the call is cancelled because it took longer than `max_processing`."""
+        return self._timed_out
+
+    def cancel(self) -> None:
+        """Stop the call as its time limit would, but acknowledge its messages. Any thread may call this."""
+        self._cancelled = True
 
     def ack(self) -> None:
         """Acknowledge all messages of the call. Raises OMSRuntimeException 1418 when their lease has ended."""
@@ -81,7 +107,40 @@ class Retry(Exception):
         reason: stored in `dead-letter.reason` if this was the last delivery.
     """
 
+    @explains_keywords
     def __init__(self, delay: Seconds | None = None, reason: str = "") -> None:
         super().__init__(delay, reason)
         self.delay = None if delay is None else seconds(delay, "delay")
         self.reason = reason or "the listener asked for another delivery"
+
+
+def function_of(callee: Callable[..., Any]) -> Callable[..., Any]:
+    """The function that runs when something is called: that of a partial, or the `__call__` of an object."""
+    while isinstance(callee, partial):
+        callee = callee.func
+    return callee if inspect.isroutine(callee) or isinstance(callee, type) else type(callee).__call__
+
+
+def yields(callee: Callable[..., Any]) -> bool:
+    """Whether a call makes a generator of either kind."""
+    function = function_of(callee)
+    return inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
+
+
+def check_listener(listener: Callable[..., Any], *, awaits: bool) -> None:
+    """Raises OMSRuntimeException 1418 for a listener whose code would never run, if results are awaited or not."""
+    if yields(listener):
+        text, step = "a listener cannot yield: its code would never run", "Send the messages in the listener"
+    elif not awaits and inspect.iscoroutinefunction(function_of(listener)):
+        text = "the blocking API cannot await a listener that is `async def`"
+        step = "Write it with `def`, or `import openmessaging as oms` for asyncio"
+    else:
+        return
+    raise error(1418, text, next_step=step, field="listener", kind=ErrorKind.BAD_ARGUMENT)
+
+
+def not_run(result: Any) -> TypeError:
+    """The failure of a listener that returned one of `NOT_RUN`, as from behind a decorator."""
+    if isinstance(result, CoroutineType):
+        result.close()
+    return TypeError(f"the listener returned the {type(result).__name__} {result.__name__}, which nothing runs")

@@ -1,11 +1,14 @@
-"""Closes locks and connections in forked children.
+"""Keeps forked children from acting as their parent.
 
-Otherwise a child would keep its dead parent's lock, and hold connections open that are never read.
+Otherwise a child would keep its dead parent's lock, hold connections open that are never read, and handle messages.
 """
 
 from __future__ import annotations
 
 import os
+import sys
+import traceback
+from contextlib import suppress
 from typing import Protocol
 from weakref import WeakSet
 
@@ -24,6 +27,21 @@ _private: WeakSet[Described] = WeakSet()
 def keep_private(thing: Described) -> None:
     """Have an object's descriptor closed in forked children, for the object's lifetime."""
     _private.add(thing)
+
+
+def exit_if_forked(pid: int, raised: BaseException | None) -> None:
+    """End this process as a program would, if it is a child that has left a function which process `pid` called."""
+    if os.getpid() == pid:
+        return
+    code = raised.code if isinstance(raised, SystemExit) else raised
+    with suppress(Exception):  # the streams may be closed
+        if isinstance(code, BaseException):
+            traceback.print_exception(code)
+        elif not isinstance(code, int | None):
+            sys.stderr.write(f"{code}\n")
+        sys.stdout.flush()
+        sys.stderr.flush()
+    os._exit(code if isinstance(code, int) else int(code is not None))
 
 
 def _close_in_child() -> None:

@@ -15,6 +15,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 
 T = TypeVar("T")
+Job = Callable[[], None]
 IDLE_TIMEOUT = 10.0
 """Seconds that a thread waits for another call before it ends."""
 
@@ -27,15 +28,24 @@ async def in_thread(function: Callable[..., T], /, *arguments: Any, **named: Any
 
     Cancellation does not stop the call. Running calls do not keep the process alive.
     """
+    return await submit(start, partial(function, *arguments, **named))
+
+
+def submit(to: Callable[[Job], object], function: Callable[[], T]) -> asyncio.Future[T]:
+    """Hand a call to a function that runs jobs, such as `start`, and return its future."""
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
-    job = partial(_run, loop, future, partial(copy_context().run, function, *arguments, **named))
+    to(partial(_run, loop, future, partial(copy_context().run, function)))
+    return future
+
+
+def start(job: Job) -> None:
+    """Run a job in an idle or a new thread."""
     try:
         worker = _idle.pop()
     except IndexError:
         worker = _Worker()
     worker.jobs.put(job)
-    return await future
 
 
 class _Worker:
@@ -43,7 +53,7 @@ class _Worker:
 
     def __init__(self, idle_timeout: float = IDLE_TIMEOUT) -> None:
         self._idle_timeout = idle_timeout
-        self.jobs: SimpleQueue[Callable[[], None]] = SimpleQueue()
+        self.jobs: SimpleQueue[Job] = SimpleQueue()
         threading.Thread(target=self._work, name="openmessaging-call", daemon=True).start()
 
     def _work(self) -> None:

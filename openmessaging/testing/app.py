@@ -6,8 +6,9 @@ import asyncio
 import time
 import uuid
 from collections.abc import Callable, Mapping
+from contextvars import ContextVar
 from types import TracebackType
-from typing import Any, Self, Unpack
+from typing import Any, NoReturn, Self, Unpack
 
 import msgspec
 
@@ -26,6 +27,7 @@ from openmessaging.model.keywords import Properties, SendHeaders
 from openmessaging.model.message import Message
 from openmessaging.runtime.aio.access_point import connect
 from openmessaging.runtime.lease import DeliveryOrigin
+from openmessaging.runtime.listener import ListenerContext
 from openmessaging.runtime.result import SendResult
 from openmessaging.testing.time import VirtualTime
 
@@ -48,7 +50,67 @@ class Call(msgspec.Struct, frozen=True):
     error: BaseException | None = None
 
 
-class TestApp:
+class _Running:
+    """A call that has not ended."""
+
+    def __init__(self, context: ListenerContext | None, *, threaded: bool) -> None:
+        self.context = context
+        self.threaded = threaded
+        self.hangs = False
+        """Whether `settle` has waited for it in vain."""
+
+    def is_lost(self) -> bool:
+        """Whether waiting for it is no use."""
+        return self.hangs or (self.context is not None and self.context.cancelled)
+
+
+_current: ContextVar[_Running] = ContextVar("call")
+
+
+class Recording:
+    """What an app under test has received and sent."""
+
+    __test__ = False
+
+    def __init__(self, app: App, kit: TestApp) -> None:
+        self.app = app
+        self._kit = kit
+
+    def calls(self, function: Callable[..., Any]) -> list[Call]:
+        """The calls of a listener or a service that have ended, in order."""
+        return list(self._kit._calls.get(function, ()))
+
+    def received(self, function: Callable[..., Any]) -> list[Any]:
+        """The bodies that a listener was called with, in order, redeliveries included."""
+        return [call.body for call in self.calls(function)]
+
+    def messages(self, queue: str) -> list[Message]:
+        """All messages of a queue, consumed or not; none when there is no such queue."""
+        self._kit._store.direct_requests.record()
+        name = full_name(queue, self.app.access_point.namespace)
+        try:
+            info = self._kit._driver.describe_queue(name)
+        except OMSDestinationException:
+            return []
+        found: list[Message] = []
+        for number, (first, after) in enumerate(info.offsets):
+            for delivery in self._kit._driver.read(name, number, first, after - first):
+                origin = DeliveryOrigin(delivery)
+                members = enumerate(origin.members, delivery.first)
+                found += [Message(record, name, origin, place) for place, record in members]
+        return found
+
+    def sent(self, queue: str, kind: Any = Any) -> list[Any]:
+        """The bodies of all messages of a queue as values of a type, consumed or not."""
+        decode = decoder(self.app.codec, kind)
+        return [decode(message.data) for message in self.messages(queue)]
+
+    def dead_letters(self, queue: str, group: str | None = None) -> list[Message]:
+        """The dead letters of a group of a queue; `properties["dead-letter.reason"]` says why."""
+        return self.messages(f"{queue}.{group or self.app.group}.dead-letter")
+
+
+class TestApp(Recording):
     """Runs an app on a store of its own: `async with oms.testing.TestApp(app) as test:`.
 
     Queues, leases, back-off, delays and dead letters are the engine's own. Time is frozen until `advance`.
@@ -58,18 +120,20 @@ class TestApp:
         overrides: functions that stand in for dependencies while the test lasts.
     """
 
-    __test__ = False
-
     def __init__(self, app: App, *, overrides: Mapping[Callable[..., Any], Callable[..., Any]] | None = None) -> None:
-        self.app = app
+        super().__init__(app, self)
         self._overrides = dict(overrides or {})
         self._calls: dict[Callable[..., Any], list[Call]] = {}
-        self._at_work = 0
-        self._in_threads = 0
+        self._running: set[_Running] = set()
         self._store: Store
         self._driver: BlockingEmbeddedDriver
         self._time: VirtualTime
-        self._usual_timers = 0
+
+    def __enter__(self) -> NoReturn:
+        raise TypeError("write `async with`, or in a sync test `with oms.testing.SyncTestApp(app)`")
+
+    def __exit__(self, *_: object) -> None:
+        """Never called, but `with` checks for it before calling `__enter__`."""
 
     async def __aenter__(self) -> Self:
         self._time = VirtualTime(asyncio.get_running_loop())
@@ -128,7 +192,7 @@ class TestApp:
                 await asyncio.sleep(0)
                 iterations += 1
             deadline = self._next_deadline()
-            idle = not self._at_work and not self._store.runner.engine.leases
+            idle = not self._running and not self._store.runner.engine.leases
             waits_for = [each for each in (deadline, self._time.until_timer(idle=idle)) if each is not None]
             self._time.move(min([left, *waits_for]) if min(waits_for, default=left) > 0 else min(left, 0.001))
             await self.settle(stuck=STUCK / 10)
@@ -136,7 +200,8 @@ class TestApp:
     async def settle(self, *, stuck: float = STUCK) -> None:
         """Wait until the listeners have handled all due messages.
 
-        A call that waits for the clock, or runs longer than ten real seconds, is left running.
+        A call that waits for the clock, or runs longer than ten real seconds, is left running. `advance` then takes
+        it to its time limit.
         """
         seen: object = None
         still = 0
@@ -144,60 +209,40 @@ class TestApp:
         while True:
             await asyncio.sleep(0 if still < IDLE_ITERATIONS else 0.001)
             self._store.maintenance.work(full_round=False)
-            state = (self._store.runner.storage.max_index(), self._at_work, sum(map(len, self._calls.values())))
+            state = (self._store.runner.storage.max_index(), len(self._running), sum(map(len, self._calls.values())))
             if state != seen:
                 seen, still, since = state, 0, time.monotonic()
                 continue
             still += 1
             if still < IDLE_ITERATIONS:
                 continue
-            if not self._at_work and not self._store.runner.engine.leases:
-                self._usual_timers = self._time.timers()
+            if not self._running and not self._store.runner.engine.leases:
                 return
-            waits_for_clock = not self._in_threads and self._time.timers() > self._usual_timers
-            if time.monotonic() - since > (stuck if waits_for_clock else PATIENCE):
+            waited = time.monotonic() - since
+            if waited > stuck and self._waits_for_clock():
+                return
+            if waited > PATIENCE:
+                for each in self._running:
+                    each.hangs = True
                 return
 
-    def calls(self, function: Callable[..., Any]) -> list[Call]:
-        """The calls of a listener or a service that have ended, in order."""
-        return list(self._calls.get(function, ()))
-
-    def received(self, function: Callable[..., Any]) -> list[Any]:
-        """The bodies that a listener was called with, in order, redeliveries included."""
-        return [call.body for call in self.calls(function)]
-
-    def messages(self, queue: str) -> list[Message]:
-        """All messages of a queue, consumed or not; none when there is no such queue."""
-        self._store.direct_requests.record()
-        name = full_name(queue, self.app.access_point.namespace)
-        try:
-            info = self._driver.describe_queue(name)
-        except OMSDestinationException:
-            return []
-        found: list[Message] = []
-        for number, (first, after) in enumerate(info.offsets):
-            for delivery in self._driver.read(name, number, first, after - first):
-                origin = DeliveryOrigin(delivery)
-                members = enumerate(origin.members, delivery.first)
-                found += [Message(record, name, origin, place) for place, record in members]
-        return found
-
-    def sent(self, queue: str, kind: Any = Any) -> list[Any]:
-        """The bodies of all messages of a queue as values of a type, consumed or not."""
-        decode = decoder(self.app.codec, kind)
-        return [decode(message.data) for message in self.messages(queue)]
-
-    def dead_letters(self, queue: str, group: str | None = None) -> list[Message]:
-        """The dead letters of a group of a queue; `properties["dead-letter.reason"]` says why."""
-        return self.messages(f"{queue}.{group or self.app.group}.dead-letter")
+    def _waits_for_clock(self) -> bool:
+        """Whether only the clock can end the running calls: one has set a timer, or all hang."""
+        alive = {each for each in self._running if not each.is_lost()}
+        if any(each.threaded for each in alive):
+            return False
+        if self._running and not alive:
+            return True
+        return any(context.get(_current) in alive for context in self._time.timer_contexts())
 
     def _watch(self, callee: Callee, planned: Planned) -> Planned:
         calls = self._calls.setdefault(callee.function, [])
         threaded = not waits(callee.function)
 
         async def call(body: Any, message: Any, context: Any) -> Any:
-            self._at_work += 1
-            self._in_threads += threaded
+            running = _Running(context, threaded=threaded)
+            self._running.add(running)
+            _current.set(running)
             try:
                 result = await planned(body, message, context)
             except BaseException as error:
@@ -207,8 +252,7 @@ class TestApp:
                 calls.append(Call(body, message, result))
                 return result
             finally:
-                self._at_work -= 1
-                self._in_threads -= threaded
+                self._running.remove(running)
 
         return call
 

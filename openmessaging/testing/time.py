@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterator
+from contextvars import Context
 
 from openmessaging.runtime import clock
 from openmessaging.runtime.aio.primitives import Periodic
@@ -54,9 +55,9 @@ class VirtualTime:
         """Whether the loop has ready callbacks, including timers that have become due."""
         return self._moves_loop and bool(self._loop._ready)  # type: ignore[attr-defined] # what `call_soon` fills
 
-    def timers(self) -> int:
-        """How many timers the loop has."""
-        return sum(1 for _ in self._timers())
+    def timer_contexts(self) -> list[Context]:
+        """The context variables of the code that set each timer of the loop."""
+        return [handle._context for handle in self._timers()]  # type: ignore[attr-defined] # `get_context` is of 3.12
 
     def _timers(self) -> Iterator[asyncio.TimerHandle]:
         if self._moves_loop:

@@ -23,20 +23,25 @@ async def test_a_running_app_is_well_until_a_listener_takes_too_long() -> None:
     app = oms.App("oms:memory:never-opened", grace=0.01)
     at_work, stop = asyncio.Event(), asyncio.Event()
 
-    @app.listener("jobs", max_processing=0.0)
+    @app.listener("jobs", max_processing=0.01, retry=oms.Backoff(max_delivery=1))
     async def work(job: str) -> None:
         at_work.set()
-        await stop.wait()
+        while not stop.is_set():
+            with suppress(asyncio.CancelledError):
+                await stop.wait()
 
-    async with TestApp(app):
+    async with TestApp(app) as test:
         assert app.health() == oms.App.health(app)
         assert app.health().reasons == []
         await app.send("jobs", "x")
         await at_work.wait()
-        health = app.health()
+        try:
+            await test.advance(2)
+            health = await until_async(app.health, lambda health: health.reasons)
+        finally:
+            stop.set()
         assert (health.live, health.ready) == (False, False)
         assert "work, default://jobs: 1 call(s)" in health.reasons[0]
-        stop.set()
     assert app.health().ready is False
 
 

@@ -91,6 +91,8 @@ class _Subscription(EmbeddedSubscription):
 class _AccessPoint:
     """A minimal access point and driver for a consumer."""
 
+    is_own = True
+
     def __init__(self, store: Store) -> None:
         self.blocking = BlockingEmbeddedDriver(store, lambda: None)
         self.capabilities = self.blocking.capabilities
@@ -107,8 +109,8 @@ class _AccessPoint:
     def full(self, queue: str) -> str:
         return queue
 
-    def is_own(self, _: str) -> bool:
-        return False
+    def partition_count(self, queue: str) -> int:
+        return self.blocking.partition_count(queue)
 
     def attach(self, _: object) -> None: ...
 

@@ -346,10 +346,12 @@ class AccessPoint(Openable):
             concurrency: maximum concurrent listener calls. None: 16 with `order="key"`, otherwise one per partition, in
                 order. A number gives up partition order, but not key order.
             batch_size: maximum messages per call of a batch listener; None: 100.
-            prefetch: messages per queue fetched while all listeners are busy; 0 leaves them to idle consumers.
+            prefetch: maximum messages per queue fetched while all listeners are busy. A slow listener fetches fewer
+                or none, which leaves them to idle consumers.
             ack: `after success` acknowledges when the listener returns; with `manual` the listener acknowledges through
                 its context. In both modes an exception nacks the message.
-            max_processing: seconds that a listener call may take; its lease is renewed until then.
+            max_processing: seconds after which a call is cancelled and counts as failed; 0: no limit. A thread
+                cannot be killed: it is left running, and should check `context.cancelled`.
             grace: seconds that `stop` waits for running listeners.
         """
         config = GroupConfig(

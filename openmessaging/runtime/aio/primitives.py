@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+import time
+import types
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Generator, Sequence
+from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
+from math import inf
 from typing import Any, NoReturn, TypeVar, cast
 
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, OMSTimeOutException, error
 from openmessaging.model.spi import Delivery
 from openmessaging.model.spi import Driver as Driver
 from openmessaging.model.spi import Subscription as Subscription
-from openmessaging.model.timing import Seconds, wait_seconds
+from openmessaging.model.timing import FOREVER, Seconds, wait_seconds
 from openmessaging.runtime.failures import is_interrupt
 from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.packer import MAY_BE_STORED
@@ -22,6 +27,8 @@ T = TypeVar("T")
 
 IDLE_WAIT = 3600.0
 """Longest single wait of a fetch, seconds; closing interrupts it."""
+AWAITS = True
+"""Whether the application's functions may be coroutine functions."""
 
 sleep = asyncio.sleep
 
@@ -98,6 +105,10 @@ class Task:
         """Whether it has ended or is being cancelled."""
         return self._task.done() or self._task.cancelling() > 0
 
+    def is_current(self) -> bool:
+        """Whether the caller runs in it."""
+        return self._task is asyncio.current_task()
+
     def cancel(self) -> None:
         """Request cancellation."""
         self._task.cancel()
@@ -169,6 +180,43 @@ class Timer:
     def stop(self) -> None:
         """Cancel the call."""
         self._handle.cancel()
+
+
+class Alarm:
+    """One timer for many deadlines: calls a function at the earliest time asked for, and then forgets them all."""
+
+    def __init__(self, function: Callable[[], object]) -> None:
+        loop = self._loop = asyncio.get_running_loop()
+        self.now = loop.time if isinstance(loop, asyncio.BaseEventLoop) else time.monotonic
+        """Its clock: the loop's, which tests move. That of uvloop stands still while a callback runs."""
+        self.at = inf
+        """When it rings next."""
+        self._function = function
+        self._context = copy_context()
+        self._handle: asyncio.TimerHandle | None = None
+
+    def ring_by(self, at: float) -> None:
+        """Ring at a time, unless it rings earlier."""
+        if at < self.at:
+            if self._handle is not None:
+                self._handle.cancel()
+            self.at = at
+            self._handle = self._loop.call_later(min(at - self.now(), FOREVER), self._ring, context=self._context)
+
+    def ring_soon(self) -> None:
+        """Ring at once, but not inside this call. Any thread may call this."""
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self.ring_by, 0.0)
+
+    def _ring(self) -> None:
+        self.at = inf
+        self._function()
+
+    def stop(self) -> None:
+        """Never ring again."""
+        self.at = -inf
+        if self._handle is not None:
+            self._handle.cancel()
 
 
 class Interrupted(Exception):
@@ -270,6 +318,28 @@ async def call(function: Callable[..., Any], *arguments: Any) -> Any:
     """Call a function or a coroutine function."""
     result = function(*arguments)
     return await result if is_awaitable(result) else result
+
+
+@types.coroutine
+def isolated(function: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> Generator[Any, Any, T]:
+    """Await a coroutine function in a copy of the context variables, as a task would, at a fraction of its cost."""
+    run = copy_context().run
+    coroutine = function(*arguments)
+    step: Callable[[Any], Any] = coroutine.send
+    value = None
+    while True:
+        try:
+            awaited = run(step, value)
+        except StopIteration as done:
+            result: T = done.value
+            return result
+        try:
+            step, value = coroutine.send, (yield awaited)
+        except GeneratorExit:
+            run(coroutine.close)
+            raise
+        except BaseException as thrown:
+            step, value = coroutine.throw, thrown
 
 
 async def settled(value: Any) -> Any:

@@ -11,6 +11,8 @@ import threading
 import time
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import suppress
+from contextvars import copy_context
+from math import inf
 from types import MethodType
 from typing import Any, NoReturn, TypeVar
 
@@ -23,6 +25,8 @@ from openmessaging.model.timing import FOREVER, Seconds, wait_seconds
 from openmessaging.runtime.failures import is_interrupt
 
 __all__ = [
+    "AWAITS",
+    "Alarm",
     "Driver",
     "Entered",
     "Event",
@@ -39,6 +43,7 @@ __all__ = [
     "current_scope",
     "has_ended",
     "is_failure",
+    "isolated",
     "report",
     "settled",
     "sleep",
@@ -53,6 +58,8 @@ ROUND_ROBIN_WAIT = 0.02
 """Longest wait of a fetch from one of several queues, seconds."""
 CLEANUP_WAIT = 1.0
 """Longest wait for the cleanup of a generator, seconds."""
+AWAITS = False
+"""Whether the application's functions may be coroutine functions."""
 
 sleep = time.sleep
 
@@ -150,12 +157,16 @@ class Task:
         """Whether it has ended."""
         return self.is_done()
 
+    def is_current(self) -> bool:
+        """Whether the caller runs in it."""
+        return self._thread is threading.current_thread()
+
     def cancel(self) -> None:
         """Do nothing: a thread cannot be cancelled."""
 
     def join(self, timeout: float | None = None) -> bool:
         """Wait up to `timeout` seconds; return whether the thread has ended."""
-        if self._thread is threading.current_thread():
+        if self.is_current():
             return False
         self._thread.join(timeout)
         return not self._thread.is_alive()
@@ -205,6 +216,54 @@ class Timer:
     def stop(self) -> None:
         """Cancel the call."""
         self._timer.cancel()
+
+
+class Alarm:
+    """One timer for many deadlines: calls a function at the earliest time asked for, and then forgets them all."""
+
+    def __init__(self, function: Callable[[], object]) -> None:
+        self.now = time.monotonic
+        """Its clock."""
+        self.at = inf
+        """When it rings next."""
+        self._function = function
+        self._changed = threading.Condition()
+        self._thread: Task | None = None
+
+    def ring_by(self, at: float) -> None:
+        """Ring at a time, unless it rings earlier."""
+        with self._changed:
+            if at < self.at:
+                self.at = at
+                self._changed.notify()
+                self._thread = self._thread or Task(self._run)
+
+    def ring_soon(self) -> None:
+        """Ring at once, but not inside this call."""
+        self.ring_by(0.0)
+
+    def _run(self) -> None:
+        while self._wait():
+            try:
+                self._function()
+            except Exception:
+                logger.exception("%r failed", self._function)
+
+    def _wait(self) -> bool:
+        """Wait until it is time to ring; False if it was stopped."""
+        with self._changed:
+            while (left := self.at - self.now()) > 0:
+                self._changed.wait(min(left, FOREVER, threading.TIMEOUT_MAX))
+            if self.at == -inf:
+                return False
+            self.at = inf
+            return True
+
+    def stop(self) -> None:
+        """Never ring again."""
+        with self._changed:
+            self.at = -inf
+            self._changed.notify()
 
 
 class Interrupted(Exception):
@@ -258,6 +317,11 @@ class Fetcher:
 def call(function: Callable[..., T], *arguments: Any) -> T:
     """Call a function."""
     return function(*arguments)
+
+
+def isolated(function: Callable[..., T], *arguments: Any) -> T:
+    """Call a function in a copy of the context variables."""
+    return copy_context().run(function, *arguments)
 
 
 def settled(value: T) -> T:

@@ -2,22 +2,25 @@
 
 Fetched messages wait in worker queues: one per partition with one worker each, which keeps order, or a single one
 shared by `concurrency` workers. Leases are renewed while messages wait or run; suspend and stop release waiting ones.
+
+A call that exceeds its time limit is cancelled. If it does not end, it is abandoned and its worker replaced.
 """
 
 from __future__ import annotations
 
+import os
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
+from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from openmessaging.model.batch import is_at_most_once
-from openmessaging.model.dead_letter import queue_of
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.model.spi import Delivery, GroupInfo
+from openmessaging.model.spi import Delivery
+from openmessaging.runtime.aio.consuming.failure_handler import FailureHandler
 from openmessaging.runtime.aio.consuming.message import (
     ReceivedMessage,
     begin,
@@ -27,17 +30,19 @@ from openmessaging.runtime.aio.consuming.message import (
 )
 from openmessaging.runtime.aio.lifecycle import end
 from openmessaging.runtime.aio.primitives import (
+    Alarm,
     Event,
     Fetcher,
     Heartbeat,
+    Interruptible,
     Subscription,
     Task,
-    call,
-    call_within,
     is_failure,
+    isolated,
     sleep,
 )
-from openmessaging.runtime.failures import LogLimiter, is_interrupt, text_of
+from openmessaging.runtime.calls import MAX_ABANDONED, MAX_COPIES, Abandoned, Call, calls_ahead
+from openmessaging.runtime.failures import is_interrupt, text_of
 from openmessaging.runtime.interceptor import (
     ON_ERROR,
     POST_RECEIVE,
@@ -48,9 +53,10 @@ from openmessaging.runtime.interceptor import (
     run_post,
     run_pre,
 )
-from openmessaging.runtime.intervals import INTERVALS, Intervals
 from openmessaging.runtime.lease import DeliveryOrigin, Lease, leased, offsets_of
-from openmessaging.runtime.listener import ListenerContext, Reject, Retry
+from openmessaging.runtime.listener import NOT_RUN, not_run
+from openmessaging.system.fork import exit_if_forked
+from openmessaging.system.user_threads import ThreadCall, left_running, still_running
 
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.consuming.push import PushConsumer
@@ -59,25 +65,68 @@ MAX_BYTES = 8 << 20
 """Maximum bytes per fetch."""
 RECENT = 5.0
 """Seconds for which a failed fetch is reported as a problem. A lasting fault fails again within this time."""
+PATIENCE = 0.5
+"""Seconds after which fetched messages that no call has taken go back to the group."""
+CLEANUP = (1.0, 5.0)
+"""A cancelled call gets its time limit once more to end, but at least and at most these seconds."""
 
 Unit = list[ReceivedMessage]
 """The messages of one listener call."""
-LOOKUP_TIMEOUT = 2.0
-"""Timeout in seconds for looking up a group's `max_delivery` for a log line."""
 
 
 class _WorkerQueue:
-    """Pending listener calls in order, and the number of workers running them."""
+    """Pending listener calls in order, each with the time it was fetched, and the number of workers running them."""
 
     __slots__ = ("units", "workers")
 
     def __init__(self) -> None:
-        self.units: deque[Unit] = deque()
+        self.units: deque[tuple[Unit, float]] = deque()
         self.workers = 0
 
 
+class _Worker:
+    """A task or thread that works off a worker queue."""
+
+    __slots__ = (
+        "backlog",
+        "call",
+        "contexts",
+        "is_abandoned",
+        "part",
+        "since",
+        "task",
+        "thread",
+        "threads",
+        "unit",
+        "waits",
+    )
+
+    def __init__(self, backlog: _WorkerQueue) -> None:
+        self.backlog = backlog
+        self.unit: Unit = []
+        self.since = 0.0
+        """When it took the unit."""
+        self.call: Call | None = None
+        """Set while the listener runs."""
+        self.part: Unit = []
+        """The messages of the call: the unit, or a part of a batch that failed."""
+        self.contexts: list[InterceptContext] = []
+        """Those of `part`."""
+        self.threads: list[ThreadCall] = []
+        """The threads that a cancelled coroutine was waiting for."""
+        self.is_abandoned = False
+        self.task: Task
+        self.thread: int
+        self.waits: Interruptible
+
+
 class Dispatcher:
-    """Serves one queue of a push consumer."""
+    """Serves one queue of a push consumer.
+
+    Args:
+        partitioned: whether the queue may have several partitions.
+        hands_back: whether a release is cheap and keeps both the order and the count of deliveries.
+    """
 
     def __init__(
         self,
@@ -86,25 +135,40 @@ class Dispatcher:
         failure_handler: FailureHandler,
         listener: Callable[..., Any],
         batch: bool,
+        *,
+        partitioned: bool,
+        hands_back: bool,
     ) -> None:
         self.listener = listener
         self.batch = batch
         self._failure_handler = failure_handler
         self._consumer = consumer
         self._subscription = subscription
+        self._pid = os.getpid()
         self._mutex = threading.Lock()
         self._worker_queues: dict[int, _WorkerQueue] = {}
         self._held = 0
-        self._working: dict[int, tuple[Unit, float]] = {}
+        self._workers: dict[_Worker, None] = {}
         self._tasks: set[Task] = set()
+        """The workers' tasks, and those that settle the messages of abandoned calls."""
+        self._abandoned = Abandoned()
+        self._abandoned_tasks: list[Task] = []
         self._room = Event()
         self._stopping = False
         self._has_qos_1 = False
         """Whether a qos 1 message has arrived; from then on every unit is checked for them."""
         self._last_failure: tuple[float, BaseException] | None = None
-        size = consumer.batch_size if batch else 1
-        ahead = -(-consumer.prefetch // size)  # round up, or a partial batch would be a call of its own
-        self._capacity = ((consumer.concurrency or 1) + ahead) * size
+        self._size = consumer.batch_size if batch else 1
+        self._concurrency = consumer.concurrency or 1
+        self._ahead = -(-consumer.prefetch // self._size)  # round up, or a partial batch would be a call of its own
+        self._looks_across = partitioned and consumer.concurrency is None
+        """Whether it runs a call per partition. A fetch cannot name one, so only fetching ahead finds work for all."""
+        self._pace: float | None = None
+        """Seconds per call, as a moving average."""
+        self._hand_back_at = 0.0 if hands_back else inf
+        """When to check for messages that have waited too long."""
+        self._alarm = Alarm(self._check_calls)
+        self._now = self._alarm.now
         self._fetch = Fetcher(self._on_fetched)
         self._keeper = Heartbeat(consumer.invisible_time / 3, self._renew, self._renew_from_thread)
         with self._mutex:  # workers read `_main`, so they must not start before it is set
@@ -114,16 +178,8 @@ class Dispatcher:
         while not self._stopping:
             if not await self._consumer.resumed.wait_within(0.5):
                 continue
-            room = self._capacity - self._held
-            if room <= 0:
-                self._room.clear()
-                if self._held >= self._capacity:
-                    await self._room.wait_within(None)
-                continue
             try:
-                await self._fetch.run(
-                    [(None, partial(self._subscription.fetch, room, MAX_BYTES))], self._consumer.intervals.fetch
-                )
+                await self._fetch_or_wait()
             except BaseException as failure:
                 if self._stopping and isinstance(failure, Exception):
                     return
@@ -132,6 +188,48 @@ class Dispatcher:
                 logger.warning("receiving failed, trying again: %s", failure, exc_info=failure)
                 self._last_failure = (monotonic(), failure)
                 await sleep(self._consumer.intervals.retry)
+
+    async def _fetch_or_wait(self) -> None:
+        self._room.clear()
+        wait = self._consumer.intervals.fetch
+        if self._held > self._concurrency and self._hand_back_at < inf:
+            now = self._now()
+            if now >= self._hand_back_at:
+                await self._hand_back(now)
+                return
+            wait = min(wait, self._hand_back_at - now)
+            self._alarm.ring_by(self._hand_back_at)
+        ahead = self._ahead if self._looks_across else calls_ahead(self._ahead, self._concurrency, self._pace)
+        room = (self._concurrency + ahead) * self._size - self._held
+        if self._stopping or not self._consumer.resumed.is_set():
+            return
+        if self._abandoned.is_full():
+            await self._room.wait_within(self._consumer.intervals.retry)
+        elif room <= 0:
+            await self._room.wait_within(None)
+        else:
+            await self._fetch.run([(None, partial(self._subscription.fetch, room, MAX_BYTES))], wait)
+
+    async def _hand_back(self, now: float) -> None:
+        """Release the waiting messages if the first has waited too long, as when a quick listener has become slow.
+
+        No fetch may run meanwhile: what it brings would overtake them.
+        """
+        with self._mutex:
+            oldest = min((each.units[0][1] for each in self._worker_queues.values() if each.units), default=now)
+            busy = now - max((worker.since for worker in self._workers if worker.unit), default=now)
+        patience = max(PATIENCE, min(busy / 2, self._consumer.invisible_time / 3))  # less often during a long call
+        if now < oldest + patience:
+            self._hand_back_at = oldest + patience
+            return
+        self._hand_back_at = now + patience
+        self._pace = max(self._pace or 0.0, busy)
+        self._release_waiting()
+        try:
+            await self._subscription.flush()
+        except OMSRuntimeException as failure:
+            logger.warning("a message will be delivered again: %s", failure)
+        await self._room.wait_within(PATIENCE / 2)  # idle consumers get the first chance, unless a call ends
 
     def _on_fetched(self, _source: None, deliveries: list[Delivery]) -> None:
         before = None
@@ -147,10 +245,12 @@ class Dispatcher:
     def _enqueue(self, messages: list[ReceivedMessage], arrival: DeliveryOrigin) -> None:
         """Append the messages of one delivery to their worker queue."""
         self._has_qos_1 |= arrival.at_most_once and not self._consumer.transacts
-        size = self._consumer.batch_size if self.batch else 1
-        units = [messages[at : at + size] for at in range(0, len(messages), size)]
+        size, now = self._size, self._now()
+        if self._abandoned and any(self._abandoned.copies(message.message_id) for message in messages):
+            size = 1  # their batch hung, which is probably the fault of only one
+        units = [(messages[at : at + size], now) for at in range(0, len(messages), size)]
         with self._mutex:
-            if self._stopping or not self._consumer.resumed.is_set():
+            if self._stopping or not self._consumer.resumed.is_set() or self._abandoned.is_full():
                 back = messages
             else:
                 back = []
@@ -173,46 +273,63 @@ class Dispatcher:
 
     def _start_workers(self, backlog: _WorkerQueue) -> None:
         """Start as many workers as the queue needs and may have. Called under the mutex."""
-        for _ in range(min((self._consumer.concurrency or 1) - backlog.workers, len(backlog.units))):
+        for _ in range(min(self._concurrency - backlog.workers, len(backlog.units))):
             backlog.workers += 1
-            self._tasks.add(Task(self._work, backlog))
+            worker = _Worker(backlog)
+            self._workers[worker] = None
+            worker.task = Task(self._work, worker)
+            self._tasks.add(worker.task)
 
-    async def _work(self, backlog: _WorkerQueue) -> None:
+    async def _work(self, worker: _Worker) -> None:
+        worker.thread, worker.waits = threading.get_ident(), Interruptible()
+        left_running.set(worker.threads)
         try:
-            while (unit := self._next(backlog)) is not None:
-                try:
-                    await self._handle(unit)
-                finally:
-                    with self._mutex:
-                        del self._working[id(unit)]
-                        self._held -= len(unit)
-                    self._room.set()
+            while unit := self._next(worker):
+                await isolated(self._handle, worker, unit)
         except BaseException:  # Ctrl-C or cancellation: replace this worker if the event loop continues
             with self._mutex:
-                backlog.workers -= 1
-                if not self._is_ending():
-                    self._start_workers(backlog)
+                if not worker.is_abandoned:
+                    self._remove(worker)
+                    if not self._is_ending():
+                        self._start_workers(worker.backlog)
             raise
 
-    def _next(self, backlog: _WorkerQueue) -> Unit | None:
-        """Take the next unit, or unregister the worker and return None."""
+    def _next(self, worker: _Worker) -> Unit:
+        """Finish a worker's unit and take the next. If there is none, the worker is removed."""
+        now = self._now()
         with self._mutex:
-            if not backlog.units or self._stopping:
-                backlog.workers -= 1
-                self._tasks = {task for task in self._tasks if not task.is_done()}
-                return None
-            unit = backlog.units.popleft()
-            self._working[id(unit)] = (unit, monotonic())
+            if worker.is_abandoned:
+                return []
+            if worker.unit:
+                took, pace = now - worker.since, self._pace
+                self._pace = took if pace is None else pace + (took - pace) / 8
+            if not worker.backlog.units or self._stopping:
+                self._remove(worker)
+                return []
+            done = len(worker.unit)
+            self._held -= done
+            unit = worker.unit = worker.backlog.units.popleft()[0]
+            worker.since = now
+        if done:
+            self._room.set()
         last = unit[-1]
         if not last.lease.per_message:
             last.lease.begin(last.leased_offset + 1)
         return unit
 
+    def _remove(self, worker: _Worker) -> None:
+        """Forget a worker and its unit. Called under the mutex."""
+        del self._workers[worker]
+        worker.backlog.workers -= 1
+        self._held -= len(worker.unit)
+        self._tasks = {task for task in self._tasks if not task.is_done()}
+        self._room.set()
+
     def _is_ending(self) -> bool:
         """Whether the consumer or its event loop is stopping, so that cancelled workers should exit."""
         return self._stopping or self._main.is_ending()
 
-    async def _handle(self, unit: Unit) -> None:
+    async def _handle(self, worker: _Worker, unit: Unit) -> None:
         contexts: list[InterceptContext] = []
         interceptors = self._consumer.interceptors()
         try:
@@ -225,13 +342,13 @@ class Dispatcher:
             with around(interceptors, "process", unit, self._consumer.group):
                 try:
                     contexts.extend(run_pre(interceptors, PRE_RECEIVE, message) for message in unit)
-                    await self._listen(unit, contexts)
+                    if self._abandoned and (copies := self._abandoned.copies(unit[0].message_id)) >= MAX_COPIES:
+                        raise TimeoutError(f"{copies} earlier calls with this message hang, so no more are started")
+                    await self._listen(worker, unit, contexts)
                 except BaseException as failure:
                     if not is_failure(failure, ending=self._is_ending()):
                         raise
-                    await self._failure_handler.fail(unit, failure)
-                    for message, context in zip(unit, contexts, strict=False):
-                        run_post(interceptors, ON_ERROR, message, context, failure)
+                    await self._fail(unit, contexts, failure)
         except BaseException as failure:
             if not is_failure(failure, ending=self._is_ending()):
                 if not is_interrupt(failure):  # after Ctrl-C the delivery counts: the message may have caused it
@@ -239,32 +356,59 @@ class Dispatcher:
                 raise
             await self._failure_handler.fail(unit, failure)  # raised by an interceptor's `around`
 
-    async def _listen(self, unit: Unit, contexts: list[InterceptContext]) -> None:
-        """Call the listener. A failing batch is bisected until the bad message is isolated."""
-        interceptors = self._consumer.interceptors()
+    async def _listen(self, worker: _Worker, unit: Unit, contexts: list[InterceptContext]) -> None:
+        """Call the listener and settle the messages."""
         attributes = contexts[0].attributes
         for other in contexts[1:]:
             attributes.update(other.attributes)
-        context = ListenerContext(unit, attributes)
+        call = Call(unit, attributes)
+        call.since, call.wake = self._now(), self._alarm.ring_soon
+        worker.part, worker.contexts, worker.call = unit, contexts, call
+        if (deadline := call.since + self._consumer.max_processing) < self._alarm.at:
+            self._alarm.ring_by(deadline)
         try:
-            await call(self.listener, unit if self.batch else unit[0], context)
+            call.awaited = self.listener(unit if self.batch else unit[0], call)
+            result = await worker.waits.run(call.awaited)
+            if result is not None and isinstance(result, NOT_RUN):
+                raise not_run(result)
         except BaseException as failure:
+            worker.call = None
+            exit_if_forked(self._pid, failure)
             if not is_failure(failure, ending=self._is_ending()):
                 raise
-            rest = [index for index, message in enumerate(unit) if message.leased_offset in message.lease.pending]
-            if self._has_qos_1:
-                self._report_lost(unit, contexts, failure)
-            for part in halves(rest) if len(rest) > 1 else ():
-                await self._listen([unit[index] for index in part], [contexts[index] for index in part])
-            if len(rest) == 1:
-                message = unit[rest[0]]
-                await self._failure_handler.fail([message], failure)
-                run_post(interceptors, ON_ERROR, message, contexts[rest[0]], failure)
-            return
-        if self._consumer.auto_ack:
+            if not call.cancelled:
+                await self._bisect(worker, unit, contexts, failure)
+                return
+        worker.call = call.awaited = None
+        if call.cancelled:
+            await self._after_cancellation(worker, call)
+        else:
+            self._succeed(unit, contexts, ack=self._consumer.auto_ack)
+
+    async def _bisect(
+        self, worker: _Worker, unit: Unit, contexts: list[InterceptContext], failure: BaseException
+    ) -> None:
+        """Handle a failed call. A batch is tried in halves until the bad message is isolated."""
+        rest = [index for index, message in enumerate(unit) if message.leased_offset in message.lease.pending]
+        if self._has_qos_1:
+            self._report_lost(unit, contexts, failure)
+        if len(rest) == 1:
+            await self._fail([unit[rest[0]]], [contexts[rest[0]]], failure)
+        for part in halves(rest) if len(rest) > 1 else ():
+            if not worker.is_abandoned:
+                await self._listen(worker, [unit[index] for index in part], [contexts[index] for index in part])
+
+    def _succeed(self, unit: Unit, contexts: list[InterceptContext], *, ack: bool) -> None:
+        if ack:
             self._settle(unit)
-        for message, each in zip(unit, contexts, strict=True):
-            run_post(interceptors, POST_RECEIVE, message, each)
+        if interceptors := self._consumer.interceptors():
+            for message, context in zip(unit, contexts, strict=True):
+                run_post(interceptors, POST_RECEIVE, message, context)
+
+    async def _fail(self, unit: Unit, contexts: list[InterceptContext], failure: BaseException) -> None:
+        await self._failure_handler.fail(unit, failure)
+        for message, context in zip(unit, contexts, strict=False):
+            run_post(self._consumer.interceptors(), ON_ERROR, message, context, failure)
 
     def _report_lost(self, unit: Unit, contexts: list[InterceptContext], failure: BaseException) -> None:
         """Log the qos 1 messages of a failed call, which are not redelivered."""
@@ -284,72 +428,134 @@ class Dispatcher:
             except OMSRuntimeException as failure:
                 logger.warning("a message will be delivered again: %s", failure)
 
+    def _check_calls(self) -> None:
+        """Interrupt the calls that are cancelled or over their time limit, and abandon those that go on."""
+        now, limit = self._now(), self._consumer.max_processing
+        with self._mutex:
+            for worker in list(self._workers):
+                if (call := worker.call) is None:
+                    continue
+                if now >= call.give_up_at:
+                    self._abandon(worker, call)
+                    continue
+                if not call.cancelled and now >= call.since + limit:
+                    call.time_out(limit, worker.thread)
+                if call.cancelled and call.give_up_at == inf:
+                    call.give_up_at = now + min(max(limit, CLEANUP[0]), CLEANUP[1])
+                    worker.waits.interrupt()
+                self._alarm.ring_by(call.give_up_at if call.cancelled else call.since + limit)
+        self._room.set()
+
+    def _abandon(self, worker: _Worker, call: Call) -> None:
+        """Replace a worker whose call does not end, and settle its messages. Called under the mutex."""
+        worker.is_abandoned = True
+        self._remove(worker)
+        self._tasks.discard(worker.task)
+        self._abandoned_tasks = [task for task in self._abandoned_tasks if not task.is_done()] + [worker.task]
+        self._leave_running(worker.part, call, lambda: not worker.task.is_done())
+        self._tasks.add(Task(self._settle_abandoned, worker, call))
+
+    async def _settle_abandoned(self, worker: _Worker, call: Call) -> None:
+        part = worker.part
+        release([message for message in worker.unit if not any(message is each for each in part)])
+        await self._settle_cancelled(part, worker.contexts, call)
+        with self._mutex:
+            self._start_workers(worker.backlog)
+
+    async def _after_cancellation(self, worker: _Worker, call: Call) -> None:
+        """Settle the messages of a cancelled call that has returned, unless that is done."""
+        unit, contexts = worker.part, worker.contexts
+        with self._mutex:
+            if worker.is_abandoned:
+                return
+            threads = list(still_running(worker.threads))
+            worker.threads.clear()
+            if threads:
+                call.hangs_in(threads[0].thread)
+                self._leave_running(unit, call, lambda: any(each.running for each in threads))
+        if call.failure is not None and len(unit) > 1 and not threads:
+            logger.warning("a batch of %d messages is tried in halves: %s", len(unit), call.failure)
+            await self._bisect(worker, unit, contexts, call.failure)
+        else:
+            await self._settle_cancelled(unit, contexts, call)
+
+    async def _settle_cancelled(self, unit: Unit, contexts: list[InterceptContext], call: Call) -> None:
+        if self._abandoned.is_full():
+            self.suspend()
+        if call.failure is None:
+            self._succeed(unit, contexts, ack=True)
+        else:
+            await self._fail(unit, contexts, call.failure)
+
+    def _leave_running(self, unit: Unit, call: Call, is_running: Callable[[], bool]) -> None:
+        """Put a call on record that cannot be ended. Called under the mutex."""
+        self._abandoned.add([message.message_id for message in unit], call.since, is_running)
+        logger.warning(
+            "the call with %s of %s (group %s) is cancelled but still runs, and a thread cannot be killed. Its result "
+            "is ignored%s. Give its waits a timeout, check `context.cancelled`, and do not swallow CancelledError",
+            unit[0].message_id,
+            unit[0].destination,
+            self._consumer.group,
+            ", and a retry may run beside it" if call.timed_out else "",
+        )
+        if self._abandoned.is_full():
+            logger.error(
+                "%d cancelled calls still run: no more start until one ends. Restart the process", MAX_ABANDONED
+            )
+
     def _renew(self) -> None:
-        """Renew leases. The messages of a call that exceeds `max_processing` are nacked one `invisible_time` later;
-        other messages under the same lease are not affected."""
-        alive, overdue = self._leases()
-        for unit in overdue:
-            self._nack_overdue(unit)
-        for lease in alive:
+        for lease in self._leases():
             lease.renew(self._consumer.invisible_time)
         self._failure_handler.log_suppressed()
 
     def _renew_from_thread(self) -> None:
-        """Renew leases from a thread while a listener blocks the event loop. Overdue calls are handled later."""
-        for lease in self._leases()[0]:
+        """Renew leases from a thread while a listener blocks the event loop, which no time limit can interrupt. Once it
+        is overdue, all messages are left to other consumers."""
+        limit = self._now() - self._consumer.max_processing
+        with self._mutex:
+            if any((call := worker.call) is not None and call.since < limit for worker in self._workers):
+                return
+        for lease in self._leases():
             lease.renew_anywhere(self._consumer.invisible_time)
 
-    def _leases(self) -> tuple[set[Lease], list[Unit]]:
-        """Return the leases to renew and the overdue units."""
-        now = monotonic()
+    def _leases(self) -> set[Lease]:
+        """The leases of the running and the waiting messages."""
         with self._mutex:
-            working = list(self._working.values())
-            waiting = [
-                message for backlog in self._worker_queues.values() for unit in backlog.units for message in unit
-            ]
-        alive: set[Lease] = {message.lease for message in waiting}
-        overdue: list[Unit] = []
-        for unit, since in working:
-            late = now - since - self._consumer.max_processing
-            if late <= 0:
-                alive.update([message.lease for message in unit])
-            elif late >= self._consumer.invisible_time:
-                overdue.append(unit)
-        return alive, overdue
+            return {message.lease for message in (*self._running(), *self._waiting())}
 
-    def _nack_overdue(self, unit: Unit) -> None:
-        """Nack the messages of an overdue listener call."""
-        for lease, offsets in by_lease(unit):
-            if pending := [offset for offset in offsets if offset in lease.pending]:
-                with suppress(OMSRuntimeException):  # the lease has already expired
-                    lease.nack(pending, None, f"the listener took longer than {self._consumer.max_processing:g} s")
+    def _running(self) -> Unit:
+        return [message for worker in self._workers for message in worker.unit]
+
+    def _waiting(self) -> Unit:
+        return [message for backlog in self._worker_queues.values() for unit, _ in backlog.units for message in unit]
 
     def problems(self) -> list[str]:
         """Current problems; see `PushConsumer.problems`."""
-        now = monotonic()
         found = []
         if self._main.is_done() and not self._stopping:
             found.append("it has stopped receiving")
-        if self._last_failure is not None and now - self._last_failure[0] < RECENT:
+        if self._last_failure is not None and monotonic() - self._last_failure[0] < RECENT:
             found.append(f"receiving failed: {self._last_failure[1]}")
-        with self._mutex:
-            overdue = sum(now - since > self._consumer.max_processing for _, since in self._working.values())
-        if overdue:
-            found.append(f"{overdue} call(s) of the listener take longer than {self._consumer.max_processing:g} s")
+        limit = self._consumer.max_processing
+        if overdue := self._abandoned.count(before=self._now() - limit):
+            found.append(f"{overdue} call(s) of the listener take longer than {limit:g} s and cannot be ended")
+        if self._abandoned.is_full():
+            found.append("it starts no more calls until a cancelled one ends")
         return found
 
     def suspend(self) -> None:
         """Pause fetching and release waiting messages; their deliveries do not count."""
         self._fetch.interrupt()
+        self._release_waiting()
+        self._room.set()
+
+    def _release_waiting(self) -> None:
         with self._mutex:
-            waiting = [
-                message for backlog in self._worker_queues.values() for unit in backlog.units for message in unit
-            ]
+            waiting = self._waiting()
             for backlog in self._worker_queues.values():
                 backlog.units.clear()
             self._held -= len(waiting)
         release(waiting)
-        self._room.set()
 
     def wind_down(self) -> None:
         """Stop starting listener calls, permanently."""
@@ -366,12 +572,21 @@ class Dispatcher:
         deadline = monotonic() + grace
         await self._main.join(1.0)
         self._main.cancel()
+        while (task := self._busy()) is not None and monotonic() < deadline:
+            await task.join(min(deadline - monotonic(), CLEANUP[0]))  # it may be abandoned meanwhile
         await end(list(self._tasks), deadline)
+        self._alarm.stop()
+        for task in self._abandoned_tasks:
+            task.cancel()
         with self._mutex:
-            left = [message for unit, _ in self._working.values() for message in unit]
+            left = self._running()
         release(left)
         self._keeper.stop()
         await flush_and_close(self._subscription)
+
+    def _busy(self) -> Task | None:
+        with self._mutex:
+            return next((task for task in self._tasks if not task.is_done() and not task.is_current()), None)
 
 
 def release(messages: Sequence[ReceivedMessage]) -> None:
@@ -385,98 +600,3 @@ def halves(indices: Sequence[int]) -> tuple[Sequence[int], Sequence[int]]:
     """Split two or more indices into non-empty halves."""
     middle = len(indices) // 2
     return indices[:middle], indices[middle:]
-
-
-class FailureHandler:
-    """Nacks or rejects the messages that a listener failed on, and logs the failures.
-
-    Args:
-        describe: the driver's `describe_group`.
-        max_delivery: the consumer's setting, used until the group's is known.
-        intervals: says how often suppressed failures are summed up.
-    """
-
-    def __init__(
-        self,
-        describe: Callable[[str, str], Any],
-        queue: str,
-        group: str,
-        max_delivery: int,
-        intervals: Intervals = INTERVALS,
-    ) -> None:
-        self._describe = describe
-        self._queue = queue
-        self._group = group
-        self._max_delivery = max_delivery
-        self._is_known = False
-        """Whether `_max_delivery` was read from the group."""
-        self._limiter = LogLimiter(intervals.log_summary)
-
-    async def fail(self, messages: Sequence[ReceivedMessage], failure: BaseException) -> None:
-        """Settle the messages of a failed listener call and log the exception."""
-        returned = self._settle_failed(messages, failure)
-        self.log_suppressed()
-        last = isinstance(failure, Reject) or (messages[0].delivery_count or 1) >= self._max_delivery
-        if self._limiter.passes((type(failure).__name__, last), monotonic()):
-            await self._log(messages, failure, returned)
-
-    def _settle_failed(self, messages: Sequence[ReceivedMessage], failure: BaseException) -> bool:
-        """Nack or reject messages; return whether the listener had left any unsettled."""
-        returned = False
-        for lease, offsets in by_lease(messages):
-            pending = [offset for offset in offsets if offset in lease.pending]
-            try:
-                if not pending:
-                    continue
-                if isinstance(failure, Reject):
-                    lease.reject(pending, failure.reason)
-                elif isinstance(failure, Retry):
-                    lease.nack(pending, failure.delay, failure.reason)
-                else:
-                    lease.nack(pending, None, text_of(failure))
-                returned = True
-            except OMSRuntimeException as late:
-                logger.warning("a message will be delivered again: %s", late)
-        return returned
-
-    def log_suppressed(self) -> None:
-        """Log the number of suppressed failures, once per interval."""
-        for kind, count in self._limiter.suppressed(monotonic()):
-            what = "exceptions of other kinds" if kind is None else kind[0]
-            then = (
-                f"dead letters are in {queue_of(self._queue, self._group)}" if kind and kind[1] else "they come again"
-            )
-            text = "the listener of %s (group %s) failed %d more times within %g s with %s; %s"
-            logger.error(text, self._queue, self._group, count, self._limiter.interval, what, then)
-
-    async def _log(self, messages: Sequence[ReceivedMessage], failure: BaseException, returned: bool) -> None:
-        """Log one failure, with its traceback unless it is a deliberate `Retry` or `Reject`."""
-        count = messages[0].delivery_count or 1
-        dead = returned and (isinstance(failure, Reject) or count >= await self._limit(count))
-        what = (
-            messages[0].message_id
-            if len(messages) == 1
-            else f"{len(messages)} messages, the first {messages[0].message_id}"
-        )
-        where = f"in the dead-letter queue {queue_of(self._queue, self._group)}"
-        if dead and isinstance(failure, Reject):
-            logger.warning(
-                "%s of %s is %s, because its listener rejected it: %s", what, self._queue, where, failure.reason
-            )
-        elif isinstance(failure, Retry) and returned and not dead:
-            logger.info("%s of %s comes again, as its listener asked: %s", what, self._queue, failure.reason)
-        else:
-            then = f"it is {where}" if dead else "it comes again" if returned else "it was settled before"
-            text = "the listener of %s (group %s) failed on delivery %d of %d of %s; %s"
-            logger.error(text, self._queue, self._group, count, self._max_delivery, what, then, exc_info=failure)
-
-    async def _limit(self, count: int) -> int:
-        """The group's `max_delivery`, looked up on the first failure and whenever delivery `count` may be the last."""
-        if not self._is_known or count >= self._max_delivery:
-            try:
-                info: GroupInfo = await call_within(LOOKUP_TIMEOUT, self._describe, self._queue, self._group)
-                self._max_delivery = info.config.backoff.max_delivery
-                self._is_known = True
-            except Exception:  # fall back to the consumer's setting
-                logger.debug("the settings of group %s are not known", self._group, exc_info=True)
-        return self._max_delivery

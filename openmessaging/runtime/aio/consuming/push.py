@@ -7,19 +7,22 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from openmessaging.model.conversion import (
     converting,
 )
-from openmessaging.model.errors import error
+from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.timing import Seconds, wait_seconds
 from openmessaging.runtime.aio.consuming.consumer import Consumer, PatternBinder, is_pattern
-from openmessaging.runtime.aio.consuming.dispatcher import Dispatcher, FailureHandler
-from openmessaging.runtime.aio.primitives import Event, Timer
+from openmessaging.runtime.aio.consuming.dispatcher import Dispatcher
+from openmessaging.runtime.aio.consuming.failure_handler import FailureHandler
+from openmessaging.runtime.aio.primitives import AWAITS, Driver, Event, Timer, call
 from openmessaging.runtime.interceptor import ConsumerInterceptor
 from openmessaging.runtime.intervals import INTERVALS, Intervals
+from openmessaging.runtime.listener import check_listener
 from openmessaging.runtime.membership import Membership
 
 if TYPE_CHECKING:
@@ -53,14 +56,14 @@ class PushConsumer(Consumer):
         """Maximum messages per call of a batch listener."""
         self.auto_ack = auto_ack
         """Whether messages are acknowledged when the listener returns."""
-        self.max_processing = max_processing
-        """Seconds that a listener may take."""
+        self.max_processing = max_processing if max_processing > 0 else inf
+        """Seconds after which a listener call is cancelled."""
         self.invisible_time = membership.config.invisible_time
         """Lease duration in seconds; renewed while a listener runs."""
         self.transacts = False
         """Whether the listener acknowledges in a transaction with its output, even for qos 1."""
         self.prefetch = prefetch
-        """Messages per queue fetched while all listeners are busy."""
+        """Maximum messages per queue fetched while all listeners are busy."""
         self.resumed = Event()
         """Set unless the consumer is suspended."""
         self.resumed.set()
@@ -83,11 +86,12 @@ class PushConsumer(Consumer):
         block. Binding again replaces the listener. If the consumer is not started, this takes effect when it starts.
 
         `*` in a name matches any characters, and new matching queues are picked up within seconds. Queues ending in
-        `.dead-letter` or `.answers` match only a pattern with the same ending.
+        `.dead-letter`, `.answers`, `.job-states` or `.job-cancellations` match only a pattern with the same ending.
 
         Raises OMSDestinationException 1404 for a missing queue that may not be created, OMSRuntimeException 1418 for an
-        invalid name; OMSUnsupportException for a pattern if the system cannot list queues.
+        invalid name or a listener that yields; OMSUnsupportException for a pattern if the system cannot list queues.
         """
+        check_listener(listener, awaits=AWAITS)
         for queue in self._full_names(queues):
             bind = partial(self._bind, listener, batch)
             if is_pattern(queue):
@@ -166,8 +170,27 @@ class PushConsumer(Consumer):
     async def _serve(self, queue: str) -> None:
         subscription = await self._subscribe(queue)
         driver = await self._access_point.get_driver()
+        try:
+            partitioned = self.concurrency is None and await self._is_partitioned(driver, queue)
+        except BaseException:
+            await subscription.close()
+            raise
         failure_handler = FailureHandler(driver.describe_group, queue, self.group, self._max_delivery, self.intervals)
-        self._dispatchers[queue] = Dispatcher(self, subscription, failure_handler, *self._listeners[queue])
+        self._dispatchers[queue] = Dispatcher(
+            self,
+            subscription,
+            failure_handler,
+            *self._listeners[queue],
+            partitioned=partitioned,
+            hands_back=self._access_point.is_own,
+        )
+
+    async def _is_partitioned(self, driver: Driver, queue: str) -> bool:
+        try:
+            count: int = await call(driver.partition_count, queue)
+        except OMSRuntimeException:  # the right to receive may not include this
+            return True
+        return count > 1
 
     async def _open(self) -> None:
         self.resumed.set()

@@ -17,11 +17,11 @@ from openmessaging.model.routing import Route, Transform
 from openmessaging.model.spi import Capability, GroupConfig
 from openmessaging.model.transaction import Settlement
 from openmessaging.routing.steps import Step, behind_filter, step_of
-from openmessaging.runtime.aio.consuming.dispatcher import FailureHandler
+from openmessaging.runtime.aio.consuming.failure_handler import FailureHandler
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage, by_lease
 from openmessaging.runtime.aio.consuming.push import PushConsumer
 from openmessaging.runtime.aio.lifecycle import Service
-from openmessaging.runtime.aio.primitives import Driver, Event, Task, call, is_failure
+from openmessaging.runtime.aio.primitives import Driver, Event, Task, call, is_failure, isolated
 from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.membership import Membership
 from openmessaging.runtime.requirements import require
@@ -160,7 +160,7 @@ class Serving:
         for message in messages:
             memory.begin(message)
             try:
-                outgoing.add(message, await self._transformed(message, memory))
+                outgoing.add(message, await isolated(self._transformed, message, memory))
                 memory.keep()
                 done.append(message)
             except BaseException as failure:

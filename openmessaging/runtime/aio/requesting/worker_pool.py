@@ -9,18 +9,30 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable
+from contextvars import copy_context
 from time import monotonic
 from typing import Any
 
 from openmessaging.model.rpc import DirectRequest
 from openmessaging.model.spi import Delivery
 from openmessaging.runtime.aio.lifecycle import end
-from openmessaging.runtime.aio.primitives import IDLE_WAIT, Event, Interrupted, Interruptible, Subscription, Task, sleep
+from openmessaging.runtime.aio.primitives import (
+    IDLE_WAIT,
+    Event,
+    Interrupted,
+    Interruptible,
+    Subscription,
+    Task,
+    isolated,
+    sleep,
+)
 from openmessaging.runtime.aio.waits import YIELD_EVERY, Worker
+from openmessaging.runtime.calls import MAX_ABANDONED
 from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.intervals import INTERVALS, Intervals
 from openmessaging.runtime.lease import DeliveryOrigin
 from openmessaging.runtime.rpc import Arrived
+from openmessaging.system.user_threads import ThreadCall, left_running
 
 MAX_BYTES = 8 << 20
 """Maximum bytes per fetch."""
@@ -54,6 +66,11 @@ class WorkerPool:
         self._room = Event()
         self._fetching: Interruptible | None = None
         self._jobs_run = 0
+        self._threads: list[ThreadCall] = []
+        """The threads that cancelled coroutines were waiting for."""
+        self._context = copy_context()
+        """The workers' context variables. A requester in this process may start one, and must not pass on its own."""
+        self._context.run(left_running.set, self._threads)
         self._last_failure: tuple[float, Exception] | None = None
 
     def start(self) -> None:
@@ -77,12 +94,14 @@ class WorkerPool:
         return self._put if sure else None
 
     def problems(self) -> list[str]:
-        """Current problems with fetching."""
+        """Current problems with fetching and with threads."""
         found = []
         if self._fetcher.is_done() and not self._stopping:
             found.append("it has stopped receiving")
         if self._last_failure is not None and monotonic() - self._last_failure[0] < RECENT:
             found.append(f"receiving failed: {self._last_failure[1]}")
+        if self._is_clogged():
+            found.append(f"{MAX_ABANDONED} or more threads are still busy with cancelled requests")
         return found
 
     def stop(self) -> None:
@@ -112,7 +131,7 @@ class WorkerPool:
         """Start another worker if none is idle and the limit allows."""
         with self._mutex:
             if not self._idle and len(self._workers) < self.capacity and not self._stopping:
-                self._workers.append(Worker(self._work, self._run_job, self._on_idle))
+                self._workers.append(self._context.copy().run(Worker, self._work, self._run_job, self._on_idle))
 
     async def _work(self, worker: Worker) -> None:
         try:
@@ -145,7 +164,12 @@ class WorkerPool:
     async def _run_job(self, job: Job, worker: Worker) -> None:
         if not self._idle and len(self._workers) < self.capacity:
             self._spawn()
-        await self._serve(job, worker.waits)
+        await isolated(self._serve, job, worker.waits)
+        while len(self._threads) >= MAX_ABANDONED and self._is_clogged() and not self._stopping:
+            await sleep(self._intervals.retry)
+
+    def _is_clogged(self) -> bool:
+        return sum(each.running for each in self._threads) >= MAX_ABANDONED
 
     def _on_idle(self, worker: Worker) -> None:
         with self._mutex:

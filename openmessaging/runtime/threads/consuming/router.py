@@ -22,11 +22,11 @@ from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.membership import Membership
 from openmessaging.runtime.requirements import require
 from openmessaging.runtime.route_functions import Memory, Outgoing, passes, returned, working_copy
-from openmessaging.runtime.threads.consuming.dispatcher import FailureHandler
+from openmessaging.runtime.threads.consuming.failure_handler import FailureHandler
 from openmessaging.runtime.threads.consuming.message import ReceivedMessage, by_lease
 from openmessaging.runtime.threads.consuming.push import PushConsumer
 from openmessaging.runtime.threads.lifecycle import Service
-from openmessaging.runtime.threads.primitives import Driver, Event, Task, call, is_failure
+from openmessaging.runtime.threads.primitives import Driver, Event, Task, call, is_failure, isolated
 
 if TYPE_CHECKING:
     from openmessaging.runtime.threads.access_point import AccessPoint
@@ -161,7 +161,7 @@ class Serving:
         for message in messages:
             memory.begin(message)
             try:
-                outgoing.add(message, self._transformed(message, memory))
+                outgoing.add(message, isolated(self._transformed, message, memory))
                 memory.keep()
                 done.append(message)
             except BaseException as failure:

@@ -140,7 +140,7 @@ class ServiceEndpoint(Service):
         serves = (self.queue, self.group)
         self.address = call(self._mailboxes.open_mailbox, in_scope(self._on_rpc_message), serves, self._workers)
         anywhere = self._subscription.extends_anywhere
-        self._keeper = Heartbeat(self._invisible_time / 3, self._renew, self._renew if anywhere else _nothing)
+        self._keeper = Heartbeat(self._invisible_time / 3, self._keep, self._renew if anywhere else _nothing)
         self._workers.start()
         self._access_point.attach(self)
 
@@ -360,6 +360,16 @@ class ServiceEndpoint(Service):
         record = Record(msgspec.json.encode(self.statistics))
         answer = RpcMessage(RpcKind.ANSWER, ping.correlation_id, 0, self.address, self.group, record)
         call(self._mailboxes.post, ping.source, answer)
+
+    def _keep(self) -> None:
+        """Renew leases, and cancel the handlers of expired requests: a requester that has died sends no cancellation.
+
+        Streams and durable calls may outlast their deadline.
+        """
+        self._renew()
+        for request, running in list(self._running.values()):
+            if request.reply_to is not None and not (request.kept or request.window or request.time_left):
+                running.cancel()
 
     def _renew(self) -> None:
         """Renew the leases of running and waiting requests. A handler continues even if its lease is lost."""

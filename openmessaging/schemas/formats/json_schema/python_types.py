@@ -12,7 +12,7 @@ from urllib.parse import quote
 
 from msgspec import inspect as types
 
-from openmessaging.model.codec import JsonCodec, is_pydantic
+from openmessaging.model.codec import JsonCodec, is_pydantic, schema_of_custom
 from openmessaging.schemas.formats.json_schema.definition import DECLARED_ONLY, Node
 
 _BINARY = {"type": "string", "contentEncoding": "base64"}
@@ -96,6 +96,8 @@ class _Describer:
                 return {"type": "object", **entries, **_sizes(info, "Properties")}
             case types.CustomType() if info.cls is object:
                 return {}
+            case types.CustomType() if found := schema_of_custom(info.cls):
+                return found
         raise TypeError(f"the JSON codec cannot decode {getattr(info, 'cls', info)}")
 
     def _key(self, info: types.Type) -> Node:

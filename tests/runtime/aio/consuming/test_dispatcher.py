@@ -29,16 +29,18 @@ async def test_an_acknowledgement_that_comes_too_late_is_logged(memory: str, cap
     async with connect(memory) as access_point, access_point.create_producer() as producer:
         await producer.send([producer.create_message("q", b"good"), producer.create_message("q", b"bad")])
         manager = access_point.resource_manager()
-        done = Event()
+        begun, done = [], Event()
 
         async def listener(message, context) -> None:
+            begun.append(message)
+            await until_async(lambda: len(begun) == 2)
             await manager.seek_group("q", "g", "latest")
             if message.data == b"bad":
                 done.set()
                 raise ValueError("refused too late")
 
         caplog.set_level(logging.WARNING, "openmessaging")
-        async with access_point.create_push_consumer(group="g") as consumer:
+        async with access_point.create_push_consumer(group="g", concurrency=2) as consumer:
             await consumer.bind_queue("q", listener)
             assert await done.wait_within(PATIENCE)
         assert len([record for record in caplog.records if "delivered again" in record.message]) == 2

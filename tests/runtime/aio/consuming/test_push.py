@@ -1,5 +1,6 @@
 """The push consumer on the embedded store, both APIs."""
 
+from contextvars import ContextVar
 from functools import partial
 from time import monotonic
 
@@ -270,59 +271,6 @@ async def test_a_slow_listener_keeps_its_message_hidden_until_max_processing(fro
         assert await lag(access_point) == 0
 
 
-async def test_a_listener_over_its_time_loses_its_message(frozen) -> None:
-    async with connect(frozen.url) as access_point:
-        await fill(access_point, "orders", 1)
-        seen: list[int] = []
-        again = Event()
-
-        async def listener(message, context) -> None:
-            seen.append(message.delivery_count)
-            if message.delivery_count == 1:
-                await again.wait_within(PATIENCE)
-            else:
-                again.set()
-
-        async with access_point.create_push_consumer(
-            group="g", invisible_time=0.09, max_processing=0.05, concurrency=2
-        ) as consumer:
-            await consumer.bind_queue("orders", listener)
-            describe = partial(access_point.resource_manager().describe_group, "orders", "g")
-            await until_async(describe, lambda info: info.retrying and seen)
-            consumer.max_processing = PATIENCE  # the second call is in no hurry
-            frozen.advance(2)
-            assert await again.wait_within(PATIENCE)
-        assert seen == [1, 2]
-        assert await lag(access_point) == 0
-
-
-async def test_one_call_over_its_time_costs_its_own_message_alone(memory: str) -> None:
-    """All came under one lease."""
-    async with connect(memory) as access_point:
-        seen: list[tuple[bytes, int]] = []
-        begun, late, done = Event(), Event(), Event()
-
-        async def listener(message, context) -> None:
-            seen.append((message.data, message.delivery_count))
-            if len(seen) == 1:
-                begun.set()
-                assert await late.wait_within(PATIENCE)
-            if len(seen) == 5:
-                done.set()
-
-        async with access_point.create_producer() as producer:
-            await producer.send([producer.create_message("orders", b"%d" % number) for number in range(4)])
-        async with access_point.create_push_consumer(group="g", backoff=Backoff(initial=0.01)) as consumer:
-            await consumer.bind_queue("orders", listener)
-            assert await begun.wait_within(PATIENCE)
-            [dispatcher] = consumer._dispatchers.values()
-            dispatcher._working = {key: (unit, since - 1_000) for key, (unit, since) in dispatcher._working.items()}
-            dispatcher._renew()
-            late.set()
-            assert await done.wait_within(PATIENCE)
-        assert seen == [(b"0", 1), (b"1", 1), (b"2", 1), (b"3", 1), (b"0", 2)]
-
-
 async def test_without_prefetch_the_idle_get_what_the_busy_have_no_room_for(memory: str) -> None:
     async with connect(memory) as access_point:
         begun, done = Event(), Event()
@@ -444,3 +392,108 @@ async def test_the_pump_goes_on_after_a_failed_fetch(memory: str) -> None:
             await access_point.resource_manager().delete_group("orders", "g")
             await until_async(consumer.problems)
         assert collector.seen == []
+
+
+async def test_slow_calls_leave_the_rest_to_idle_consumers_and_to_those_that_join(memory: str) -> None:
+    async with connect(memory) as access_point:
+        begun: list[bytes] = []
+        done = Event()
+
+        async def listener(message, context) -> None:
+            begun.append(message.data)
+            await done.wait_within(PATIENCE)
+
+        consumers = [access_point.create_push_consumer(group="g") for _ in range(4)]
+        for consumer in consumers:
+            await consumer.bind_queue("orders", listener)
+        for consumer in consumers[:2]:
+            await consumer.start()
+        await fill(access_point, "orders", 20)
+        await until_async(lambda: len(begun) == 2)
+        for consumer in consumers[2:]:
+            await consumer.start()
+        await until_async(lambda: len(begun) == 4)
+        assert (await access_point.resource_manager().describe_group("orders", "g")).in_flight == 4
+        done.set()
+        await until_async(lambda: len(begun) == 20)
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+async def test_what_waits_behind_a_slow_call_goes_back_uncounted(memory: str, partitions: int) -> None:
+    async with connect(memory) as access_point:
+        await access_point.resource_manager().create_queue("orders", partitions)
+        quick: list[bytes] = []
+        others: list[tuple[int, int]] = []
+        begun, done = Event(), Event()
+
+        async def slowing(message, context) -> None:
+            if message.message_key is None:
+                quick.append(message.data)
+            elif message.data == b"0":
+                begun.set()
+                await done.wait_within(PATIENCE)
+
+        async def idle(message, context) -> None:
+            others.append((int(message.data), message.delivery_count))
+
+        async with access_point.create_push_consumer(group="g") as one:
+            await one.bind_queue("orders", slowing)
+            await fill(access_point, "orders", 50)
+            await until_async(lambda: len(quick) == 50)
+            await fill(access_point, "orders", 10, message_key="slow")
+            assert await begun.wait_within(PATIENCE)
+            async with access_point.create_push_consumer(group="g") as other:
+                await other.bind_queue("orders", idle)
+                await until_async(lambda: len(others) == 9)
+                done.set()
+        assert sorted(others) == [(number, 1) for number in range(1, 10)]
+
+
+async def test_messages_that_went_back_keep_their_order(memory: str) -> None:
+    async with connect(memory) as access_point:
+        await access_point.resource_manager().create_queue("orders", 2)
+        await fill(access_point, "orders", 50, partition=0)
+        seen: list[tuple[int, int]] = []
+
+        async def listener(message, context) -> None:
+            seen.append((message.offset, message.delivery_count))
+            if len(seen) == 1:
+                await until_async(lambda: len(message.lease.pending) == 1)
+
+        async with access_point.create_push_consumer(group="g") as consumer:
+            await consumer.bind_queue("orders", listener)
+            await until_async(lambda: len(seen) == 50)
+        assert seen == [(offset, 1) for offset in range(50)]
+
+
+async def test_each_message_has_its_own_context_variables(memory: str) -> None:
+    tenant = ContextVar("tenant", default=None)
+    seen = []
+
+    async def listener(message, context) -> None:
+        before = tenant.get()
+        tenant.set(message.data)
+        await sleep(0)
+        seen.append((before, tenant.get()))
+
+    async with connect(memory) as access_point, access_point.create_push_consumer(group="g") as consumer:
+        await consumer.bind_queue("orders", listener)
+        await fill(access_point, "orders", 20)
+        await until_async(lambda: len(seen) == 20)
+    assert seen == [(None, b"%d" % number) for number in range(20)]
+
+
+async def test_a_listener_that_yields_is_refused_or_fails(memory: str) -> None:
+    async def listener(message, context):
+        yield message
+
+    async with connect(memory) as access_point:
+        async with access_point.create_push_consumer(group="g", backoff=Backoff(max_delivery=1)) as consumer:
+            for each in (listener, partial(listener)):
+                with pytest.raises(OMSRuntimeException, match="cannot yield"):
+                    await consumer.bind_queue("orders", each)
+            await consumer.bind_queue("orders", lambda message, context: listener(message, context))
+            await fill(access_point, "orders", 1)
+            async with access_point.create_pull_consumer("orders.g.dead-letter", group="u") as dead:
+                letter = await dead.receive(timeout=PATIENCE)
+        assert "generator listener, which nothing runs" in letter.properties["dead-letter.reason"]

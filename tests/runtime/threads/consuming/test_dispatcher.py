@@ -30,16 +30,18 @@ def test_an_acknowledgement_that_comes_too_late_is_logged(memory: str, caplog: p
     with connect(memory) as access_point, access_point.create_producer() as producer:
         producer.send([producer.create_message("q", b"good"), producer.create_message("q", b"bad")])
         manager = access_point.resource_manager()
-        done = Event()
+        begun, done = [], Event()
 
         def listener(message, context) -> None:
+            begun.append(message)
+            until(lambda: len(begun) == 2)
             manager.seek_group("q", "g", "latest")
             if message.data == b"bad":
                 done.set()
                 raise ValueError("refused too late")
 
         caplog.set_level(logging.WARNING, "openmessaging")
-        with access_point.create_push_consumer(group="g") as consumer:
+        with access_point.create_push_consumer(group="g", concurrency=2) as consumer:
             consumer.bind_queue("q", listener)
             assert done.wait_within(PATIENCE)
         assert len([record for record in caplog.records if "delivered again" in record.message]) == 2

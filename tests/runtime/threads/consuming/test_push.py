@@ -1,6 +1,7 @@
 # Generated from tests/runtime/aio/consuming/test_push.py by scripts/unasync.py: change that file instead.
 """The push consumer on the embedded store, both APIs."""
 
+from contextvars import ContextVar
 from functools import partial
 from time import monotonic
 
@@ -271,59 +272,6 @@ def test_a_slow_listener_keeps_its_message_hidden_until_max_processing(frozen) -
         assert lag(access_point) == 0
 
 
-def test_a_listener_over_its_time_loses_its_message(frozen) -> None:
-    with connect(frozen.url) as access_point:
-        fill(access_point, "orders", 1)
-        seen: list[int] = []
-        again = Event()
-
-        def listener(message, context) -> None:
-            seen.append(message.delivery_count)
-            if message.delivery_count == 1:
-                again.wait_within(PATIENCE)
-            else:
-                again.set()
-
-        with access_point.create_push_consumer(
-            group="g", invisible_time=0.09, max_processing=0.05, concurrency=2
-        ) as consumer:
-            consumer.bind_queue("orders", listener)
-            describe = partial(access_point.resource_manager().describe_group, "orders", "g")
-            until(describe, lambda info: info.retrying and seen)
-            consumer.max_processing = PATIENCE  # the second call is in no hurry
-            frozen.advance(2)
-            assert again.wait_within(PATIENCE)
-        assert seen == [1, 2]
-        assert lag(access_point) == 0
-
-
-def test_one_call_over_its_time_costs_its_own_message_alone(memory: str) -> None:
-    """All came under one lease."""
-    with connect(memory) as access_point:
-        seen: list[tuple[bytes, int]] = []
-        begun, late, done = Event(), Event(), Event()
-
-        def listener(message, context) -> None:
-            seen.append((message.data, message.delivery_count))
-            if len(seen) == 1:
-                begun.set()
-                assert late.wait_within(PATIENCE)
-            if len(seen) == 5:
-                done.set()
-
-        with access_point.create_producer() as producer:
-            producer.send([producer.create_message("orders", b"%d" % number) for number in range(4)])
-        with access_point.create_push_consumer(group="g", backoff=Backoff(initial=0.01)) as consumer:
-            consumer.bind_queue("orders", listener)
-            assert begun.wait_within(PATIENCE)
-            [dispatcher] = consumer._dispatchers.values()
-            dispatcher._working = {key: (unit, since - 1_000) for key, (unit, since) in dispatcher._working.items()}
-            dispatcher._renew()
-            late.set()
-            assert done.wait_within(PATIENCE)
-        assert seen == [(b"0", 1), (b"1", 1), (b"2", 1), (b"3", 1), (b"0", 2)]
-
-
 def test_without_prefetch_the_idle_get_what_the_busy_have_no_room_for(memory: str) -> None:
     with connect(memory) as access_point:
         begun, done = Event(), Event()
@@ -445,3 +393,108 @@ def test_the_pump_goes_on_after_a_failed_fetch(memory: str) -> None:
             access_point.resource_manager().delete_group("orders", "g")
             until(consumer.problems)
         assert collector.seen == []
+
+
+def test_slow_calls_leave_the_rest_to_idle_consumers_and_to_those_that_join(memory: str) -> None:
+    with connect(memory) as access_point:
+        begun: list[bytes] = []
+        done = Event()
+
+        def listener(message, context) -> None:
+            begun.append(message.data)
+            done.wait_within(PATIENCE)
+
+        consumers = [access_point.create_push_consumer(group="g") for _ in range(4)]
+        for consumer in consumers:
+            consumer.bind_queue("orders", listener)
+        for consumer in consumers[:2]:
+            consumer.start()
+        fill(access_point, "orders", 20)
+        until(lambda: len(begun) == 2)
+        for consumer in consumers[2:]:
+            consumer.start()
+        until(lambda: len(begun) == 4)
+        assert (access_point.resource_manager().describe_group("orders", "g")).in_flight == 4
+        done.set()
+        until(lambda: len(begun) == 20)
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+def test_what_waits_behind_a_slow_call_goes_back_uncounted(memory: str, partitions: int) -> None:
+    with connect(memory) as access_point:
+        access_point.resource_manager().create_queue("orders", partitions)
+        quick: list[bytes] = []
+        others: list[tuple[int, int]] = []
+        begun, done = Event(), Event()
+
+        def slowing(message, context) -> None:
+            if message.message_key is None:
+                quick.append(message.data)
+            elif message.data == b"0":
+                begun.set()
+                done.wait_within(PATIENCE)
+
+        def idle(message, context) -> None:
+            others.append((int(message.data), message.delivery_count))
+
+        with access_point.create_push_consumer(group="g") as one:
+            one.bind_queue("orders", slowing)
+            fill(access_point, "orders", 50)
+            until(lambda: len(quick) == 50)
+            fill(access_point, "orders", 10, message_key="slow")
+            assert begun.wait_within(PATIENCE)
+            with access_point.create_push_consumer(group="g") as other:
+                other.bind_queue("orders", idle)
+                until(lambda: len(others) == 9)
+                done.set()
+        assert sorted(others) == [(number, 1) for number in range(1, 10)]
+
+
+def test_messages_that_went_back_keep_their_order(memory: str) -> None:
+    with connect(memory) as access_point:
+        access_point.resource_manager().create_queue("orders", 2)
+        fill(access_point, "orders", 50, partition=0)
+        seen: list[tuple[int, int]] = []
+
+        def listener(message, context) -> None:
+            seen.append((message.offset, message.delivery_count))
+            if len(seen) == 1:
+                until(lambda: len(message.lease.pending) == 1)
+
+        with access_point.create_push_consumer(group="g") as consumer:
+            consumer.bind_queue("orders", listener)
+            until(lambda: len(seen) == 50)
+        assert seen == [(offset, 1) for offset in range(50)]
+
+
+def test_each_message_has_its_own_context_variables(memory: str) -> None:
+    tenant = ContextVar("tenant", default=None)
+    seen = []
+
+    def listener(message, context) -> None:
+        before = tenant.get()
+        tenant.set(message.data)
+        sleep(0)
+        seen.append((before, tenant.get()))
+
+    with connect(memory) as access_point, access_point.create_push_consumer(group="g") as consumer:
+        consumer.bind_queue("orders", listener)
+        fill(access_point, "orders", 20)
+        until(lambda: len(seen) == 20)
+    assert seen == [(None, b"%d" % number) for number in range(20)]
+
+
+def test_a_listener_that_yields_is_refused_or_fails(memory: str) -> None:
+    def listener(message, context):
+        yield message
+
+    with connect(memory) as access_point:
+        with access_point.create_push_consumer(group="g", backoff=Backoff(max_delivery=1)) as consumer:
+            for each in (listener, partial(listener)):
+                with pytest.raises(OMSRuntimeException, match="cannot yield"):
+                    consumer.bind_queue("orders", each)
+            consumer.bind_queue("orders", lambda message, context: listener(message, context))
+            fill(access_point, "orders", 1)
+            with access_point.create_pull_consumer("orders.g.dead-letter", group="u") as dead:
+                letter = dead.receive(timeout=PATIENCE)
+        assert "generator listener, which nothing runs" in letter.properties["dead-letter.reason"]

@@ -1,0 +1,67 @@
+"""Renews Django's database connections around each call, as Django does around each request.
+
+Nothing here imports Django: it acts only in a process that has. A connection belongs to a thread, so it is renewed in
+the thread that uses it.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import TypeVar
+
+from openmessaging.system.user_threads import OneThread, stand_in
+
+logger = logging.getLogger("openmessaging.app")
+T = TypeVar("T")
+
+
+def is_in_use() -> bool:
+    """Whether this process has imported Django's ORM."""
+    return "django.db" in sys.modules
+
+
+def with_fresh_connections(function: Callable[[], T]) -> T:
+    """Call a function between two renewals: the same as `fresh_connections`, but faster."""
+    _renew()
+    try:
+        return function()
+    finally:
+        _renew()
+
+
+@contextmanager
+def fresh_connections() -> Iterator[None]:
+    """Renew this thread's connections before and after a block."""
+    _renew()
+    try:
+        yield
+    finally:
+        _renew()
+
+
+def thread_for_orm() -> OneThread:
+    """Give `sync_to_async`, and so the async ORM, a thread of its own in the current context; the caller closes it.
+
+    Django does the same for an ASGI request. Otherwise all calls share one thread, and one hung query stops them all.
+    """
+    # Not `async with ThreadSensitiveContext()`: its thread would block the exit, and leaving waits for a hung query.
+    sync = sys.modules["asgiref.sync"]
+    scope, thread = sync.ThreadSensitiveContext(), OneThread(fresh_connections)
+    sync.SyncToAsync.context_to_thread_executor[scope] = thread
+    sync.SyncToAsync.thread_sensitive_context.set(scope)
+    return thread
+
+
+def _renew() -> None:
+    """Close this thread's connections that are broken or older than `CONN_MAX_AGE`. The next query reconnects."""
+    connections = getattr(sys.modules.get("django.db"), "connections", None)  # another thread may be importing it
+    if connections is None or stand_in.get() is not None or not sys.modules["django.conf"].settings.configured:
+        return
+    for connection in connections.all(initialized_only=True):
+        try:
+            connection.close_if_unusable_or_obsolete()
+        except Exception as failure:  # it must not undo or hide the call's own outcome
+            logger.warning("closing the connection to the database %r failed: %s", connection.alias, failure)

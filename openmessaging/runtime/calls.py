@@ -1,0 +1,113 @@
+"""The calls of a push consumer's listener: their time limit, those that cannot be ended, and their pace."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Sequence
+from math import inf
+from types import FrameType, TracebackType
+from typing import Any
+
+from openmessaging.runtime.listener import ListenerContext
+
+MAX_ABANDONED = 32
+"""Calls that may still run after their cancellation, per queue. Beyond that no more are started."""
+MAX_COPIES = 2
+"""Abandoned calls of one message. One hung call gets a retry; a message that always hangs costs no more threads."""
+HORIZON = 0.1
+"""Seconds of work that a consumer fetches ahead: enough to hide a round trip."""
+
+
+class Call(ListenerContext):
+    """A running call of a listener. The listener gets it as its context."""
+
+    since: float
+    """When it began, on the dispatcher's clock."""
+    wake: Callable[[], object]
+    """Makes the dispatcher look at its calls."""
+    awaited: Any = None
+    """The listener's coroutine, if it has one."""
+    give_up_at = inf
+    """When it is abandoned if it has not ended; infinite until it is interrupted."""
+    failure: TimeoutError | None = None
+    """Set if it exceeded its time limit."""
+
+    def cancel(self) -> None:
+        """See `ListenerContext.cancel`."""
+        self._cancelled = True
+        self.wake()
+
+    def time_out(self, limit: float, thread: int) -> None:
+        """Mark it as over its time limit. The failure's traceback says where its coroutine, or else `thread`, is."""
+        self.failure = TimeoutError(f"the listener took longer than {limit:g} s")
+        self.failure.__traceback__ = _traceback(_awaiting(self.awaited) or _stack(thread))
+        self._timed_out = self._cancelled = True
+
+    def hangs_in(self, thread: int | None) -> None:
+        """Point the failure's traceback to a thread that the coroutine was waiting for."""
+        if self.failure is not None and (frames := _stack(thread)):
+            self.failure.__traceback__ = _traceback(frames)
+
+
+def _awaiting(coroutine: Any) -> list[FrameType]:
+    """The frames of a suspended coroutine, innermost first."""
+    frames = []
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        frames.append(frame)
+        coroutine = coroutine.cr_await
+    return frames[::-1]
+
+
+def _stack(thread: int | None) -> list[FrameType]:
+    """The frames of a thread, innermost first."""
+    frames = []
+    frame = None if thread is None else sys._current_frames().get(thread)
+    while frame is not None:
+        frames.append(frame)
+        frame = frame.f_back
+    return frames
+
+
+def _traceback(frames: Sequence[FrameType]) -> TracebackType | None:
+    made = None
+    for frame in frames:
+        made = TracebackType(made, frame, frame.f_lasti, frame.f_lineno or 0)
+    return made
+
+
+class Abandoned:
+    """The calls that were cancelled and still run: threads, and coroutines that swallow the cancellation."""
+
+    def __init__(self) -> None:
+        self._calls: list[tuple[frozenset[str | None], float, Callable[[], bool]]] = []
+
+    def add(self, message_ids: Sequence[str | None], since: float, is_running: Callable[[], bool]) -> None:
+        """Record a call that began at `since`. Not thread-safe, unlike the other methods."""
+        self._calls = [*(each for each in self._calls if each[2]()), (frozenset(message_ids), since, is_running)]
+
+    def __bool__(self) -> bool:
+        """Whether a call was ever abandoned."""
+        return bool(self._calls)
+
+    def copies(self, message_id: str | None) -> int:
+        """How many still run with a message."""
+        return sum(message_id in ids and is_running() for ids, _, is_running in self._calls)
+
+    def count(self, before: float = inf) -> int:
+        """How many that began before a time still run."""
+        return sum(since < before and is_running() for _, since, is_running in self._calls)
+
+    def is_full(self) -> bool:
+        """Whether no more calls may be started."""
+        return len(self._calls) >= MAX_ABANDONED and self.count() >= MAX_ABANDONED
+
+
+def calls_ahead(most: int, concurrency: int, pace: float | None) -> int:
+    """How many calls to fetch ahead, if one takes `pace` seconds: those that begin within `HORIZON`, up to `most`.
+
+    What a slow listener leaves in the queue goes to idle consumers. A new one (None) counts as slow.
+    """
+    if pace is None:
+        return 0
+    work = HORIZON * concurrency
+    return most if pace * most <= work else int(work / pace)

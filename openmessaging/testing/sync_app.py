@@ -1,0 +1,140 @@
+"""`TestApp` for tests without `await`.
+
+The app's event loop runs in the test's thread, and only while the test waits for it. It pauses for each plain function,
+which then runs in that thread too: inside the test's database transaction, and with no event loop in sight.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Self, TypeVar, Unpack
+
+from openmessaging.app.application import App
+from openmessaging.model.codec import Codec
+from openmessaging.model.keywords import Properties, SendHeaders
+from openmessaging.runtime.result import SendResult
+from openmessaging.system.threads import Job
+from openmessaging.system.user_threads import stand_in
+from openmessaging.testing.app import Recording, TestApp
+
+T = TypeVar("T")
+BUSY_ITERATIONS = 1_000
+"""Iterations after which a loop that never becomes idle pauses all the same."""
+
+
+class SyncTestApp(Recording):
+    """`TestApp` for sync tests, such as Django's `TestCase`: `with oms.testing.SyncTestApp(app) as test:`.
+
+    Plain listeners and Django's async ORM run in the test's thread, one call at a time, so they see its transaction.
+    What the code under test sends is handled at the next `send`, `settle` or `advance`.
+
+    Args:
+        app: the app as it is; its access point is not opened.
+        overrides: functions that stand in for dependencies while the test lasts.
+    """
+
+    def __init__(self, app: App, *, overrides: Mapping[Callable[..., Any], Callable[..., Any]] | None = None) -> None:
+        self._test = TestApp(app, overrides=overrides)
+        super().__init__(app, self._test)
+
+    def __enter__(self) -> Self:
+        if asyncio._get_running_loop() is not None:
+            raise TypeError("an event loop is running here: write `async with oms.testing.TestApp(app)`")
+        loop = self._loop = _PausingLoop()
+        self._over = asyncio.Event()
+        started = loop.create_future()
+        self._main = loop.create_task(self._run(started))
+        try:
+            loop.run_until_complete(asyncio.wait([started, self._main], return_when=asyncio.FIRST_COMPLETED))
+            if self._main.done():
+                self._main.result()
+        except BaseException:
+            loop.finish()
+            raise
+        return self
+
+    async def _run(self, started: asyncio.Future[None]) -> None:
+        """Enter and leave in one task, as a lifespan may need."""
+        stand_in.set(self._loop.pause_for)
+        async with self._test:
+            started.set_result(None)
+            await self._over.wait()
+
+    def __exit__(self, *_: object) -> None:
+        self._over.set()
+        try:
+            self._loop.run_until_complete(self._main)
+        finally:
+            self._loop.finish()
+
+    def send(
+        self,
+        queue: str,
+        value: Any,
+        *,
+        key: str | None = None,
+        properties: Properties | None = None,
+        codec: Codec | None = None,
+        **headers: Unpack[SendHeaders],
+    ) -> SendResult:
+        """Like `App.send`, but returns once the listeners have handled all due messages."""
+        sending = self._test.send(queue, value, key=key, properties=properties, codec=codec, **headers)
+        return self._loop.run_until_complete(sending)
+
+    def advance(self, seconds: float) -> None:
+        """Advance the clock, firing back-offs, delays, lease expiries and event-loop timers in order."""
+        self._loop.run_until_complete(self._test.advance(seconds))
+
+    def settle(self) -> None:
+        """Let the listeners handle all due messages."""
+        self._loop.run_until_complete(self._test.settle())
+
+
+class _PausingLoop(asyncio.SelectorEventLoop):
+    """An event loop that stops for blocking jobs when it is idle. A job may run it again, as `app.send_sync` does.
+
+    A send never leaves it idle, so no listener runs in the middle of the code that sends.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._jobs: deque[Job] = deque()
+        self._check: asyncio.Handle | None = None
+
+    def pause_for(self, job: Job) -> None:
+        """Queue a job."""
+        self._jobs.append(job)
+        if self._check is None:
+            self._check = self.call_soon(self._stop_if_idle, BUSY_ITERATIONS)
+
+    def _stop_if_idle(self, iterations: int) -> None:
+        if self._ready and iterations:  # type: ignore[attr-defined] # what `call_soon` fills
+            self._check = self.call_soon(self._stop_if_idle, iterations - 1)
+        else:
+            self.stop()
+
+    def run_until_complete(self, future: Awaitable[T]) -> T:
+        """Run the loop and its jobs in turn, until a future is done."""
+        task = asyncio.ensure_future(future, loop=self)
+        task.add_done_callback(lambda _: self.stop())
+        while not task.done():
+            if self._check is not None:
+                self._check.cancel()
+            self._check = self.call_soon(self._stop_if_idle, BUSY_ITERATIONS) if self._jobs else None
+            self.run_forever()
+            if self._jobs and not task.done():
+                self._jobs.popleft()()
+        return task.result()
+
+    def finish(self) -> None:
+        """Cancel the tasks that are left, and close."""
+        try:
+            if left := asyncio.all_tasks(self):
+                for task in left:
+                    task.cancel()
+                self.run_until_complete(asyncio.wait(left, timeout=1.0))
+            self.run_until_complete(self.shutdown_asyncgens())
+        finally:
+            self.close()
