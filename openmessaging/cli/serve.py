@@ -75,13 +75,12 @@ def _check(config: Config) -> None:
     from msgspec.structs import replace
 
     from openmessaging.model.errors import OMSRuntimeException, error
-    from openmessaging.server.node import node_for
+    from openmessaging.server.node import check
     from openmessaging.server.preflight import check_certificate
 
     with tempfile.TemporaryDirectory() as empty:
-        node = node_for(replace(config, store=replace(config.store, path=config.store.path or empty)))
         try:
-            node.check()
+            node = check(replace(config, store=replace(config.store, path=config.store.path or empty)))
         except OMSRuntimeException as failure:
             if empty not in failure.next_step:
                 raise

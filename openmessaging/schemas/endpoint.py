@@ -12,7 +12,6 @@ import msgspec
 
 from openmessaging.drivers.http.factory import proxy_for
 from openmessaging.drivers.oms.binding import Address, Binding
-from openmessaging.drivers.oms.factory import CONNECT_TIMEOUT
 from openmessaging.model.access_point import operation_timeout
 from openmessaging.model.errors import error
 from openmessaging.transport.credentials import check_cleartext, key_of, tls_source
@@ -163,7 +162,7 @@ class Endpoint:
         import aiohttp
 
         try:
-            async with asyncio.timeout(min(CONNECT_TIMEOUT, self._timeout / (len(self._hosts) + 1))):
+            async with asyncio.timeout(self._timeout / (len(self._hosts) + 1)):
                 answer = await send(host, "GET", _WHO, None)
         except (aiohttp.ClientError, TimeoutError) as cause:
             self._binding.silent(host.address)

@@ -295,6 +295,8 @@ def node_for(config: Config, protocols: Sequence[Configure] = PROTOCOLS, timing:
     return Node(config, protocols, timing)
 
 
-def check(config: Config) -> None:
-    """Validate a configuration without opening the store. Raises OMSRuntimeException 1418."""
-    node_for(config).check()
+def check(config: Config) -> Node:
+    """Validate a configuration, and return its node, whose store is not opened. Raises OMSRuntimeException 1418."""
+    node = node_for(config)
+    node.check()
+    return node

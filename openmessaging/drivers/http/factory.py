@@ -54,10 +54,14 @@ class HttpFactory(FactoryDefaults):
             raise
 
 
-def http_dial(access_point: AccessPoint, attributes: dict[str, Any]) -> _Dial:
-    """Return the function that connects to one host; close it after use. Raises as `HttpFactory.open`."""
+def http_dial(access_point: AccessPoint, attributes: dict[str, Any], *, forward: bool = True) -> _Dial:
+    """Return the function that connects to one host; close it after use. Raises as `HttpFactory.open`.
+
+    With `forward`, a URL's only host is asked to pass connections on to its cluster's leader: it may be a load
+    balancer, behind which the leader cannot be chosen or reached.
+    """
     try:
-        return _Dial(access_point, attributes)
+        return _Dial(access_point, attributes, forward)
     except ImportError as cause:
         step = 'Install it: pip install "openmessaging[http]"'
         raise error(10000, f"{access_point.url}: {cause.name} is not installed", next_step=step) from cause
@@ -79,7 +83,7 @@ class HttpDriver(OmsDriver):
 class _Dial:
     """Connects to a host, and remembers the hosts for which WebSockets are blocked."""
 
-    def __init__(self, access_point: AccessPoint, attributes: dict[str, Any]) -> None:
+    def __init__(self, access_point: AccessPoint, attributes: dict[str, Any], forward: bool) -> None:
         import aiohttp
 
         from openmessaging.drivers.http import transports
@@ -91,15 +95,14 @@ class _Dial:
         self._tls = tls_source(attributes, always=True) if secure else None
         check_cleartext([host for host, _ in access_point.hosts], secure, attributes)
         self._account, self._key = access_point.account_id, key_of(attributes)
-        self._only_host = access_point.addresses[0] if len(access_point.addresses) == 1 else None
+        self._forwarding = access_point.addresses[0] if forward and len(access_point.addresses) == 1 else None
         self._plain: set[tuple[str, int]] = set()
         self._carrying: set[asyncio.Task[None]] = set()
 
     async def __call__(self, make: Callable[[], Link], first: Hello, host: str, port: int) -> Link:
         """See `openmessaging.drivers.oms.hosts.Dial`."""
         url = f"{self._scheme}://{f'[{host}]' if ':' in host else host}:{port}{PATH}"
-        # A URL's only host may be a load balancer, behind which the leader cannot be chosen or reached.
-        forward = {"X-OMS-Forward": "true"} if (host, port) == self._only_host and not first.admin else {}
+        forward = {"X-OMS-Forward": "true"} if (host, port) == self._forwarding else {}
         if (host, port) not in self._plain:
             try:
                 return await self._websocket(make(), first, self._session(host, forward), url)

@@ -44,7 +44,7 @@ class ClusterAdmin:
         if access_point.driver in ("http", "https"):
             from openmessaging.drivers.http.factory import http_dial
 
-            self._http = http_dial(access_point, attributes)
+            self._http = http_dial(access_point, attributes, forward=False)
         elif access_point.driver != "oms":
             step = "Give the URL of its nodes (--url or OMS_URL), such as oms://HOST:PORT,HOST:PORT"
             raise error(1418, f"{access_point.url} is not a cluster of `oms serve`", next_step=step, field="url")

@@ -39,6 +39,7 @@ STRANGER_PAUSE = 2.0
 """Seconds between probes of a host that is not of the cluster: its node may come back."""
 SURVEY_TIMEOUT = 4.0
 """Seconds for which a first connection waits for the URL's silent hosts, if the others leave doubt."""
+_STEPS = 8
 
 
 class Hosts:
@@ -239,7 +240,9 @@ class Hosts:
                 if address not in probes and not found.done():
                     probes[address] = asyncio.create_task(probe(address))
 
-        def stop_waiting() -> None:
+        async def stop_waiting() -> None:
+            for _ in range(_STEPS):  # in steps, so that a pause of this process is not taken for the hosts' silence
+                await asyncio.sleep(min(SURVEY_TIMEOUT, self.timeout / len(self.listed)) / _STEPS)
             for address in self.listed:
                 binding.silent(address)
                 failures.setdefault(address, "no answer")
@@ -264,7 +267,7 @@ class Hosts:
                 decide()
                 await asyncio.sleep(began + pause - loop.time())
 
-        impatient = loop.call_later(min(SURVEY_TIMEOUT, self.timeout / len(self.listed)), stop_waiting)
+        impatient = asyncio.create_task(stop_waiting())
         try:
             for address in self.addresses:
                 probes[address] = asyncio.create_task(probe(address))

@@ -1,6 +1,7 @@
 """Finding a leader among scripted nodes, and which of the hosts that they name get a key."""
 
 import asyncio
+import socket
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
@@ -102,6 +103,18 @@ async def test_a_stranger_is_passed_over_at_first_contact_and_at_a_fail_over(vie
         await b.sends.get()
         assert stranger.sign_ins == 0
         await channel.close()
+
+
+@pytest.mark.slow
+async def test_a_silent_host_delays_single_servers_only_for_a_while() -> None:
+    async with scripted() as single:
+        single.view = None
+        with socket.create_server(("127.0.0.1", 0)) as silent:
+            point = resolve(f"oms://127.0.0.1:{silent.getsockname()[1]},{single.address}")
+            connecting = asyncio.ensure_future(hosts_of(point, {}, tcp_dial(point, {}))(plain_link))
+            await single.probes.get()
+            assert not single.sign_ins
+            (await connecting).abort()
 
 
 async def test_a_running_client_refuses_a_restored_cluster_and_says_what_to_do(caplog) -> None:

@@ -13,6 +13,7 @@ from wsproto.events import AcceptConnection, RejectConnection
 
 from openmessaging import blocking as oms
 from openmessaging import schemas
+from openmessaging.drivers.oms.cluster import ClusterAdmin
 from openmessaging.server.http.forwarding import envelope
 from openmessaging.testing.servers import free_port
 from tests.server.cluster.nodes import PATIENT, Nodes
@@ -139,6 +140,12 @@ def test_the_http_driver_works_where_it_reaches_only_a_follower(nodes, follower,
         mq.send("balanced", b"before")
         nodes.transfer(max(nodes.running.keys() - {nodes.leader()}))
         assert mq.send("balanced", b"after").offset == 1
+
+
+async def test_the_administration_of_a_cluster_is_not_forwarded(nodes, follower) -> None:
+    async with ClusterAdmin(follower.http, PATIENT, slow_node=PATIENCE) as admin:
+        assert {each.node for each in await admin.statuses()} == nodes.running.keys()
+        assert await admin._hosts.leader() == ("127.0.0.1", nodes[nodes.leader()].http.port)
 
 
 async def test_the_registrys_client_takes_one_follower_or_all_nodes_and_no_stranger(nodes, follower) -> None:
