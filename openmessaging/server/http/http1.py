@@ -63,6 +63,8 @@ class Http1(FlowControl):
         """Bytes of an incomplete head received after its first packet."""
         self._receiving: Request | None = None
         """The request whose body is being received."""
+        self._body_bytes = 0
+        """This connection's share of the listener's `body_bytes`."""
         self._continue = False
         """Whether the client is waiting for `100 Continue`."""
         self._upgrade: Request | None = None
@@ -157,11 +159,16 @@ class Http1(FlowControl):
         self._listener.discard(self)
         if self._writable is not None:
             self._writable.cancel()
-        if self._receiving is not None:
-            self._listener.body_bytes -= self._receiving.body.size
-            self._receiving = None
+        self._receiving = None
+        self._release(self._body_bytes)
         if self._task is not None:
             self._task.cancel()
+
+    def _release(self, size: int) -> None:
+        """Stop counting bytes of bodies, unless the end of the connection has released them."""
+        size = min(size, self._body_bytes)
+        self._body_bytes -= size
+        self._listener.body_bytes -= size
 
     # ---- parser callbacks --------------------------------------------------------------------------------------------
 
@@ -249,6 +256,7 @@ class Http1(FlowControl):
             self._continue = False
             listener = self._listener
             listener.body_bytes += len(data)
+            self._body_bytes += len(data)
             body = self._receiving.body
             body.feed(data)
             if listener.body_bytes > self._limits.max_bodies_bytes:
@@ -286,7 +294,7 @@ class Http1(FlowControl):
                 return
             finally:
                 if request is not self._receiving:
-                    self._listener.body_bytes -= request.body.size
+                    self._release(request.body.size)
             if last:
                 self._close(linger=not request.body.complete)
                 return
@@ -345,9 +353,12 @@ class Http1(FlowControl):
         elif not self._transport.is_closing():
             self._lingering = True
             self._resume()
-            if self._transport.can_write_eof():
-                self._transport.write_eof()
             self._loop.call_later(_LINGER, self._transport.close)
+            if self._transport.can_write_eof():
+                try:
+                    self._transport.write_eof()
+                except OSError:  # the client has left
+                    self._transport.abort()
 
     def _pause(self) -> None:
         if not self._paused and not self._transport.is_closing():

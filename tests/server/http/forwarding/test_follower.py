@@ -2,6 +2,7 @@
 
 import gzip
 import socket
+import struct
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -56,12 +57,14 @@ def test_bodies_are_streamed_and_keep_their_limits(follower, http2) -> None:
         assert raw.recv(12, socket.MSG_WAITALL) == b"HTTP/1.1 413"
 
 
-def test_a_body_that_breaks_off_is_not_stored(leader, follower) -> None:
+@pytest.mark.parametrize("reset", [False, True])
+def test_a_body_that_breaks_off_is_not_stored(leader, follower, reset) -> None:
     with socket.create_connection(("127.0.0.1", follower.node.http.port), PATIENCE) as raw:
         head = b"POST /v1/queues/torn/messages HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n"
         raw.sendall(head + b"4\r\nhalf\r\n")
         until(lambda: leader.node.http.body_bytes)
-    until(lambda: not leader.node.http.busy)
+        raw.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", reset, 0))
+    until(lambda: not (leader.node.http.busy or leader.node.http.body_bytes or follower.node.http.body_bytes))
     assert CLIENT.get(f"{leader.http}/v1/queues/torn").status_code == 404
 
 
