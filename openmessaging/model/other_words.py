@@ -21,6 +21,7 @@ _BACKOFF = "oms.Backoff(initial=1, factor=2, maximum=300, jitter=0.1), in second
 _SEND = 'app.send_sync("queue", value), or await app.send("queue", value)'
 _LISTEN = f'Write @app.listener("queue"), and start a job with {_SEND}'
 _CRON = 'Write @app.cron("0 3 * * *"), or app.schedule(name, queue, value, every=seconds)'
+_KEEP = "Give the listener keep_results=, and write"
 _CHAIN = 'A listener with sends_to="queue" passes its result on; one that returns a list of messages fans out'
 
 KEYWORDS: tuple[tuple[str, str, str], ...] = (
@@ -73,7 +74,7 @@ KEYWORDS: tuple[tuple[str, str, str], ...] = (
     ("middlewares", "middleware", "Write middleware="),
     ("link on_success", "sends_to", _CHAIN),
     ("priority", "sends_to", "The sender sets it: priority=, from 1 (lowest) to 10"),
-    ("bind pass_context", "on_error", "Leave it out: a parameter of type oms.Message or oms.ListenerContext is filled"),
+    ("bind pass_context", "on_error", "Leave it out: a parameter of type oms.Message or oms.jobs.JobContext is filled"),
     ("dependencies", "on_error", "Give the function a parameter with the default oms.Depends(function)"),
     (
         "acks_late reject_on_worker_lost ack_policy auto_ack no_ack auto_commit",
@@ -99,6 +100,7 @@ ATTRIBUTES: dict[Owner, dict[str, str]] = {
         "Celery FastStream Broker Worker": 'Write app = oms.App("./jobs"), and run it with `oms run module:app`',
         "task shared_task actor subscriber": _LISTEN,
         "crontab": _CRON,
+        "APIRouter KafkaRouter RabbitRouter NatsRouter RedisRouter": "Write oms.jobs.Module(), and app.include it",
         "chain chord group pipeline": _CHAIN,
         "Queue Client Connection": 'Write oms.connect("./jobs"); a queue is created on first use',
     },
@@ -106,7 +108,9 @@ ATTRIBUTES: dict[Owner, dict[str, str]] = {
         "task actor subscriber subscribe consumer": _LISTEN,
         "publish send_task enqueue enqueue_job delay apply_async": f"Write {_SEND}",
         "periodic_task add_periodic_task": _CRON,
-        "include_router autodiscover_tasks": "Call app.include",
+        "include_router autodiscover_tasks": "Declare listeners on an oms.jobs.Module(), and app.include it",
+        "AsyncResult backend fetch_job": f"{_KEEP} app.job_sync(id)",
+        "control revoke": f"{_KEEP} app.cancel_job_sync(id). To pause or limit workers, see `oms group --help`",
         "on_startup after_startup on_shutdown after_shutdown": "Write oms.App(url, lifespan=…)",
         "conf config_from_object": "Settings are arguments of oms.App and of @app.listener",
         "add_middleware": "Write @app.middleware",
@@ -138,9 +142,9 @@ ATTRIBUTES: dict[Owner, dict[str, str]] = {
     },
     "result": {
         "id task_id job_id": "Write result.message_id",
-        "get get_result result ready state status revoke abort": (
-            "Give the listener keep_results=, and ask app.job for the job of result.message_id"
-        ),
+        "get get_result result": f"{_KEEP} app.job_result_sync(result.message_id)",
+        "ready state status get_status": f"{_KEEP} app.job_sync(result.message_id)",
+        "revoke abort": f"{_KEEP} app.cancel_job_sync(result.message_id)",
     },
 }
 """Their attributes, by the object of ours that they are tried on, with the advice."""
@@ -157,7 +161,7 @@ COMMANDS = {
     "list ls topic topics": "Write `oms queue list`",
     "dlq requeue retry": "Write `oms dead-letter list`, then `oms dead-letter redrive`",
     "suspend pause resume control": "Write `oms group pause`, `oms group resume` or `oms group limit`",
-    "result revoke": "Write `oms job --help`",
+    "result revoke": "Write `oms job show QUEUE ID` or `oms job cancel QUEUE ID`",
     "help": "Write `oms --help`",
     "version": "Write `oms --version`",
 }
@@ -204,7 +208,8 @@ def check_keywords(function: Callable[..., Any], given: Collection[str]) -> None
         for word in given:
             if word not in parameters:
                 known = [name for name in parameters if name != "self"]
-                raise unknown_keyword(function.__qualname__.removesuffix(".__init__"), word, known)
+                call = function.__qualname__.removesuffix(".__init__").rpartition(".")[2]  # no private base class
+                raise unknown_keyword(call, word, known)
 
 
 def explains_keywords(function: F) -> F:

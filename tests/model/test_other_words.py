@@ -2,6 +2,8 @@
 
 import inspect
 import logging
+import re
+from operator import attrgetter
 from unittest import mock
 
 import pytest
@@ -44,6 +46,16 @@ def test_an_unknown_option_of_a_send_names_ours(mq, theirs, ours):
 def test_no_word_of_theirs_is_one_of_ours_in_a_send():
     known = MessageFields.__annotations__.keys()
     assert not {word for words, ours, _ in KEYWORDS if ours in known for word in words.split()} & known
+
+
+def test_the_advice_names_what_exists():
+    texts = [text for _, _, text in KEYWORDS] + [text for table in ATTRIBUTES.values() for text in table.values()]
+    owners = {"oms": openmessaging, "app": oms.App, "mq": oms.AccessPoint, "message": oms.ReceivedMessage}
+    for owner, path in re.findall(r"\b(oms|app|mq|message)\.(\w+(?:\.[A-Z]\w+)?)", " ".join(texts)):
+        attrgetter(path)(owners[owner])
+    calls = (oms.App, oms.App.listener, oms.App.cron, oms.AccessPoint.create_push_consumer)
+    taken = {name for call in calls for name in inspect.signature(call).parameters}
+    assert {ours for _, ours, _ in KEYWORDS} <= taken | MessageFields.__annotations__.keys() | {"cron"}
 
 
 def test_the_advice_fits_the_call(mq):
