@@ -22,7 +22,8 @@ def print_json(document: Any) -> None:
 def print_table(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
     """A table: framed on a terminal; else columns with two spaces between, nothing cut. Numbers go to the right."""
     texts = [[_cell(value) for value in row] for row in rows]
-    right = [bool(rows) and all(isinstance(row[at], int | float) for row in rows) for at in range(len(columns))]
+    filled = [[row[at] for row in rows if row[at] is not None] for at in range(len(columns))]
+    right = [bool(values) and all(isinstance(value, int | float) for value in values) for values in filled]
     if sys.stdout.isatty():
         _print_framed(columns, texts, right)
         return

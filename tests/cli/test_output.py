@@ -17,6 +17,11 @@ def test_a_table_in_a_pipe_is_plain_and_whole(capsys: pytest.CaptureFixture[str]
     ]
 
 
+def test_numbers_stay_right_beside_an_empty_cell(capsys: pytest.CaptureFixture[str]) -> None:
+    print_table(("messages",), [(7,), (None,)])
+    assert capsys.readouterr().out.splitlines()[1] == "       7"
+
+
 def test_a_table_without_rows_has_its_head(capsys: pytest.CaptureFixture[str]) -> None:
     print_table(("queue", "messages"), [])
     assert capsys.readouterr().out == "queue  messages\n"
