@@ -322,6 +322,7 @@ class SimulatedDisk:
         with self.lock:
             self.note("put back")
             self._directories, self._names, self._pending = set(older._directories), copy.deepcopy(older._names), []
+            self._inodes_made = max(self._inodes_made, older._inodes_made)
             for inode in self._names.values():
                 inode.durable, inode.dirty = bytearray(inode.cached), set()
                 if not same_ids:

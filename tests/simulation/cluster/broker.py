@@ -156,7 +156,7 @@ class BrokerRun(Run[BrokerNode]):
 
     def _call(self, node: BrokerNode) -> None:
         workload = self.random.choice([self.workloads[0], *self.workloads])
-        node.after(0, node.serve, partial(self._use, workload, workload.step, node))
+        node.call(node.serve, partial(self._use, workload, workload.step, node))
 
     def _use(self, workload: Workload, action: Callable[[], None], node: BrokerNode, store: Store) -> None:
         if workload in self._blocked:  # each is one client, which makes one call at a time

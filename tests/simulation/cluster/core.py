@@ -8,8 +8,9 @@ from math import inf
 from typing import Any, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
-from openmessaging.ledger.raft import Core, DiskState, Membership, Message, Refused, Role, Vote
+from openmessaging.ledger.raft import Append, Core, DiskState, Doubt, Membership, Message, Refused, Role, Vote
 from tests.simulation.cluster.cluster import Cluster
 from tests.simulation.cluster.register import EXISTING, Answer, Command, Register, RegisterNode, RegisterRun
 
@@ -124,6 +125,16 @@ class CoreNode(RegisterNode):
     def _disconnected(self, peer: str) -> None:
         self._core.disconnected(peer, self.clock.monotonic())
 
+    def _report_arrival(self, sender: str, size: int) -> None:
+        self._core.arriving = size
+
+    def _report_disk_wait(self, seconds: float) -> None:
+        self._core.set_disk_wait(seconds)
+
+    def cluster_id(self) -> str:
+        """The same for all: ids are the replica's."""
+        return "1"
+
     def _tick(self, deadline: float) -> None:
         if deadline == self._tick_at:
             self._tick_at = inf
@@ -135,13 +146,17 @@ class CoreNode(RegisterNode):
         if state is not core.disk:
             core.set_disk(state, self.clock.monotonic())
         invariants.check(self, core)
+        assert not core.contradicted, f"leader completeness: {core.leader} contradicts what {self.name} has committed"
         duties = core.duties()
         if duties.vote is not None:
             self._unsaved.append(duties.vote)
             self.after(self.random.random() * self.sync_seconds, self._save_vote)
         for receiver, message in duties.messages:
             invariants.sent(self, receiver, message)
-            self._send(receiver, message)
+            if isinstance(message, Append):
+                self._send(receiver, message, 1, 3 * ENTRY_BYTES * (message.last_index - message.prev_index))
+            else:
+                self._send(receiver, message)
         for peer in duties.snapshots:
             self._send(peer, _Snapshot(core.term, log.entries[: core.commit_index + 1]))
             self.after(self.random.random() * 0.3, self._snapshot_ended, peer, core.term)
@@ -227,6 +242,25 @@ class CoreNode(RegisterNode):
     def _erase(self) -> None:
         self._log = _ListLog()
         self._vote = None
+
+    def _cut_log(self) -> None:
+        self._log.truncate_after(self.random.randint(self._log.first - 1, self._log.max_index()))
+        self._doubt(Doubt.SHORTER)
+
+    def copy(self) -> tuple[list[_Entry], int, Vote | None]:
+        """The synced entries, the first that was not dropped, and the vote."""
+        return self._log.entries[: self._log.durable + 1], self._log.first, self._vote
+
+    def _replace_files(self, files: tuple[list[_Entry], int, Vote | None], as_volume: bool) -> None:
+        self._log = _ListLog()
+        self._log.entries, self._log.first, self._vote = files
+        self._log.durable = self._log.max_index()
+        if not as_volume and self._vote is not None and not self._vote.recovering:
+            self._doubt(Doubt.COPIED)
+
+    def _doubt(self, doubt: Doubt) -> None:
+        """Tell the core what a replica finds out from its watermark."""
+        self._vote = replace(self._vote or Vote(), recovering=True, doubt=doubt)
 
     def bring_store(self) -> None:
         """Begin with entries of term 0."""

@@ -1,7 +1,8 @@
 """The faults of a run: a plan that follows from the seed, and what each does to the cluster.
 
-Faults overlap freely and may hit every node at once. The exception is a wiped disk: only one node at a time is without
-its state, and only among three or more voters, because otherwise the cluster rightly waits for an operator.
+Faults overlap freely and may hit every node at once. The exception is lost state (a wiped disk, a log without its end,
+an old copy): only one node at a time has lost any, and only among three or more voters, because otherwise the cluster
+rightly waits for an operator.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ THEMES = (
     ("membership change",) * 3,
     ("snapshot", "snapshot", "wipe", "kill in a write", "power loss in a write"),
     ("reordering", "duplication", "snapshot", "isolation", "transfer") * 2,
+    ("lost end", "old copy") * 2,
 )
 """Kinds that a run has more of, because some states take several of them."""
 DURATIONS = (0.005, 0.1, 0.5, 1.0, 1.5, 2.5)
@@ -67,8 +69,10 @@ def plan(random: Random, seconds: float) -> list[Fault]:
     for _ in range(round(seconds * random.choice((1.5, 3, 5)))):
         close = faults and random.random() < 0.3
         at = faults[-1].at + random.random() * 0.05 if close else random.uniform(first, seconds)
-        duration = random.choice(DURATIONS) * random.uniform(0.7, 1.3)
-        faults.append(Fault(at, random.choice(kinds), random.choice(targets), duration, random.getrandbits(32)))
+        kind, duration = random.choice(kinds), random.choice(DURATIONS) * random.uniform(0.7, 1.3)
+        if kind in ("large packets lost", "hung read"):  # a leader is patient with these
+            duration *= 3
+        faults.append(Fault(at, kind, random.choice(targets), duration, random.getrandbits(32)))
     if random.random() < 0.5:  # an installation takes many changes of the disk, and must survive a crash at each
         kind = random.choice(("kill in a write", "power loss in a write"))
         faults.append(Fault(first, kind, "has received a snapshot", 0.2, random.getrandbits(32)))
@@ -86,7 +90,7 @@ class Injector:
         self._waiting: dict[str, list[Callable[[Node], None]]] = {trigger: [] for trigger in TRIGGERS}
         self._healed = False
         cluster.watchers.append(self._release)
-        self._fewest_voters = 3 if any(fault.kind == "wipe" for fault in faults) else 1
+        self._fewest_voters = 3 if any(fault.kind in _LOSSES for fault in faults) else 1
         for fault in faults:
             cluster.events.after(fault.at, self._aim, fault)
 
@@ -172,6 +176,17 @@ class Injector:
         node.reset_connections()
         yield node.name
 
+    def _large_packets(self, node: Node, _: Random) -> Iterator[str]:
+        self._cluster.network.small_packets_only[node.name] += 1
+        yield f"from {node.name}"
+        self._cluster.network.small_packets_only[node.name] -= 1
+
+    def _stranger(self, node: Node, random: Random) -> Iterator[str]:
+        node.kill()
+        node.stranger = random.choice(("single", "f" * 16))
+        yield f"{'a single server' if node.stranger == 'single' else 'another cluster'} in place of {node.name}"
+        node.start()
+
     # Processes and clocks
 
     def _kill(self, node: Node, _: Random, *, power_loss: bool) -> Iterator[str]:
@@ -231,13 +246,56 @@ class Injector:
         yield f"{node.name}, up to {seconds} s"
         node.sync_seconds -= seconds
 
+    def _hung_read(self, node: Node, _: Random) -> Iterator[str]:
+        node.hang_reads(True)
+        yield node.name
+        node.hang_reads(False)
+
+    def _may_lose_state(self, node: Node | None) -> bool:
+        others = [other for other in self._cluster.nodes.values() if other is not node]
+        return self._cluster.invariants.membership is not None and not any(other.lacks_state for other in others)
+
     def _wipe(self, node: Node, _: Random) -> Iterator[str]:
-        cluster = self._cluster
-        others = [other for other in cluster.nodes.values() if other is not node]
-        if cluster.invariants.membership and not any(other.lacks_state for other in others):
+        if self._may_lose_state(node):
             node.wipe()
             yield node.name
             node.start()
+
+    def _loss(self, node: Node, random: Random, *, old_copy: bool) -> Iterator[str]:
+        """Take from a node what it stores during the fault. Often no majority is left that has it either."""
+        cluster, worst = self._cluster, random.random() < 0.7
+        leader = self._leader(node)
+        followers = [each for each in cluster.members() if each is not leader]
+        if worst and node is leader and followers:
+            node = random.choice(followers)
+        if node.core is None or node.core.recovering:
+            return
+        files = node.copy() if old_copy else None
+        behind = [each for each in followers if each is not node][: len(followers) // 2] if worst else []
+        links = between([each.name for each in behind], list(cluster.nodes))
+        yield from self._cut(links, " ".join([node.name, *(f"while {each.name} is cut off" for each in behind)]))
+        if node.core is None or not self._may_lose_state(node):
+            return
+        for other in cluster.members() if worst else ():
+            if other is not node and other not in behind:
+                other.kill()
+                cluster.events.after(1.5, other.start)
+        if old_copy:
+            node.put_back(files)
+        else:
+            node.lose_end()
+        cluster.note(node, "is put back from a copy" if old_copy else "loses the end of its log")
+        node.start()
+
+    def _move(self, _node: Node, _: Random) -> Iterator[str]:
+        nodes = [node for node in self._cluster.nodes.values() if node.core is not None and not node.core.recovering]
+        if self._may_lose_state(None):
+            for node in nodes:
+                node.kill()
+                node.put_back(node.copy())
+            yield "all nodes get copies of their own files"
+            for node in nodes:
+                node.start()
 
     # The operator
 
@@ -288,6 +346,8 @@ KINDS: dict[str, Callable[[Injector, Node, Random], Iterator[str]]] = {
     "reordering": partial(Injector._degrade, setting="reordering", most=0.6),
     "duplication": partial(Injector._degrade, setting="duplication", most=0.5),
     "connection reset": Injector._reset,
+    "large packets lost": Injector._large_packets,
+    "stranger": Injector._stranger,
     "shutdown": Injector._shutdown,
     "kill": partial(Injector._kill, power_loss=False),
     "kill in a write": partial(Injector._kill_in_write, power_loss=False),
@@ -300,9 +360,14 @@ KINDS: dict[str, Callable[[Injector, Node, Random], Iterator[str]]] = {
     "write error": partial(Injector._disk_error, sync=False),
     "sync error": partial(Injector._disk_error, sync=True),
     "slow disk": Injector._slow_disk,
+    "hung read": Injector._hung_read,
     "wipe": Injector._wipe,
+    "lost end": partial(Injector._loss, old_copy=False),
+    "old copy": partial(Injector._loss, old_copy=True),
+    "move": Injector._move,
     "transfer": Injector._transfer,
     "membership change": Injector._membership_change,
     "snapshot": Injector._snapshot,
 }
+_LOSSES = ("wipe", "lost end", "old copy")
 _MOMENTARY = ("connection reset", "transfer", "membership change", "snapshot")

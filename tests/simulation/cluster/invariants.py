@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from openmessaging.ledger.raft import Core, Membership, Message, RequestVote, Role, VoteReply
+from openmessaging.ledger.raft import Core, Doubt, Membership, Message, RequestVote, Role, VoteReply
 from tests.simulation.cluster.node import Node
 
 EntryId = tuple[int, int]
@@ -101,6 +101,8 @@ class Invariants:
         if log.min_index() > seen.min_index:
             seen.min_index = log.min_index()
             self._note(node, "drops the start of its log", f"before index {seen.min_index}")
+        excused = node.lacks_state or node.rolled_back
+        assert excused or core.doubt in (None, Doubt.EMPTY), f"needless doubt: {node.name} has lost nothing"
         if summary == seen.summary:
             return
         self._check_truncation(node, core, seen)

@@ -48,13 +48,13 @@ class LogNode(ReplicaNode, RegisterNode):
             replica.fail(failure)
         self.applied = self._applier.applied
 
-    def write(self, command: Command, answer: Answer) -> None:
+    def write(self, command: Command, answer: Answer, padding: int = 0) -> None:
         """Append a command, and answer when it is committed."""
         storage = self.replica.storage
         try:
             if storage is None:
                 raise self.replica.not_leader()
-            index = storage.append([self._encode(command)]).index
+            index = storage.append([self._encode(command), b" " * padding]).index
         except OMSRuntimeException:
             answer(None)
         else:  # another step, so that anything can happen in between

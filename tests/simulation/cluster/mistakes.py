@@ -18,11 +18,15 @@ from msgspec.structs import replace
 from openmessaging.broker import snapshot
 from openmessaging.broker.leader import LeaderRunner
 from openmessaging.broker.replicated import ReplicatedStore
+from openmessaging.drivers.oms.binding import Binding
 from openmessaging.ledger import replica
 from openmessaging.ledger.leader_storage import LeaderStorage
-from openmessaging.ledger.raft import Core, Role
+from openmessaging.ledger.raft import Core, Progress, Role
+from openmessaging.ledger.raft.health import Probation
 from openmessaging.ledger.raft_log import RaftLog
+from openmessaging.ledger.replica import Replica
 from openmessaging.ledger.state_machine import Applier
+from openmessaging.ledger.watermark import Watermark
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.simulation.disk import SimulatedDisk, SimulatedFile
 from openmessaging.simulation.seeds import quiet, run_seed
@@ -118,6 +122,15 @@ def _trusts_empty_disk(core: Core) -> None:
     core._recovery = 0
 
 
+def _never_steps_down(right: Function, core: Core) -> None:
+    with patch.multiple(Core, _has_quorum=_returns(True), _can_commit=_returns(True)):
+        right(core)
+
+
+def _insists_on_its_log(core: Core) -> None:
+    core._vouches_for = None
+
+
 def _flushes_locally(_: Function, storage: LeaderStorage, **__: bool) -> int:
     storage._replica.replicate()
     storage._replica.sync(force=True)
@@ -157,6 +170,12 @@ MISTAKES = {
     "message of an old term accepted": _core("_is_stale", _returns(False)),
     "preferred candidate never follows (DLedger issue 85)": _core("receive", _candidate_ignores_leader),
     "wiped node votes": _core("__init__", _followed_by(_trusts_empty_disk)),
+    "copy votes like any node": _core("_elects", lambda _, core, votes, _doubted: core._wins(votes)),
+    "copies never elect": _core("_may_vote", lambda _, core, term: not core.recovering or term == 0),
+    "copies never recover": _core(
+        "_majority_forgot",
+        lambda _, core: core.membership.has_majority([peer for peer, each in core.progress.items() if each.recovery]),
+    ),
     # Replication
     "follower acknowledges before its sync": _core("_acknowledgeable", lambda _, core: core._matched),
     "leader counts itself before its sync": _core("_own_match", lambda _, core: core.log.max_index()),
@@ -177,13 +196,29 @@ MISTAKES = {
     "stale read: before the term's first commit": _core("_may_read", _returns(True)),
     # Availability
     "no pre-vote": _core("_become_pre_candidate", _skips_pre_vote, "availability"),
-    "no check-quorum": _core("_has_quorum", _returns(True), "availability"),
+    "no check-quorum": _core("_on_heartbeat_timeout", _never_steps_down, "availability"),
     "vote against a working leader": _core("_hears_leader", _returns(False), "availability"),
     "handed back to a failed disk (DLedger issue 287)": _core(
         "_may_take_over", lambda _, core, peer: core.progress[peer].reachable, "availability"
     ),
     "failed sync ignored": Mistake("availability", RaftLog, "flush", _ignoring_errors),
+    "hung read not reported": Mistake("availability", Replica, "report_disk_wait", _returns(None)),
+    "leader stays although no entry arrives": Mistake(
+        "availability", Progress, "count_heartbeat", lambda right, progress, _: right(progress, -1)
+    ),
+    "leader stays for followers that do not count": _core(
+        "_will_count", lambda _, _core, progress: progress.reachable, "availability"
+    ),
+    "leader that could not commit gets its place back": Mistake("availability", Probation, "begin", _returns(None)),
+    "leader insists on entries that reach nobody": _core("_give_up", _followed_by(_insists_on_its_log), "availability"),
+    "slow link taken for a broken one": Mistake("availability", Replica, "report_arrival", _returns(None)),
+    "leader serves on with damage": Mistake("availability", Replica, "note_damage", _returns(None)),
+    "damaged node not refilled": _core("_review_damage", _returns(None), "availability"),
+    "fallen acknowledgement not noticed": _core("_has_forgotten", _returns(False), "availability"),
     # The replicated log
+    "lost end not noticed": Mistake("log", Watermark, "raise_to", _returns(None)),
+    "old copy not noticed": Mistake("log", SimulatedDisk, "file_id", _returns(1)),
+    "truncation taken for a lost end": Mistake("log", Watermark, "lower_to", _returns(None)),
     "vote not synced": Mistake("log", replica, "write_member", _without(SimulatedFile, "sync")),
     "vote's directory not synced": Mistake("log", replica, "write_member", _without(SimulatedDisk, "sync_directory")),
     "append confirmed before the commit": Mistake("log", LeaderStorage, "flush", _flushes_locally),
@@ -191,6 +226,8 @@ MISTAKES = {
     "received snapshot not synced": Mistake("log", Download, "write", _without(SimulatedFile, "sync")),
     "interrupted installation not finished": Mistake("log", replica, "finish_install", _returns(None)),
     "state not loaded from a snapshot": Mistake("log", Applier, "step", _without(Applier, "_load")),
+    # Clients
+    "client takes whatever serves at an address": Mistake("core", Binding, "objection", _returns(None)),
     # The broker
     "deposed leader keeps its state": Mistake("broker", ReplicatedStore, "unload", _keeps_state),
     "follower applies uncommitted entries": Mistake(

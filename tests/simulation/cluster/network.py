@@ -14,6 +14,9 @@ Link = tuple[str, str]
 """Sender and receiver."""
 LATE_SECONDS = (0.02, 0.2, 3.0)
 """A late message is overtaken by its neighbours, by a heartbeat or by a whole term."""
+PACKET_BYTES = 1_400
+GIVE_UP_SECONDS = 3.0
+"""After which a sender replaces a connection that makes no progress."""
 
 
 class Network:
@@ -26,16 +29,33 @@ class Network:
         """The share of messages that is lost. `duplication` and `reordering` are shares too."""
         self.duplication = 0.0
         self.reordering = 0.0
+        self.small_packets_only: Counter[str] = Counter()
+        """Senders whose connections stall at the first message that fills a packet."""
+        self.bytes_per_second: float | None = None
+        """Of a connection, for messages that fill a packet."""
+        self._stalled_until: dict[tuple[Link, int], float] = {}
         self._events = events
         self._random = random
         self._reached = reached
         self._cuts: Counter[Link] = Counter()
         self._last_arrival: dict[tuple[Link, int], float] = {}
 
-    def send(self, link: Link, deliver: Callable[..., object], *arguments: Any, channel: int = 0) -> None:
-        """Call `deliver` whenever the message arrives."""
+    def send(
+        self,
+        link: Link,
+        deliver: Callable[..., object],
+        *arguments: Any,
+        channel: int = 0,
+        size: int = 0,
+        arriving: Callable[[int], object] = int,
+    ) -> None:
+        """Call `deliver` whenever the message arrives, and `arriving` with the bytes so far while it is slow to."""
         events, random = self._events, self._random.random
-        if link in self._cuts or random() < self.loss:
+        stalled = events.now < self._stalled_until.get((link, channel), 0)
+        if not stalled and size > PACKET_BYTES and self.small_packets_only[link[0]]:
+            self._reached["large packets lost"] += 1
+            self._stalled_until[link, channel], stalled = events.now + GIVE_UP_SECONDS, True
+        if stalled or link in self._cuts or random() < self.loss:
             self._reached["packets lost"] += 1
             return
         if random() < self.duplication:
@@ -46,6 +66,10 @@ class Network:
             events.after(self._late(), deliver, *arguments)
             return
         arrival = max(events.now + self.latency * (1 + random()), self._last_arrival.get((link, channel), 0) + 1e-6)
+        if self.bytes_per_second and size > PACKET_BYTES:
+            for part in (*range(PACKET_BYTES, size, PACKET_BYTES), 0):
+                arrival += PACKET_BYTES / self.bytes_per_second
+                events.after(arrival - events.now, arriving, part)
         self._last_arrival[link, channel] = arrival
         events.after(arrival - events.now, self._arrive, link, deliver, arguments)
 

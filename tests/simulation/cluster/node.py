@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from openmessaging.ledger.raft import Core
@@ -11,6 +12,9 @@ from tests.simulation.cluster.events import NodeClock
 
 if TYPE_CHECKING:
     from tests.simulation.cluster.cluster import Cluster
+
+SAMPLE_SECONDS = 0.25
+"""Between the looks of the server's watchdog at calls to the disk."""
 
 
 class Node(ABC):
@@ -32,6 +36,12 @@ class Node(ABC):
         """A sync takes up to this long."""
         self.lacks_state = name in cluster.founders
         """Whether the others count on a vote that this node cannot give yet."""
+        self.rolled_back = False
+        """Whether it has ever lost state in a way that it cannot notice at the start."""
+        self.stranger: str | None = None
+        """What serves at its address while it is down: "single" for a single server, or another cluster's id."""
+        self._hung_since: float | None = None
+        self._blocked_calls: list[tuple[Callable[..., object], tuple[Any, ...]]] = []
         self._held: list[tuple[int, Callable[..., object], tuple[Any, ...]]] = []
 
     def __str__(self) -> str:
@@ -48,7 +58,7 @@ class Node(ABC):
     def start(self) -> None:
         """Start the process, unless it runs."""
         if not self.up:
-            self.up = True
+            self.up, self.stranger = True, None
             self.cluster.note(self, "starts")
             self.step(self._open)
 
@@ -57,7 +67,8 @@ class Node(ABC):
         if self.up:
             self.cluster.invariants.stopped(self)
             self.up = self.paused = False
-            self.core = None
+            self.core = self._hung_since = None
+            self._blocked_calls = []
             self.process += 1
             self.cluster.note(self, "loses power" if power_loss else "exits")
             if not power_loss:
@@ -70,10 +81,46 @@ class Node(ABC):
 
     def wipe(self) -> None:
         """Kill the process and replace the disk by an empty one."""
+        self._forget()
+        self._erase()
+
+    def lose_end(self) -> None:
+        """Kill the process, and take away the end of its log."""
+        self._forget()
+        self._cut_log()
+
+    def put_back(self, files: Any, *, as_volume: bool = False) -> None:
+        """Kill the process, and replace its files by a `copy`. A snapshot of the volume leaves no trace of that."""
+        self._forget()
+        self.rolled_back |= as_volume
+        self._replace_files(files, as_volume)
+
+    def _forget(self) -> None:
         self.kill()
         self.lacks_state = True
         self.cluster.invariants.wiped(self)
-        self._erase()
+
+    def hang_reads(self, hang: bool) -> None:
+        """Block the thread that serves clients in a read from the disk, or let it go on."""
+        if hang and self.up and self._hung_since is None:
+            self._hung_since = self.events.now
+            self.after(SAMPLE_SECONDS, self._sample_disk_calls)
+        elif not hang:
+            calls, self._blocked_calls, self._hung_since = self._blocked_calls, [], None
+            for action, arguments in calls:
+                self.after(0, action, *arguments)
+
+    def _sample_disk_calls(self) -> None:
+        if self._hung_since is not None:
+            self.after(SAMPLE_SECONDS, self._sample_disk_calls)
+        self._report_disk_wait(0 if self._hung_since is None else self.events.now - self._hung_since)
+
+    def call(self, action: Callable[..., object], *arguments: Any) -> None:
+        """Schedule a client's call, which waits while a read hangs."""
+        if self._hung_since is None:
+            self.after(0, action, *arguments)
+        else:
+            self._blocked_calls.append((action, arguments))
 
     def pause(self) -> None:
         """Stop the process as SIGSTOP does. Its messages wait."""
@@ -114,9 +161,12 @@ class Node(ABC):
         if process == self.process:
             self._finish_step()
 
-    def _send(self, receiver: str, message: object, channel: int = 0) -> None:
-        peer = self.cluster.nodes[receiver]
-        self.cluster.network.send((self.name, receiver), peer.step, peer._receive, self.name, message, channel=channel)
+    def _send(self, receiver: str, message: object, channel: int = 0, size: int = 0) -> None:
+        peer, link = self.cluster.nodes[receiver], (self.name, receiver)
+        arriving = partial(peer.step, peer._report_arrival, self.name)
+        self.cluster.network.send(
+            link, peer.step, peer._receive, self.name, message, channel=channel, size=size, arriving=arriving
+        )
 
     # The process
 
@@ -128,6 +178,16 @@ class Node(ABC):
 
     @abstractmethod
     def _disconnected(self, peer: str) -> None: ...
+
+    @abstractmethod
+    def _report_arrival(self, sender: str, size: int) -> None: ...
+
+    @abstractmethod
+    def _report_disk_wait(self, seconds: float) -> None: ...
+
+    @abstractmethod
+    def cluster_id(self) -> str:
+        """What the running node tells clients."""
 
     @abstractmethod
     def _finish_step(self) -> None:
@@ -144,6 +204,16 @@ class Node(ABC):
 
     @abstractmethod
     def _erase(self) -> None: ...
+
+    @abstractmethod
+    def _cut_log(self) -> None: ...
+
+    @abstractmethod
+    def _replace_files(self, files: Any, as_volume: bool) -> None: ...
+
+    @abstractmethod
+    def copy(self) -> Any:
+        """All its files as they are now."""
 
     @abstractmethod
     def bring_store(self) -> None:

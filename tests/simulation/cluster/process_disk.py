@@ -5,7 +5,8 @@ from __future__ import annotations
 import copy
 import errno
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from random import Random
 
 from openmessaging.simulation.disk import SimulatedDisk, SimulatedFile
@@ -33,6 +34,14 @@ class ProcessDisk(SimulatedDisk):
         successor.kill_in = kill_in
         self._ended = True
         return successor
+
+    @contextmanager
+    def without_faults(self) -> Iterator[None]:
+        """Let the test change the files of a dead process, whatever awaits the next one."""
+        planned = self.kill_in, self.broken, self.fail_write_in, self.fail_sync_in
+        self.kill_in, self.broken, self.fail_write_in, self.fail_sync_in = 0, None, 0, 0
+        yield
+        self.kill_in, self.broken, self.fail_write_in, self.fail_sync_in = planned
 
     def open(self, path: str, *, create: bool = False, read_only: bool = False) -> SimulatedFile:
         """Open a file."""

@@ -94,9 +94,9 @@ class RegisterRun(Run[RegisterNode]):
         self.history[number] = Operation(kind, number, number, None, expected)
         answer = partial(self._answer, waiting, number)
         if kind == "read":
-            node.after(0, node.read, answer)
+            node.call(node.read, answer)
         else:
-            node.after(0, node.write, Command(number, expected), answer)
+            node.call(node.write, Command(number, expected), answer)
         return number
 
     def _answer(self, waiting: set[int], number: int, found: int | None) -> None:

@@ -14,6 +14,9 @@ from openmessaging.ledger.config import ClusterConfig
 from openmessaging.ledger.raft import Message
 from openmessaging.ledger.replica import Replica
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.simulation.disk import SimulatedDisk
+from openmessaging.storage.files import contents
+from openmessaging.storage.segment.format import SEGMENT_HEADER_BYTES, SUFFIX
 from tests.simulation.broker import CAPACITY, ROOT
 from tests.simulation.cluster.cluster import Cluster
 from tests.simulation.cluster.node import Node
@@ -39,6 +42,7 @@ class ReplicaNode(Node):
         self.disk_was_faulty = False
         """Whether the process has an excuse for errors of its storage."""
         self._power_loss = False
+        self._was_cut = False
 
     def _open(self) -> None:
         settings = self.cluster.settings
@@ -60,10 +64,15 @@ class ReplicaNode(Node):
             )
             self._open_state_machine()
         except OMSRuntimeException as failure:
-            if self.up:
+            if self.up and self._was_cut and not isinstance(failure.__cause__, OSError) and failure.code == 1501:
+                self.cluster.note(self, "refuses to start", f"({failure.reason})")
+                self.wipe()  # as the error says
+                self.events.after(0, self.start)
+            elif self.up:
                 self._failed(failure)
                 self.kill()
         if self.up:
+            self._was_cut = False
             self.core, self._log = replica.core, replica.log
             replica.core.settings = settings  # with smaller batches
             replica.on_work = partial(self._soon, self._work)
@@ -172,7 +181,7 @@ class ReplicaNode(Node):
                 self.cluster.invariants.sent(self, receiver, message)
             except AssertionError as violation:
                 self.events.failure = self.events.failure or violation
-        self._send(receiver, data, channel)
+        self._send(receiver, data, channel, len(data))
 
     def _receive(self, sender: str, message: bytes) -> None:
         self.replica.receive(sender, message)
@@ -180,7 +189,44 @@ class ReplicaNode(Node):
     def _disconnected(self, peer: str) -> None:
         self.replica.disconnected(peer)
 
+    def _report_arrival(self, sender: str, size: int) -> None:
+        self.replica.report_arrival(sender, size)
+
+    def cluster_id(self) -> str:
+        """The id in its status."""
+        return self.replica.status().cluster_id
+
     # The disk
+
+    def _report_disk_wait(self, seconds: float) -> None:
+        self.replica.report_disk_wait(seconds)
+
+    def _cut_log(self) -> None:
+        """Shorten, zero, garble or delete the last segment, after the system has written everything back."""
+        disk, random, self._was_cut = self.disk, self.random, True
+        with disk.without_faults():
+            disk.put_back(disk.fork(), same_ids=True)
+            path = f"{ROOT}/log/{max(name for name in disk.list(f'{ROOT}/log') if name.endswith(SUFFIX))}"
+            end = max(len(contents(disk, path).rstrip(b"\0")), SEGMENT_HEADER_BYTES)
+            at, file = random.randint(SEGMENT_HEADER_BYTES, end), disk.open(path)
+            match random.choice(("shorter", "shorter", "zeroed", "zeroed", "garbled", "missing")):
+                case "shorter":
+                    file.truncate(at)
+                case "zeroed":
+                    file.write_at(at, [bytes(end - at)])
+                case "garbled":
+                    file.write_at(at, [random.randbytes(end - at)])
+                case "missing":
+                    disk.remove(path)
+            disk.put_back(disk.fork(), same_ids=True)
+
+    def copy(self) -> SimulatedDisk:
+        """A fork of its disk."""
+        return self.disk.fork()
+
+    def _replace_files(self, files: SimulatedDisk, as_volume: bool) -> None:
+        with self.disk.without_faults():
+            self.disk.put_back(files, same_ids=as_volume)
 
     def entry(self, index: int) -> object:
         """Kind, position and body of an entry."""

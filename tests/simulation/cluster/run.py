@@ -13,6 +13,7 @@ from unittest.mock import patch
 from openmessaging.ledger import catch_up
 from openmessaging.ledger.raft import Settings
 from openmessaging.storage import log, timer_index
+from tests.simulation.cluster.client import Client
 from tests.simulation.cluster.cluster import PATIENCE, Cluster, N
 from tests.simulation.cluster.faults import Fault, Injector, plan
 from tests.simulation.cluster.node import Node
@@ -50,6 +51,7 @@ class Run(ABC, Generic[N]):
         self.slowest: dict[str, float] = {}
         """Seconds that the cluster took to get over a fault."""
         self._calling = True
+        self._client = Client(cluster)
         cluster.watchers.append(self._watch)
 
     def run(self) -> str:
@@ -65,6 +67,7 @@ class Run(ABC, Generic[N]):
                 self._inject_faults()
                 self._calling = False
                 cluster.wait_for(cluster.converged, "all members to catch up")
+                cluster.wait_for(self._client.connect, "the client to accept the leader")
                 self._finish()
         except Exception:
             cluster.end_timeline()
@@ -84,6 +87,7 @@ class Run(ABC, Generic[N]):
     def _keep_calling(self) -> None:
         if self._calling:
             self.events.after(self.interval * self.random.choice((0.02, 0.2, 1, 2.8)), self._keep_calling)
+            self._client.connect()
             self._call_leaders()
 
     def _watch(self, _: Node, what: str) -> None:

@@ -415,6 +415,8 @@ class Schedules(Workload):
 
     def _drain(self) -> bool:
         ticks = [(each.record.properties or {}, each.born_ms) for each in self._read(self.QUEUE)]
+        for schedule in self.model.by_name.values():  # a clock goes back when a jump begins or when it ends
+            schedule.rewinds = self.reached["fault: clock jump"]
         with _checking("schedules"):
             self.model.check(Occurrence(facts["schedule.name"], facts["schedule.time"], at) for facts, at in ticks)
         made = [name for name, schedule in self.model.by_name.items() if schedule.made]
