@@ -25,7 +25,7 @@ from openmessaging.model.batch import (
     unknown_header,
     with_own,
 )
-from openmessaging.model.errors import Code, OMSRuntimeException
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException
 from openmessaging.model.limits import MAX_BATCH_BYTES
 from openmessaging.model.message import Record
 from openmessaging.model.replay import VerifiedDelivery
@@ -108,6 +108,11 @@ class StoredContents:
         self._large: tuple[int, Parts] | None = None
         self.place_of: Callable[[int], str] = str
         """Names a partition in log messages."""
+        self.report_damage: Callable[[int], bool] = _no_other_copy
+        """Takes the position of an unreadable batch. Returns whether a node that has it intact is about to take over;
+        the read then raises 1503, so that nothing is left out or put off that the next leader can deliver."""
+        self.handing_over = False
+        """What `report_damage` returned last."""
         self.damaged: dict[int, tuple[int, IndexEntry]] = {}
         """Unreadable batches that were already logged, by position, with their partition ids."""
 
@@ -137,8 +142,14 @@ class StoredContents:
         """Read the `deliveries` of several leases."""
         seen: dict[int, bytes] = {}
         deliveries: list[Delivery] = []
-        for lease, number, spans in found:
-            deliveries += self.deliveries(queue, number, lease, spans, seen, damaged)
+        try:
+            for lease, number, spans in found:
+                deliveries += self.deliveries(queue, number, lease, spans, seen, damaged)
+        except OMSRuntimeException as failure:
+            if damaged is None or failure.kind != ErrorKind.NOT_LEADER:
+                raise
+            damaged.update((lease.lease_id, [(lease.start, lease.end)]) for lease, _, _ in found)  # all, for the order
+            return []
         return deliveries
 
     def deliveries(
@@ -193,12 +204,20 @@ class StoredContents:
             data = self._storage.read(entry.position, entry.size)
             if is_whole(data):
                 return data
-            self._log_damage(partition_id, entry, "its bytes have changed")
+            what = "its bytes have changed"
         except OMSRuntimeException as failure:
             if failure.code != Code.STORAGE_SERVICE_ERROR:
                 raise
-            self._log_damage(partition_id, entry, failure.reason)
+            what = failure.reason
+        self._leave_to_next_leader(entry)
+        self._log_damage(partition_id, entry, what)
         return b""
+
+    def _leave_to_next_leader(self, entry: IndexEntry) -> None:
+        self.handing_over = self.report_damage(entry.position)
+        if self.handing_over:
+            reason = "this node's copy of a message is damaged, and it is handing the leadership over"
+            raise OMSRuntimeException(1503, reason, next_step="Connect to the new leader", kind=ErrorKind.NOT_LEADER)
 
     def _log_damage(self, partition_id: int, entry: IndexEntry, what: str) -> None:
         """Log a damaged batch once."""
@@ -336,10 +355,11 @@ class StoredContents:
     def _batch(self, partition_id: int, entry: IndexEntry) -> tuple[BatchHeader, dict[str, Any], list[Record]]:
         found = self._decoded.get(entry.position)
         if found is None:
-            data = self._storage.read(entry.position, entry.size)
             try:
-                found = decode(data)
+                found = decode(self._storage.read(entry.position, entry.size))
             except OMSRuntimeException as cause:
+                if cause.code == Code.STORAGE_SERVICE_ERROR:
+                    self._leave_to_next_leader(entry)
                 place = f"partition {partition_id}, offset {entry.base_offset}, position {entry.position} of the log"
                 raise cause.located(place) from cause
             if len(self._decoded) >= _CACHED_BATCHES:
@@ -393,6 +413,10 @@ def _join(found: list[tuple[int, int]], start: int, end: int) -> None:
 
 def _not_compacted(_: int) -> int:
     return 0
+
+
+def _no_other_copy(_: int) -> bool:
+    return False
 
 
 def _cannot(partition_id: int) -> None:

@@ -10,13 +10,17 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from openmessaging.broker.applier import Applier
-from openmessaging.broker.entry import Entry, SetBack
+from openmessaging.broker.contents import Damaged
+from openmessaging.broker.entry import Entry, Retry, SetBack
 from openmessaging.broker.runner import Release, Runner
 from openmessaging.broker.store import Store
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMSTimeOutException, error
 from openmessaging.model.spi import Durability
 from openmessaging.storage.interface import Storage
 from openmessaging.system import Clock
+
+HAND_OVER_MS = 1_000
+"""For how long messages are put off that this leader cannot read and the next one can."""
 
 
 class LeaderRunner(Runner):
@@ -79,6 +83,15 @@ class LeaderRunner(Runner):
         for partition_id, index in self._repaired.items():
             if index > self.engine.durable:
                 self.indexes.drop(partition_id)
+
+    def _retry_damaged(self, damaged: Damaged) -> None:
+        if not self.contents.handing_over:
+            super()._retry_damaged(damaged)
+            return
+        with self.lock:
+            now_ms = self.clock.now_ms()
+            held = [lease_id for lease_id in damaged if lease_id in self.engine.leases]
+            self.stage_locked(Entry(now_ms, [Retry(each, None, now_ms + HAND_OVER_MS, counted=False) for each in held]))
 
     def _repair_index_locked(self, partition_id: int) -> None:
         self._repaired[partition_id] = self.storage.max_index()

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 from openmessaging.broker import snapshot
 from openmessaging.broker.applier import Applier
 from openmessaging.broker.engine import Engine
-from openmessaging.broker.entry import HEAD, Entry, Reclaim, SetBack, SkipLeases, decode
+from openmessaging.broker.entry import HEAD, Entry, Reclaim, SetBack, decode
 from openmessaging.broker.leader import LeaderRunner, LeaderStore
 from openmessaging.broker.maintenance.maintenance import (
     FAILOVER_SNAPSHOT_ENTRIES,
@@ -32,7 +32,7 @@ from openmessaging.broker.maintenance.maintenance import (
 from openmessaging.broker.rebuild import rebuild_state
 from openmessaging.broker.receiving import in_flight
 from openmessaging.broker.runner import SET_BACK_MS
-from openmessaging.broker.store import StoreOptions, check_begin, load_state, open_signer, take_over
+from openmessaging.broker.store import StoreOptions, check_begin, load_state, open_signer, skip_leases, take_over
 from openmessaging.broker.timers import delays
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException
 from openmessaging.storage.interface import EntryKind, Storage
@@ -44,8 +44,6 @@ if TYPE_CHECKING:
 
 APPLY_ENTRIES = 2_000
 """Maximum entries that one call applies, which bounds how late a change of role is noticed."""
-LEASE_GAP = 1 << 30
-"""Lease ids that a new leader skips: more than its predecessor can have staged without a commit."""
 
 
 class ReplicatedStore:
@@ -122,6 +120,7 @@ class ReplicatedStore:
         elif storage is None:
             return self._follow(replica)
         elif not self.apply(replica.commit_index):
+            self._loaded.contents.report_damage = replica.report_damage
             try:
                 self.promote(storage, partial(_read_index, replica, storage))
             except OMSRuntimeException as failure:
@@ -262,7 +261,7 @@ class ReplicatedStore:
         runner.rebuild_state = partial(rebuild_state, self._snapshots)
         try:
             store = LeaderStore(runner, Maintenance(runner, self._snapshots, self._snapshot_index, "always", 0), None)
-            runner.change(partial(_decide_begin, last_ms))
+            runner.change(partial(_decide_begin, last_ms, self._chance))
             # Only a former single node has an in-flight file.
             take_over(runner, in_flight.left_behind(self._disk, self._directory)[0])
             in_flight.forget(self._disk, self._directory)
@@ -278,9 +277,9 @@ class ReplicatedStore:
         return store
 
 
-def _decide_begin(last_ms: int, engine: Engine, now_ms: int) -> Entry:
+def _decide_begin(last_ms: int, chance: random.Random, engine: Engine, now_ms: int) -> Entry:
     """A new leader's first entry. A clock behind its predecessor's is treated as one that was set back."""
-    skip = SkipLeases(engine.next_lease_id + LEASE_GAP)
+    skip = skip_leases(engine, chance)
     return Entry(now_ms, (skip, SetBack(last_ms - now_ms)) if last_ms - now_ms > SET_BACK_MS else (skip,))
 
 

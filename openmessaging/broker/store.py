@@ -21,7 +21,7 @@ from openmessaging.broker.calls.direct_requests import DirectRequests
 from openmessaging.broker.calls.mailboxes import Mailboxes
 from openmessaging.broker.draft import Limits
 from openmessaging.broker.engine import Engine
-from openmessaging.broker.entry import Entry
+from openmessaging.broker.entry import Entry, SkipLeases
 from openmessaging.broker.group import Group
 from openmessaging.broker.maintenance.disk_log import DiskLog
 from openmessaging.broker.maintenance.maintenance import Maintenance
@@ -30,6 +30,7 @@ from openmessaging.broker.receiving import in_flight
 from openmessaging.broker.receiving.in_flight import InFlightTracker
 from openmessaging.broker.runner import Runner
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
+from openmessaging.storage.files import MEMBER, RESTORED, failed
 from openmessaging.storage.index import PartitionIndexes
 from openmessaging.storage.interface import Storage
 from openmessaging.storage.lock import StoreLock
@@ -43,6 +44,11 @@ if TYPE_CHECKING:
     from openmessaging.ledger.proofs.signer import Signer
 
 _LOG = logging.getLogger("openmessaging.store")
+
+LEASE_GAP = 1 << 30
+"""The fewest lease ids that are skipped: more than a leader can have staged without a commit."""
+_LEASE_GAP_BITS = 36
+"""Of the random part of a skip. Ids have 62 bits, which lasts for a hundred million elections."""
 
 
 class StoreOptions(msgspec.Struct, frozen=True):
@@ -169,6 +175,8 @@ def open_store(
             scan_from=found[0] + 1 if found else 0,
             salt=chance.getrandbits(64),
         )
+        if storage.recovery.cut is not None:
+            _LOG.info("%s", storage.recovery.cut)
         check_begin(storage, found, snapshots.problems)
         if signer is not None:
             signer.check(storage)
@@ -178,6 +186,7 @@ def open_store(
         left, lasts = in_flight.left_behind(disk, directory)
         take_over(runner, left)
         in_flight.forget(disk, directory)
+        _disown_receipts(runner, disk, directory, chance)
     except BaseException:
         if lock is not None:
             lock.release()
@@ -223,7 +232,7 @@ def open_signer(disk: Disk, directory: str, options: StoreOptions, clock: Clock)
 
 def _check_single(disk: Disk, directory: str) -> None:
     """Refuse the directory of a cluster's member: its log may lack committed entries, and end in uncommitted ones."""
-    if disk.exists(os.path.join(directory, "MEMBER")):
+    if disk.exists(os.path.join(directory, MEMBER)):
         step = (
             "Start it with `oms serve --cluster FILE --node NAME`, and connect to the cluster's URL. "
             "If the other nodes are lost for good, see `oms cluster recover`"
@@ -259,6 +268,26 @@ def load_state(
     timers = TimerIndex(disk, os.path.join(directory, "timers"))
     limits = Limits(auto_create=options.auto_create, default_partitions=options.partitions)
     return Applier(storage, indexes, timers, found, limits, chance)
+
+
+def skip_leases(engine: Engine, chance: random.Random) -> SkipLeases:
+    """Leave out the lease ids that receipts may hold which this log has not seen.
+
+    The gap is random because a log that was restored or recovered goes on a second time from the same state.
+    """
+    return SkipLeases(engine.next_lease_id + LEASE_GAP + chance.getrandbits(_LEASE_GAP_BITS))
+
+
+def _disown_receipts(runner: Runner, disk: Disk, directory: str, chance: random.Random) -> None:
+    """Make the receipts worthless that the original of a restored store gave out after the backup."""
+    path = os.path.join(directory, RESTORED)
+    if disk.exists(path):
+        runner.change(lambda engine, now_ms: Entry(now_ms, (skip_leases(engine, chance),)))
+        runner.storage.flush()
+        try:
+            disk.remove(path)
+        except OSError as failure:
+            raise failed(f"cannot remove {path}", failure) from failure
 
 
 def take_over(runner: Runner, left: bytes) -> None:

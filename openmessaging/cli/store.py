@@ -24,6 +24,7 @@ from openmessaging.storage import inspect
 from openmessaging.storage.inspect import DumpEntry
 from openmessaging.storage.interface import EntryKind
 from openmessaging.storage.lock import StoreLock
+from openmessaging.storage.repair import check_repairable
 from openmessaging.storage.repair import repair as repair_entries
 from openmessaging.system.disk import SystemDisk
 
@@ -114,10 +115,11 @@ def dump(ctx: click.Context, directory: str, as_json: bool) -> None:
 @click.pass_context
 def repair(ctx: click.Context, directory: str, as_json: bool) -> None:
     """Remove damaged messages from the store in DIRECTORY, and print which. No process may have it open. Copy the
-    directory first, or restore a backup instead if you have one.
+    directory first, or restore a backup instead if you have one. The directory of a cluster's node is refused.
 
     The exit code is 1 when there is other damage, which is left as it is.
     """
+    check_repairable(directory, SystemDisk())
     names: dict[int, tuple[str, int]] = {}
     for item in inspect.dump(directory):
         describe(item, names)

@@ -87,6 +87,10 @@ class LeaderStorage:
         """Read, and check the term afterwards: it changes before the log is truncated, so this needs no lock."""
         try:
             return read(*arguments)
+        except OMSRuntimeException as failure:
+            if failure.kind == ErrorKind.DAMAGED:
+                self._replica.note_damage(self.term, failure)
+            raise
         finally:
             if self._replica.core.term != self.term:
                 reason = f"node {self._replica.node} stopped leading, and may have lost its uncommitted entries"

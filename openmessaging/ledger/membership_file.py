@@ -9,11 +9,12 @@ from msgspec.structs import replace
 
 from openmessaging.ledger.raft import Doubt, Vote
 from openmessaging.model.errors import error
+from openmessaging.storage import files
 from openmessaging.storage.files import read_record, write_record, write_whole
 from openmessaging.storage.segment.writer import NO_SPACE
 from openmessaging.system.disk import Disk
 
-MEMBER = "MEMBER"
+MEMBER = files.MEMBER
 _RESERVE_BYTES = 16 << 10
 """Kept for an election on full disks: without a leader, nobody could free space."""
 REFILL = (

@@ -27,7 +27,6 @@ from openmessaging.ledger.leader_storage import LeaderStorage
 from openmessaging.ledger.membership_file import REFILL, Member, resume_member, write_member
 from openmessaging.ledger.messages import Damaged, Envelope, OtherCluster, SnapshotOffer, SnapshotPiece, SnapshotReply
 from openmessaging.ledger.raft import Append, AppendReply, Core, DiskState, Heartbeat, Refused, Role, Settings, Vote
-from openmessaging.ledger.raft import progress as progress_module
 from openmessaging.ledger.raft_log import RaftLog, snapshot_index
 from openmessaging.ledger.status import Status, members_of, role_of, waiting_for
 from openmessaging.ledger.watermark import Mark, Watermark
@@ -100,8 +99,7 @@ class Replica:
             self.log.close()
             raise
         self.raft_log = RaftLog(self.log, self._watermark, segment_bytes, self._member.inherited_term)
-        heartbeats = max(config.heartbeats, progress_module.HEARTBEATS_PER_TIMEOUT)  # type: ignore[attr-defined]
-        settings = Settings(config.election_timeout, tuple(config.preferred), heartbeats=heartbeats)
+        settings = Settings(config.election_timeout, tuple(config.preferred), heartbeats=config.heartbeats)
         self.core = core_type(node, config.membership(), self.raft_log, vote, random, self._now(), settings, committed)
 
         self.term = self.core.term
@@ -284,6 +282,13 @@ class Replica:
             self.raft_log.verify_position(position)
             self._carry_out()
             return self.raft_log.damage is not None and self.core.has_successor
+
+    def note_damage(self, term: int, failure: OMSRuntimeException) -> None:
+        """Act on damage that the leader of a term has met in its own log, as `report_damage` does."""
+        with self.lock:
+            if self._leads(term) and self.raft_log.damage is None and len(self.core.membership.voters) > 1:
+                self.raft_log.damage = -1, failure
+                self._carry_out()
 
     def report_disk_wait(self, seconds: float) -> None:
         """Report the age of the process's oldest call to the disk. A leader hands over when that has hung."""

@@ -12,6 +12,11 @@ from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.storage.readable import Format
 from openmessaging.system.disk import Disk
 
+MEMBER = "MEMBER"
+"""The file that makes a directory a member of a cluster."""
+RESTORED = "restored"
+"""The empty file that marks a store which was restored from a backup and not opened since."""
+
 Record = TypeVar("Record", bound=msgspec.Struct)
 
 

@@ -6,10 +6,12 @@ new four-byte CRC. The batch's own CRC still fails, so readers skip its messages
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterator
 from typing import TypeVar
 
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.storage.files import MEMBER
 from openmessaging.storage.inspect import Finding, Gap, items_of, log_directory, segments_of
 from openmessaging.storage.recovery import Scan, SegmentRead, judge
 from openmessaging.storage.segment.format import (
@@ -29,14 +31,29 @@ Explain = Callable[[bytes], list[Part]]
 """Returns the damaged parts of an entry's body; empty if the rest cannot be trusted."""
 
 
+def check_repairable(directory: str, disk: Disk) -> None:
+    """Raise OMSRuntimeException 1418 for the directory of a cluster's node.
+
+    A repaired entry has other bytes under the same term and index, and would replace the intact copies in time.
+    """
+    if disk.exists(os.path.join(directory, MEMBER)):
+        reason = f"{directory} belongs to a node of a cluster, and a repair would drop messages that other nodes have"
+        step = (
+            "If `oms cluster status` shows a leader, move this directory aside and start the node with an empty one. "
+            f"If it is the last copy, repair a copy of it without the file {MEMBER}, which is a single store"
+        )
+        raise error(1418, reason, next_step=step)
+
+
 def repair(
     directory: str, disk: Disk, explain: Explain[Part]
 ) -> tuple[list[tuple[Finding, list[Part]]], list[Finding]]:
     """Rewrite the CRC of partly damaged entries. The store must not be in use.
 
     Returns the repaired entries with their damaged parts, and the findings that cannot be repaired. Raises
-    OMSRuntimeException 1418 if there is no store, OSError.
+    OMSRuntimeException 1418 if there is no store or it is a cluster's, OSError.
     """
+    check_repairable(directory, disk)
     repaired: list[tuple[Finding, list[Part]]] = []
     segments, left = segments_of(disk, log_directory(directory, disk))
     for number, (segment, read) in enumerate(segments):

@@ -17,7 +17,7 @@ from openmessaging.storage.backup import (
     Progress,
     read_manifest,
 )
-from openmessaging.storage.files import contents, write_whole
+from openmessaging.storage.files import RESTORED, contents, write_whole
 from openmessaging.storage.history import History
 from openmessaging.storage.recovery import (
     CleanMark,
@@ -101,6 +101,7 @@ def restore_backup(disk: Disk, backup: str, target: str, beyond: Beyond, progres
         disk.sync_directory(os.path.join(target, name))
     if load_segments(disk, os.path.join(target, "log"))[-1].version != FORMAT:
         save_history(disk, target, history)
+    write_whole(disk, os.path.join(target, RESTORED), [b""])
     write_clean(disk, target, mark)
     expected = next((point.digest for point in manifest.points if point.index == mark.last_index), None)
     size = mark.end_position - manifest.parts[0].base_position

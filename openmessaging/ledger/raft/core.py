@@ -705,7 +705,7 @@ class Core:
             health.stable and not self._hesitates,
             self._recovery,
             self.arriving,
-            log.durable_index() < log.max_index(),
+            log.durable_index() < log.max_index() or health.call_seconds > 0,
             health.state is DiskState.DAMAGED,
         )
         self._send(leader, reply)

@@ -7,7 +7,7 @@ from enum import StrEnum
 from math import inf
 
 from openmessaging.ledger.raft.messages import UNKNOWN, AppendReply
-from openmessaging.ledger.raft.state import HEARTBEATS_PER_TIMEOUT, Settings  # noqa: F401
+from openmessaging.ledger.raft.state import Settings
 
 # In election timeouts, after which a commit is no longer expected of a follower:
 STARVED_AFTER = 5  # nothing of what it is sent arrives
