@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import random
 import threading
 from pathlib import Path
 
@@ -13,6 +14,7 @@ from openmessaging.broker import applier, replicated
 from openmessaging.broker.atomic.resends import ResendSearch
 from openmessaging.broker.atomic.transactions import Settled
 from openmessaging.broker.maintenance.restore import after_time, digest_of
+from openmessaging.broker.store import skip_leases
 from openmessaging.drivers.embedded.aio import EmbeddedDriver
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Record
@@ -21,6 +23,8 @@ from openmessaging.model.schedule import ScheduleSpec
 from openmessaging.model.spi import OutgoingBatch, SubscriptionSpec, Unique
 from openmessaging.model.transaction import Preparation, TransactionCheck
 from openmessaging.storage.backup import write_backup, write_whole
+from openmessaging.storage.cache import BlockCache
+from openmessaging.storage.files import contents
 from openmessaging.storage.restore import restore_backup
 from tests.broker.cluster import DIRECTORY, Cluster
 from tests.broker.maintenance.test_compaction import TABLE, compact, put, stored, table
@@ -99,6 +103,30 @@ def test_leases_and_broadcast_groups_of_the_leaders_process_end(cluster, old):
     new = cluster.fail_over()
     assert [each.attempt for each in lease(new)] == [2]
     assert new.admin.describe_queue(QUEUE).groups == ["g"]
+
+
+def test_a_log_that_goes_on_twice_from_one_state_gives_out_other_lease_ids(cluster, old):
+    assert len({skip_leases(old.runner.engine, random.Random(seed)).next_id for seed in range(20)}) == 20
+
+
+@pytest.mark.parametrize("reader", ["consumer", "browser"])
+def test_a_message_that_the_leader_cannot_read_comes_from_the_next_in_its_order(cluster, old, reader):
+    for body in ("before", "damaged", "after"):
+        old.send(body)
+    cluster.settle()
+    disk, log = cluster.nodes["a"].disk, cluster.nodes["a"].replica.log
+    path = log.segments()[-1].path
+    disk.flip_bit(path, contents(disk, path).index(b"damaged"), 0)
+    log._recent, log._blocks = (0, 0, b""), BlockCache()
+    if reader == "consumer":
+        assert not lease(old, 10)
+    else:
+        assert code_of(old.admin.read, QUEUE, 0, 0, 10) == 1503
+    cluster.settle(4)
+    assert cluster.leader.name != "a"
+    assert cluster.nodes["a"].replica.status().problem is None
+    found = lease(cluster.lead("a"), 10)
+    assert (bodies(found), {each.attempt for each in found}) == (["before", "damaged", "after"], {1})
 
 
 def test_the_receipt_of_a_lost_lease_settles_nothing(cluster, old):

@@ -253,6 +253,57 @@ def test_a_leader_with_a_bad_disk_is_replaced_within_3_seconds_and_not_restored(
     assert cluster.leader().term == term
 
 
+def test_slow_disks_on_all_nodes_cause_no_election() -> None:
+    cluster = led_by_a()
+    storage = cluster["a"].storage
+    for _ in range(5):
+        cluster.stalled = set("abc")
+        storage.append([b"x"])
+        cluster.run(5)
+        cluster.stalled = {"a"}  # the leader's is the slowest
+        cluster.run(1)
+        cluster.stalled = set()
+        storage.flush()
+        cluster.run(0.5)
+    assert cluster["a"].storage is storage
+
+
+def test_a_leader_whose_followers_never_sync_steps_down_in_the_end(caplog: pytest.LogCaptureFixture) -> None:
+    cluster = led_by_a()
+    cluster.stalled = set("bc")
+    with refused("1504"):
+        cluster.append(b"x")
+    assert "node a steps down: heartbeats are answered by b, c" in caplog.text
+
+
+def test_a_reluctant_leader_hands_over_unless_all_are() -> None:
+    cluster = led_by_a(preferred="a")
+    for node in "bca":
+        cluster[node].core.reluctant = True
+        cluster.run()
+    assert cluster.leader().node == "a"
+    cluster["c"].core.reluctant = False
+    cluster.run()
+    assert cluster.leader().node == "c"
+
+
+def test_a_damaged_follower_is_not_taken_out_for_a_refill_while_it_is_needed() -> None:
+    cluster = led_by_a()
+    cluster.append(b"first")
+    cluster.append(b"second")
+    cluster.run(0.5)
+    cluster.crash("b")
+    cluster.run(1)
+    damage(cluster, "c", b"first")
+    cluster["c"].raft_log.verify(cluster["c"].commit_index - 1)
+    for _ in range(3):
+        cluster.run(1)
+        cluster.append(b"goes on")
+    assert "refills this node" in cluster["c"].status().problem
+    cluster.start("b").run()
+    assert (cluster.bodies("c")[0], cluster["c"].status().problem) == (b"first", None)
+
+
 def test_a_full_follower_catches_up_when_space_returns() -> None:
     cluster = led_by_a()
     cluster.disks["c"].capacity_bytes = 0

@@ -52,3 +52,12 @@ def test_what_cannot_stays(tmp_path) -> None:
 def test_a_missing_store(tmp_path) -> None:
     with pytest.raises(OMSRuntimeException, match="holds no store"):
         repair(str(tmp_path), SystemDisk(), lambda body: [])
+
+
+def test_the_directory_of_a_member_is_refused_and_left_as_it_is(tmp_path):
+    directory = changed(tmp_path, b"one")
+    (tmp_path / "MEMBER").touch()
+    before = {path: path.read_bytes() for path in (tmp_path / "log").iterdir()}
+    with pytest.raises(OMSRuntimeException, match=r"1418.*belongs to a node of a cluster"):
+        repair(directory, SystemDisk(), lambda body: [body])
+    assert {path: path.read_bytes() for path in before} == before

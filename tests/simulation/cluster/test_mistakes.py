@@ -11,17 +11,27 @@ from tests.simulation.cluster.mistakes import MISTAKES
 from tests.simulation.cluster.shrink import shrink
 
 SAMPLE = {
-    "follower acknowledges before its sync": 1,
-    "stale read: leadership not confirmed": 9,
-    "node's term taken for its log's (DLedger issue 52)": 58,
-    "preferred candidate never follows (DLedger issue 85)": 36,
+    "follower acknowledges before its sync": 0,
+    "stale read: leadership not confirmed": 8,
+    "node's term taken for its log's (DLedger issue 52)": 0,
+    "preferred candidate never follows (DLedger issue 85)": 52,
     "commit beyond the log's end (DLedger issue 316)": 0,
-    "repeated entries refused (DLedger issue 331)": 0,
+    "repeated entries refused (DLedger issue 331)": 6,
     "no pre-vote": 0,
-    "vote not synced": 1,
-    "append confirmed by a deposed leader": 3,
-    "deposed leader keeps its state": 6,
-    "timers lost at a fail-over": 4,
+    "vote not synced": 3,
+    "append confirmed by a deposed leader": 6,
+    "deposed leader keeps its state": 15,
+    "timers lost at a fail-over": 8,
+    "copy votes like any node": 20,
+    "lost end not noticed": 102,
+    "old copy not noticed": 11,
+    "fallen acknowledgement not noticed": 40,
+    "hung read not reported": 28,
+    "leader stays although no entry arrives": 32,
+    "leader stays for followers that do not count": 42,
+    "slow link taken for a broken one": 36,
+    "leader serves on with damage": 30,
+    "client takes whatever serves at an address": 19,
 }
 """Mistakes that many seeds find, each with one of those. Others are searched if a change has shifted it."""
 
