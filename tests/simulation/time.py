@@ -432,9 +432,13 @@ class TimeRun:
             self._check()
             self.delays.check_due(now)
             self.schedules.check_due(now)
-            for name, found in self.store.runner.engine.timetable.by_name.items():
-                patience = 2 * self.schedules.by_name[name].every_ms + 3_000  # small steps back go unnoticed
-                assert not found.sent or found.next_ms <= now + patience, f"{name} stands still"
+            self._check_that_schedules_go_on()
+
+    def _check_that_schedules_go_on(self) -> None:
+        for found in self.admin.list_schedules():
+            patience_ms = 2 * self.schedules.by_name[found.name].every_ms + 3_000  # small steps back go unnoticed
+            waits_ms = (found.next_ms or 0) - self.clock.now_ms()
+            assert not found.sent or waits_ms <= patience_ms, f"{found.name} stands still"
 
     def _work(self) -> None:
         """Run maintenance until nothing is due."""
