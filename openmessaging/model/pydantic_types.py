@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import lru_cache
@@ -43,7 +44,9 @@ def adapter(kind: Any) -> Any:
     from pydantic import PydanticUserError, TypeAdapter
 
     try:
-        return TypeAdapter(kind)
+        with warnings.catch_warnings():  # the default and the alias of a parameter's `Field` are applied by us
+            warnings.filterwarnings("ignore", "The '.*' attribute with value")
+            return TypeAdapter(kind)
     except PydanticUserError as cause:
         raise TypeError(cause.message.partition(". ")[0]) from cause
 
@@ -141,7 +144,8 @@ def _revealed(secret: Any) -> Any:
 def _unmasked(dumped: Any, source: Any) -> Any:
     """Replace the masks in a JSON dump by the secrets at the same places of a Python dump."""
     if hasattr(source, "get_secret_value"):
-        return _revealed(source) if dumped == str(source) else dumped  # otherwise the model has its own serializer
+        is_masked = dumped in (str(source), _MASK.decode())  # otherwise the model has a serializer of its own
+        return _revealed(source) if is_masked else dumped
     if isinstance(source, dict) and isinstance(dumped, dict) and len(source) == len(dumped):
         return dict(zip(dumped, map(_unmasked, dumped.values(), source.values()), strict=True))
     if (

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import Any, Self, TypeVar, Unpack
 
 from openmessaging.app.application import App
@@ -59,8 +60,16 @@ class SyncTestApp(Recording):
         """Enter and leave in one task, as a lifespan may need."""
         stand_in.set(self._loop.pause_for)
         async with self._test:
+            running = self.app.running
+            running.run = partial(self._from_any_loop, running.run)  # type: ignore[method-assign] # it ends with the test
             started.set_result(None)
             await self._over.wait()
+
+    async def _from_any_loop(self, run: Callable[[Any], Awaitable[T]], call: Any) -> T:
+        """Use the app's connection, also from the event loop that a web framework's test client makes for a view."""
+        if self._loop.is_running():
+            return await run(call)
+        return self._loop.run_until_complete(self._from_any_loop(run, call))
 
     def __exit__(self, *_: object) -> None:
         self._over.set()
@@ -119,13 +128,18 @@ class _PausingLoop(asyncio.SelectorEventLoop):
         """Run the loop and its jobs in turn, until a future is done."""
         task = asyncio.ensure_future(future, loop=self)
         task.add_done_callback(lambda _: self.stop())
-        while not task.done():
-            if self._check is not None:
-                self._check.cancel()
-            self._check = self.call_soon(self._stop_if_idle, BUSY_ITERATIONS) if self._jobs else None
-            self.run_forever()
-            if self._jobs and not task.done():
-                self._jobs.popleft()()
+        outer = asyncio._get_running_loop()
+        asyncio._set_running_loop(None)  # that of an async view waits meanwhile
+        try:
+            while not task.done():
+                if self._check is not None:
+                    self._check.cancel()
+                self._check = self.call_soon(self._stop_if_idle, BUSY_ITERATIONS) if self._jobs else None
+                self.run_forever()
+                if self._jobs and not task.done():
+                    self._jobs.popleft()()
+        finally:
+            asyncio._set_running_loop(outer)
         return task.result()
 
     def finish(self) -> None:

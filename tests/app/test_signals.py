@@ -203,3 +203,45 @@ async def test_a_loop_that_knows_no_signals(monkeypatch: pytest.MonkeyPatch) -> 
         os.kill(os.getpid(), signal.SIGTERM)
         await asyncio.wait_for(signals.came.wait(), PATIENCE)
     assert signal.getsignal(signal.SIGTERM) is before
+
+
+FORKING = """
+import asyncio, multiprocessing, os, signal, sys, time
+import openmessaging as oms
+
+app = oms.App("memory://forking")
+forks = multiprocessing.get_context("fork")
+
+def fork_and_exit():
+    if (child := os.fork()) == 0:
+        sys.exit(3)
+    print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), flush=True)
+
+@app.listener("plain")
+def plain(_: int):
+    for _ in range(5):
+        child = forks.Process(target=time.sleep, args=(600,))
+        child.start()
+        child.terminate()  # at once, before the child has run a line
+        child.join()
+        assert child.exitcode == -signal.SIGTERM
+    with forks.Pool(2) as pool:
+        print(pool.apply(signal.set_wakeup_fd, (-1,)), flush=True)
+    fork_and_exit()
+    app.send_sync("async", 1)
+
+@app.listener("async")
+async def in_loop(_: int):
+    fork_and_exit()
+    os.kill(os.getpid(), signal.SIGTERM)
+
+app.send_sync("plain", 1)
+asyncio.run(app.run())
+"""
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="it forks")
+def test_forked_children_end_like_plain_programs() -> None:
+    command = [sys.executable, "-c", FORKING]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    assert (done.returncode, done.stdout.split()) == (0, ["-1", "3", "3"]), done.stderr
