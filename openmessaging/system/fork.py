@@ -48,9 +48,10 @@ def _close_in_child() -> None:
     """Redirect each descriptor to the null device, so that a later close cannot hit a reused number."""
     nothing = os.open(os.devnull, os.O_RDWR)
     for thing in list(_private):
-        descriptor = thing.fileno()
-        if descriptor >= 0:
-            os.dup2(nothing, descriptor, inheritable=False)
+        with suppress(Exception):  # one that fails must not leave the child the others
+            descriptor = thing.fileno()
+            if descriptor >= 0:
+                os.dup2(nothing, descriptor, inheritable=False)
     os.close(nothing)
     _private.clear()
 

@@ -10,7 +10,7 @@ from os import write
 from time import monotonic
 from typing import cast
 
-from openmessaging.system.fork import keep_private
+from openmessaging.system.fork import Described, keep_private
 from openmessaging.wire import Frame, FrameReader, Kind, ProtocolError, encode_frame, encode_head
 
 MOMENT = 0.02
@@ -38,6 +38,8 @@ class FramedConnection(asyncio.Protocol, ABC):
         self._loop = asyncio.get_running_loop()
         self._reader = FrameReader(max_bytes)
         self._transport: asyncio.Transport = None  # type: ignore[assignment] # set by connection_made()
+        self._socket: Described | None = None
+        """Kept because a TLS transport cannot be asked for it once it is closed."""
         self._logger = logger
         self._out: list[bytes] = []
         self._later: list[bytes] = []
@@ -78,13 +80,13 @@ class FramedConnection(asyncio.Protocol, ABC):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Attach the transport."""
         self._transport = cast(asyncio.Transport, transport)
+        self._socket = transport.get_extra_info("socket")
         keep_private(self)
         self._descriptor = self.fileno() if _writes_late(transport) else -1
 
     def fileno(self) -> int:
         """Return the socket's file descriptor, or -1 if there is none."""
-        connected = self._transport.get_extra_info("socket")
-        return -1 if connected is None else int(connected.fileno())
+        return -1 if self._socket is None else int(self._socket.fileno())
 
     def data_received(self, data: bytes) -> None:
         """Handle all complete frames, then flush the responses in one write."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import os
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable, Coroutine
@@ -11,9 +12,11 @@ from typing import Any
 import pytest
 import trustme
 
+from openmessaging.storage.lock import StoreLock
 from openmessaging.transport.connection import FramedConnection
 from openmessaging.wire import Frame, FrameReader, Kind, ProtocolError
-from tests.waiting import PATIENCE
+from tests.system.test_fork import in_child
+from tests.waiting import PATIENCE, until_async
 
 
 class End(FramedConnection):
@@ -167,3 +170,35 @@ def test_nothing_is_written_past_tls() -> None:
         server.close()
 
     on_uvloop(work)
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork")
+def test_a_closed_tls_connection_does_not_leave_a_child_its_parents_locks(tmp_path) -> None:
+    """asyncio's TLS transport raises on every question once it was closed twice."""
+    authority = trustme.CA()
+    serving = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    authority.issue_cert("localhost").configure_cert(serving)
+    asking = ssl.create_default_context()
+    authority.configure_trust(asking)
+
+    async def closed() -> End:
+        loop = asyncio.get_running_loop()
+        server = await loop.create_server(asyncio.Protocol, "127.0.0.1", 0, ssl=serving)
+        port = server.sockets[0].getsockname()[1]
+        _, end = await loop.create_connection(End, "127.0.0.1", port, ssl=asking, server_hostname="localhost")
+        end.close()
+        end.close()
+        await until_async(end.fileno, lambda descriptor: descriptor == -1)
+        server.close()
+        return end
+
+    end = asyncio.run(closed())
+    locks = [StoreLock.acquire(str(tmp_path / str(number))) for number in range(20)]  # the hook has no order
+    try:
+        assert (
+            in_child(lambda: all(os.path.samestat(os.fstat(each.fileno()), os.stat(os.devnull)) for each in locks)) == 0
+        )
+    finally:
+        for each in locks:
+            each.release()
+    assert end.fileno() == -1
