@@ -7,7 +7,8 @@ import click
 from openmessaging.cli.failure import NOTHING
 from openmessaging.cli.line import to_line
 from openmessaging.cli.options import connected, quoted, store_options
-from openmessaging.cli.output import as_text, as_time, counting, print_fields, print_json, print_table
+from openmessaging.cli.output import as_text, as_time, counting, escape_controls, print_fields, print_json, print_table
+from openmessaging.model.dead_letter import TRACEBACK
 from openmessaging.runtime.positions import choice
 
 
@@ -48,7 +49,7 @@ def list_letters(queue: str, group: str, url: str | None, as_json: bool) -> None
 @store_options
 @click.pass_context
 def show(ctx: click.Context, queue: str, group: str, message_id: str, url: str | None, as_json: bool) -> None:
-    """Show one dead letter of GROUP of QUEUE with its properties and body; exit code 3 if it does not exist."""
+    """Show one dead letter of GROUP of QUEUE with properties, body and traceback; exit code 3 if it is missing."""
     with connected(url) as access_point:
         found = access_point.resource_manager().dead_letters(queue, group)
         message = next((each for each in found if each.message_id == message_id), None)
@@ -60,7 +61,12 @@ def show(ctx: click.Context, queue: str, group: str, message_id: str, url: str |
         return
     fields: dict[str, object] = {"message id": message.message_id, "key": message.message_key}
     fields |= dict(message.properties.items())
+    traceback = str(fields.pop(TRACEBACK, ""))
     print_fields({**fields, "body": as_text(message.data)})
+    if traceback:
+        print("traceback")
+        for line in traceback.splitlines():
+            print(f"  {escape_controls(line)}")
 
 
 @command.command("redrive")

@@ -1,4 +1,5 @@
 from openmessaging import blocking as oms
+from openmessaging.model.dead_letter import TRACEBACK_MARK
 from tests.cli.conftest import Oms
 
 LETTERS = ("orders", "billing")
@@ -18,6 +19,16 @@ def test_list_and_show(oms_cli: Oms) -> None:
     assert "body 1" in shown
     assert "dead-letter.delivery-count  1" in shown
     assert oms_cli.json("dead-letter", "show", *LETTERS, ids[2])["body"] == "body 2"
+
+
+def test_only_show_prints_the_traceback(oms_cli: Oms) -> None:
+    with oms.connect(oms_cli.url) as mq, mq.create_pull_consumer(*LETTERS) as consumer:
+        sent = mq.send("orders", "a")
+        consumer.receive(60).reject(f"KeyError: 'x'{TRACEBACK_MARK}  File \"shop.py\", line 3\nKeyError: 'x'\n")
+    shown = oms_cli("dead-letter", "show", *LETTERS, sent.message_id).stdout
+    assert shown.endswith("\ntraceback\n    File \"shop.py\", line 3\n  KeyError: 'x'\n")
+    assert shown.count("shop.py") == 1
+    assert "shop.py" not in oms_cli("dead-letter", "list", *LETTERS).stdout
 
 
 def test_nothing_there(oms_cli: Oms) -> None:

@@ -259,6 +259,8 @@ class OmsSubscription(SubscriptionDefaults):
     def _failed(self, step: Step, failure: OMSRuntimeException) -> None:
         if step.verb == Verb.RELEASE:
             return  # the messages are visible again anyway
+        if step.verb == Verb.EXTEND and failure.field == "receipt":
+            return  # a commit may have just settled them; if the lease was lost, their settlement is refused too
         alive = self._server_ms() + MARGIN_MS < self._deadlines.get(step.lease_id, 0)
         if id(step) in self._resent and alive and failure.field != RETURNED:
             return  # the lease has not expired, so the step was applied before the connection broke
