@@ -74,3 +74,22 @@ def test_once_works_off_what_is_due_and_ends(oms_cli: Oms, tmp_path) -> None:
         assert process.returncode == 0
     assert oms_cli("receive", "c", "--peek", "--max", "100", *where).stdout.split() == ["good"] * 50
     assert "leave out" in oms_cli("run", "tests.app.program:app", "--once", "--reload", code=2).stderr
+
+
+def test_a_wrong_name_is_refused_before_workers_start(oms_cli: Oms, tmp_path, monkeypatch) -> None:
+    (tmp_path / "named.py").write_text(CHAIN)
+    monkeypatch.syspath_prepend(tmp_path)
+    refusal = oms_cli("run", "named:app", "--workers", "2", "--only", "one,three", code=1).stderr
+    assert "'three'. Choose from: a, b, one, two" in refusal
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform == "win32", reason="signals of Windows are others")
+def test_workers_run_only_what_is_chosen(oms_cli: Oms, tmp_path) -> None:
+    (tmp_path / "chain.py").write_text(CHAIN)
+    process = oms_cli.popen("run", "chain:app", "--reload", "--only", "a,two", "--except", "one", cwd=tmp_path)
+    assert process.stderr is not None
+    started = next(line for line in process.stderr if "listener(s)" in line)
+    process.send_signal(signal.SIGTERM)
+    process.communicate(timeout=60)
+    assert ": 1 listener(s)" in started
