@@ -11,6 +11,7 @@ nav:
       - Overview: index.md
       - how-to/install.md
       - tutorial/first-queue.md
+      - how-to/background-jobs.md
       - explanation/concepts.md
       - reference/systems.md
       - explanation/comparison.md
@@ -147,6 +148,7 @@ nav:
       - Design:
           - design/index.md
           - design/app.md
+          - design/jobs.md
           - design/backup.md
           - design/compaction.md
           - design/conformance.md

@@ -65,7 +65,10 @@ class GroupJobs:
         stored = None if entry is None else await self._states.message(partition, entry)
         report = None if stored is None else report_of(stored)
         if entry is None or stored is None or report is None:
-            return await self._dead(job_id, None, 0.0) or await self._waiting(job_id, 0) or unknown
+            if found := await self._dead(job_id, None, 0.0) or await self._waiting(job_id, 0):
+                return found
+            has_run_meanwhile = entry is None and await self.has_record(job_id)
+            return await self.find(job_id, kind) if has_run_meanwhile else unknown
         lapsed = entry.has_lapsed(_now_ms())
         if entry.state is JobState.DONE:
             if lapsed:

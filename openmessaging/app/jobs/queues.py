@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -46,20 +47,22 @@ async def provide(access_point: AccessPoint, listener: Listener, queue: str, *, 
     cancellations: dict[str, Any] = {"retention": "keep", "retention_age": CANCELLATION_AGE}
     if Capability.TABLE in driver.capabilities:
         cancellations = {"compact": True}
-    await _create(driver, stem + CANCELLATIONS, 1, cancellations)
-    if not await _create(driver, stem + STATES, PARTITIONS if access_point.is_own else 1, states) and update:
+    await _ensure(driver, stem + CANCELLATIONS, 1, cancellations)
+    found = await _ensure(driver, stem + STATES, PARTITIONS if access_point.is_own else 1, states)
+    if update and found.get("retention_age") != states["retention_age"]:
         await driver.update_queue(stem + STATES, states)
 
 
-async def _create(driver: Driver, queue: str, partitions: int, settings: dict[str, Any]) -> bool:
-    """Create a queue; return False if it exists."""
+async def _ensure(driver: Driver, queue: str, partitions: int, settings: dict[str, Any]) -> dict[str, Any]:
+    """Create a queue if it is missing, which alone needs the right to manage it. Returns its settings."""
+    with suppress(OMSDestinationException):
+        return (await driver.describe_queue(queue)).config
     try:
         await driver.create_queue(queue, partitions, settings)
     except OMSDestinationException as failure:
         if failure.code != Code.DESTINATION_ALREADY_EXISTS:
             raise
-        return False
-    return True
+    return settings
 
 
 def record(producer: Producer, stem: str, job_id: str, report: Report, body: bytes = b"") -> Message:

@@ -174,16 +174,16 @@ class Tracker(ConsumerInterceptor):
         """While jobs run, stop those that are cancelled and renew the state of the others."""
         interval = self._listener.invisible_time / _RENEWALS
         while self._runs:
-            try:
-                await self._cancellations.refresh(min(interval, _MAX_WAIT))
-            except OMSRuntimeException as failure:
-                logger.warning("cancellations of %s cannot be read, trying again: %s", self._queue, failure)
-                await asyncio.sleep(min(interval, 1.0))
             for run in list(self._runs):
                 if not self._listener.takes_batches and run.messages[0].message_id in self._cancellations.ids:
                     run.context.cancel()
                 elif self._loop.time() - run.reported >= interval:
                     self._report(run)
+            try:
+                await self._cancellations.refresh(min(interval, _MAX_WAIT))
+            except OMSRuntimeException as failure:
+                logger.warning("cancellations of %s cannot be read, trying again: %s", self._queue, failure)
+                await asyncio.sleep(min(interval, 1.0))
 
     def _on_progress(self, run: _Run, how: str, body: bytes) -> None:
         """Called in any thread."""
