@@ -348,7 +348,9 @@ class App(Declarations, JobCalls):
     def _connection(self) -> Connection:
         pid = os.getpid()  # a forked child inherits neither connection
         if self._started_in == pid:
-            return self._running or self.running
+            if self._running is None:
+                raise error(1503, "the app has stopped", next_step="Start it again, or enter `app.sending()`")
+            return self._running
         if pid not in self._standalone:
             access_point = self._connect()
             self._standalone.setdefault(

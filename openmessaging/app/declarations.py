@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import inspect
 import math
 import sys
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, Unpack, overload
 
@@ -78,18 +78,20 @@ class Declarations(Sender):
             filter: an SQL condition on properties and headers; the group skips messages that do not match. It replaces
                 the group's existing filter.
             batch: call the function with lists of up to this many messages.
-            prefetch: the most messages fetched while all calls are busy. A slow listener fetches none ahead.
+            prefetch: maximum messages fetched while all calls are busy. A slow listener fetches fewer or none, which
+                leaves them to idle processes.
             codec: the encoding of bodies and results; None: the app's.
             invisible_time: seconds that a message is hidden from the rest of its group; renewed during a call.
             max_processing: the time limit of a call in seconds; None: no limit. Then the attempt has failed: a
-                coroutine is cancelled, and a plain function is left to end by itself.
+                coroutine is cancelled, and a plain function is left running and should check `context.cancelled`.
             rate_limit: messages per second for all workers of the group together, or text such as `"100/m"`. It is set
                 for each queue when the app starts. None leaves the group as it is.
             keep_results: keep each message's state and progress, and for this many seconds its result; see `App.job`.
             on_error: exception rules that take precedence over the app's.
             middleware: wraps this listener, inside the app's middleware.
 
-        Raises OMSRuntimeException 1418 for an unfillable parameter, a bad filter, or a group's second listener.
+        Raises OMSRuntimeException 1418 for an unfillable parameter, a function that yields, a bad filter, or a group's
+        second listener.
         """
         names = sys._getframe(_CALLER).f_locals
         queues = queues_of(queue, "listener")
@@ -344,7 +346,7 @@ class Declarations(Sender):
                 codec=codec or app.codec,
                 rules={},
                 middleware=tuple(middleware),
-                title=name or function.__name__,
+                title=name or name_of(function),
                 targets=(targets,) if isinstance(targets, str) else tuple(targets),
                 operators=tuple(operators),
                 start=start,
@@ -379,9 +381,8 @@ def _add_listener(app: App, made: Listener) -> None:
     _check_alone(app, made)
     app.listeners.append(made)
     for word in ("delay", "apply_async", "send", "send_with_options"):  # how Celery and Dramatiq start a job
-        with suppress(AttributeError, TypeError):  # not every callable takes attributes
-            if not hasattr(made.function, word):
-                setattr(made.function, word, partial(_refuse_call, f"{made.name}.{word}", next(iter(made.queues), "")))
+        if inspect.isfunction(made.function) and not hasattr(made.function, word):
+            setattr(made.function, word, partial(_refuse_call, f"{made.name}.{word}", next(iter(made.queues), "")))
 
 
 def _refuse_call(call: str, queue: str, /, *_: object, **__: object) -> NoReturn:

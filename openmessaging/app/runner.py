@@ -245,7 +245,7 @@ class Health(msgspec.Struct, frozen=True):
     """The result of liveness and readiness checks."""
 
     live: bool
-    """False if a restart may help: a listener, service or route has stopped receiving, or a call is overdue."""
+    """False if a restart may help: a listener, service or route has stopped receiving, or a call cannot be ended."""
     ready: bool
     """Whether all listeners, services and routes are receiving."""
     reasons: list[str]

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
 
 logger = logging.getLogger("openmessaging.app")
-OWNERS = "app.schedules"
+OWNERS = "app.schedule-owners"
 """A table of the title of the app that has declared a schedule, by the schedule's name."""
 
 
