@@ -47,7 +47,7 @@ async def measure(url: str, count: int) -> None:
             ids += [each.message_id for each in sent]
         while (await worker.access_point.resource_manager().describe_group("jobs", "default")).lag:  # noqa: ASYNC110
             await asyncio.sleep(0.5)
-    some = random.Random(0).sample(ids, 300)  # noqa: S311 - not for secrets
+    some = random.Random(0).sample(ids, 300)
     web = application(url)
     async with web.sending():
         [first_ms] = await timed(web, ids[-1:])

@@ -137,18 +137,18 @@ async def test_failures_that_no_retry_mends(app):
 
 
 async def test_a_time_limit_is_a_failed_attempt(app):
-    @app.listener("jobs", keep_results=DAY, retry=TWICE, max_processing=100)
+    @app.listener("jobs", keep_results=DAY, retry=oms.Backoff(200, jitter=0, max_delivery=2), max_processing=200)
     async def hang() -> None:
         await asyncio.sleep(DAY)
 
     async with TestApp(app) as test:
         job_id = await start(app)
-        await test.advance(90)
+        await test.advance(100)
         assert (await app.job(job_id)).state == "running", "it is renewed"
-        await test.advance(15)
-        assert "longer than 100 s" in (await reaches(app, job_id, "retrying")).error
-        await test.advance(120)
-        assert "longer than 100 s" in (await reaches(app, job_id, "failed")).error
+        await test.advance(110)
+        assert "longer than 200 s" in (await reaches(app, job_id, "retrying")).error
+        await test.advance(400)
+        assert "longer than 200 s" in (await reaches(app, job_id, "failed")).error
 
 
 async def test_a_job_that_leaves_the_queue_unhandled_is_unknown(app):

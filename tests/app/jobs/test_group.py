@@ -19,7 +19,7 @@ import openmessaging as oms
 
 app = oms.App(sys.argv[1])
 
-@app.listener("jobs", keep_results=3600, invisible_time=1, retry=oms.Backoff(initial=0.01, max_delivery=2))
+@app.listener("jobs", keep_results=3600, invisible_time=1, prefetch=0, retry=oms.Backoff(0.01, max_delivery=2))
 def work():
     os.kill(os.getpid(), signal.SIGKILL)
 
