@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -22,7 +23,7 @@ from itertools import cycle
 from pathlib import Path
 
 from openmessaging.testing.servers import OmsServer
-from tests.test_docs import Printed, assert_output, blocks
+from tests.test_docs import SAVED, Printed, assert_output, blocks, commands
 
 ROOT = Path(__file__).parent.parent
 GIT = ("git", "-c", "user.name=alice", "-c", "user.email=alice@example.org", "-c", "commit.gpgsign=false")
@@ -51,10 +52,10 @@ def built(directory: Path) -> dict[str, str]:
     wheel, sdist = (next((directory / "dist").glob(pattern)) for pattern in ("*.whl", "*.tar.gz"))
     check_contents(wheel)
     return {
-        "a wheel": f"{wheel}[server]",
-        "an sdist": f"{sdist}[server]",
-        "a checkout": f"{sources}[server]",
-        "a git URL": f"openmessaging[server] @ git+file://localhost{sources}",
+        "a wheel": str(wheel),
+        "an sdist": str(sdist),
+        "a checkout": str(sources),
+        "a git URL": f"openmessaging @ git+file://localhost{sources}",
     }
 
 
@@ -87,7 +88,7 @@ def interpreter(wanted: str) -> str:
 
 
 def try_out(python: str, package: str, directory: Path) -> None:
-    """Install the package into an environment of its own, and run the README's programs, the demo and a server."""
+    """Install the package alone and run the README's programs and the demo; then add the extra, and run a server."""
     run(python, "-m", "venv", directory / "venv", cwd=directory)
     programs = directory / "venv" / "bin"
     constraints = ("--constraint", ROOT / "requirements" / "dev.lock")
@@ -96,18 +97,23 @@ def try_out(python: str, package: str, directory: Path) -> None:
     assert where.startswith(str(directory)), where
     run_readme(programs, directory)
     run(programs / "oms", "demo", cwd=directory)
+    run(programs / "pip", "install", "--quiet", *constraints, "openmessaging[server]", cwd=directory)
     serve(programs, directory)
 
 
 def run_readme(programs: Path, directory: Path) -> None:
-    """Run the README's programs in their order. A `text` block right after one is its output."""
-    printed, before = [], ""
+    """Run the README's programs and commands in their order, as `tests/test_docs.py` does from the sources."""
+    printed = []
     for line, language, text in blocks(ROOT / "README.md"):
-        if language == "python":
+        if language == "python" and (saved := SAVED.match(text)):
+            (directory / saved[1]).write_text(text)
+        elif language == "python":
             printed.append(run(programs / "python", "-c", text, cwd=directory))
-        elif language == "text" and before == "python":
-            assert_output(text, Printed(printed[-1], ""), f"README.md:{line}")
-        before = language
+        elif language == "console":
+            for command, expected in commands(text):
+                name, *arguments = shlex.split(command, comments=True)
+                output = run(programs / name, *arguments, cwd=directory)
+                assert_output(expected, Printed(output, ""), f"README.md:{line}")
     assert "alice two pizzas\n" in printed, printed
 
 
