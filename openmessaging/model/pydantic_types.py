@@ -94,7 +94,7 @@ def written(value: Any) -> Any:
     """A value of one of pydantic's types as built-in values, with its secrets in clear: their masks cannot be read."""
     if hasattr(value, "get_secret_value"):
         return _revealed(value)
-    kind = type(value)
+    kind: Any = type(value)
     dump = value.model_dump if hasattr(value, "model_dump") else lambda **how: _adapter(kind).dump_python(value, **how)
     options, has_secrets = _plan(kind)
     result = dump(mode="json", **options)

@@ -233,7 +233,7 @@ class TestApp(Recording):
             return False
         if self._running and not alive:
             return True
-        return any(context.get(_current) in alive for context in self._time.timer_contexts())
+        return any(context[_current] in alive for context in self._time.timer_contexts() if _current in context)
 
     def _watch(self, callee: Callee, planned: Planned) -> Planned:
         calls = self._calls.setdefault(callee.function, [])

@@ -124,7 +124,7 @@ class _PausingLoop(asyncio.SelectorEventLoop):
         else:
             self.stop()
 
-    def run_until_complete(self, future: Awaitable[T]) -> T:
+    def run_until_complete(self, future: Awaitable[T]) -> T:  # type: ignore[override] # no generators
         """Run the loop and its jobs in turn, until a future is done."""
         task = asyncio.ensure_future(future, loop=self)
         task.add_done_callback(lambda _: self.stop())

@@ -34,17 +34,15 @@ async def test_leases_last_while_the_loop_stands_still(frozen, served: bool, cap
             thread = threading.Thread(target=meanwhile)
             thread.start()
             thread.join()
-        if len(counts) == 2:
-            done.set()
+        done.set()
 
     with serving(frozen.url) if served else nullcontext(frozen) as door:
         async with connect(door.url) as access_point:
-            async with access_point.create_producer() as producer:
-                await producer.send([producer.create_message("q", b"1"), producer.create_message("q", b"2")])
+            await access_point.send("q", b"1")
             async with access_point.create_push_consumer(group="g", invisible_time=LEASE) as consumer:
                 await consumer.bind_queue("q", blocks)
                 assert await done.wait_within(PATIENCE)
-    assert (counts, in_flight) == ([1, 1], [2])
+    assert (counts, in_flight) == ([1], [1])
     told = [record for record in caplog.records if "stalled" in record.getMessage() and "in blocks" in record.message]
     assert [record.levelno for record in told] == [logging.WARNING]
     assert f"{__file__}, line" in told[0].getMessage()

@@ -163,6 +163,8 @@ class Dispatcher:
         self._ahead = -(-consumer.prefetch // self._size)  # round up, or a partial batch would be a call of its own
         self._looks_across = partitioned and consumer.concurrency is None
         """Whether it runs a call per partition. A fetch cannot name one, so only fetching ahead finds work for all."""
+        self._to_report = 0 if subscription.reported is None else (self._concurrency + self._ahead) * self._size
+        """Messages still to be reported one by one. The server asks that of the first fetch, which here is small."""
         self._pace: float | None = None
         """Seconds per call, as a moving average."""
         self._hand_back_at = 0.0 if hands_back else inf
@@ -239,6 +241,9 @@ class Dispatcher:
             except Exception as failure:  # only this batch is affected
                 self._nack_undecodable(lease, delivery, failure)
                 continue
+            if self._to_report > 0:
+                self._to_report -= len(messages)
+                lease.per_message = True
             before = messages[0].arrival
             self._enqueue(messages, before)
 
