@@ -120,3 +120,15 @@ async def mistakes(app: oms.App, test: oms.testing.TestApp, mq: oms.AccessPoint,
     app.send("q", 1)  # type: ignore[unused-coroutine]  # pyright: ignore[reportUnusedCoroutine]
     manager = mq.resource_manager()
     await manager.create_queue("q", retension="keep")  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
+
+
+async def jobs(app: oms.App, module: oms.jobs.Module) -> None:
+    app.include(module)
+    assert_type(await app.send([app.message("q", 1)]), Sequence[oms.SendResult])
+    job_id = module.send_sync("q", 1).message_id
+    assert_type((await app.job(job_id, int)).result, int | None)
+    assert_type(app.job_sync(job_id).state, oms.jobs.JobState)
+    assert_type(app.job_result_sync(job_id, str, timeout=timedelta(seconds=1)), str)
+    assert_type(await module.cancel_job(job_id), bool)
+    app.listener("q", max_retries=3)  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
+    app.task()  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
