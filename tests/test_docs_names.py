@@ -21,6 +21,8 @@ CODE = re.compile(r"(?<!`)`([^`]+)`(?!`)")
 PLACEHOLDER = re.compile(r"…|\.\.\.|[A-Z][A-Z_]*(:[A-Z]+)?")
 FILE = re.compile(r"(?:\.\./)*[\w.-]+(?:/[\w.-]+)*/[\w-]+\.(?:py|md|json|sh|toml|lock|mjs|service)")
 FOLDER = re.compile(r"(?:openmessaging|tests|docs|examples|benchmarks|scripts|spec|deploy|dashboard)(?:/[\w-]+)*/?")
+OF_THE_READER = ("mysite/", "secrets/")
+"""Folders that the guides have the reader make."""
 
 
 def calls(text: str) -> Iterator[list[str]]:
@@ -120,6 +122,7 @@ def test_files_exist(page: Path) -> None:
     named = {
         text for text in CODE.findall(BLOCK.sub("", page.read_text())) if FILE.fullmatch(text) or FOLDER.fullmatch(text)
     }
+    named -= {name for name in named if name.startswith(OF_THE_READER)}
     places = (ROOT, PACKAGE, page.parent)
     assert not {name for name in named if not any((place / name).exists() for place in places)}
 
