@@ -21,7 +21,7 @@ CODE = re.compile(r"(?<!`)`([^`]+)`(?!`)")
 PLACEHOLDER = re.compile(r"…|\.\.\.|[A-Z][A-Z_]*(:[A-Z]+)?")
 FILE = re.compile(r"(?:\.\./)*[\w.-]+(?:/[\w.-]+)*/[\w-]+\.(?:py|md|json|sh|toml|lock|mjs|service)")
 FOLDER = re.compile(r"(?:openmessaging|tests|docs|examples|benchmarks|scripts|spec|deploy|dashboard)(?:/[\w-]+)*/?")
-OF_THE_READER = ("mysite/", "secrets/")
+OF_THE_READER = ("secrets/",)
 """Folders that the guides have the reader make."""
 
 
