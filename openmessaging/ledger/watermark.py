@@ -33,9 +33,9 @@ _FIELDS = struct.Struct(">16sQqqQ")
 class Mark(NamedTuple):
     """What a member is known to have had on its disk."""
 
-    term: int = 0
-    index: int = -1
-    """With `term`, the last synced entry."""
+    last_term: int = 0
+    last_index: int = -1
+    """With `last_term`, the last synced entry."""
     commit_index: int = -1
     vote_term: int = 0
 
@@ -60,12 +60,13 @@ def judge(disk: Disk, directory: str, history: History, last_index: int, vote_te
         return Verdict(Doubt.COPIED, f"{path} is damaged, so its log cannot be checked")
     file_id, *numbers = _FIELDS.unpack(fields)
     mark = Mark(*numbers)
-    if (history.term_at(last_index), last_index) < (mark.term, mark.index):
-        return Verdict(Doubt.SHORTER, f"its log ends at entry {last_index}, but entry {mark.index} had been synced")
+    if (history.term_at(last_index), last_index) < (mark.last_term, mark.last_index):
+        reason = f"its log ends at entry {last_index}, but entry {mark.last_index} had been synced"
+        return Verdict(Doubt.SHORTER, reason)
     if vote_term < mark.vote_term:
         return Verdict(Doubt.OLDER, f"its vote is of term {vote_term}, but it had reached term {mark.vote_term}")
     # An earlier release may have run on the directory since, and replaced the marked entry.
-    same_log = mark.index <= last_index and history.term_at(mark.index) == mark.term
+    same_log = mark.last_index <= last_index and history.term_at(mark.last_index) == mark.last_term
     committed = mark.commit_index if same_log else -1
     if file_id != _id_of(disk, path):
         return Verdict(Doubt.COPIED, "its files are a copy, which may be an old one", committed)
@@ -85,7 +86,7 @@ class Watermark:
         self._disk = disk
         self._path = os.path.join(directory, WATERMARK)
         self._lock = threading.Lock()
-        self._last = mark.term, mark.index
+        self._last = mark.last_term, mark.last_index
         self._file: File | None = None
         self._id = b""
         self._written = self._synced = b""

@@ -2,8 +2,10 @@
 
 from random import Random
 
+import msgspec
 import pytest
 
+from openmessaging.ledger import messages
 from openmessaging.ledger.membership_file import MEMBER
 from openmessaging.ledger.raft import Doubt
 from openmessaging.ledger.recovery import inspect, recover
@@ -224,3 +226,13 @@ def test_a_file_keeps_its_id_and_a_copy_has_another(tmp_path):
     one.chmod(0o640)
     one.replace(other)
     assert disk.file_id(str(other)) == first
+
+
+def test_a_copy_does_not_support_a_candidate_of_a_release_that_would_count_it_like_any_node():
+    cluster, old = only_on_a_and_c()
+    cluster.disks["c"].put_back(old)
+    core = cluster.start("c")["c"].core
+    for fields, granted in (([], False), ([True], True)):
+        sent = msgspec.msgpack.encode([0, 0, 0, [1, core.term, 1_000, core.term, 7, *fields]])
+        core.receive("b", messages.decode(sent).message, cluster.clock.monotonic())
+        assert [reply.granted for _, reply in core.duties().messages] == [granted]
