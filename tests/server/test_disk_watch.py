@@ -14,7 +14,8 @@ import pytest
 
 from openmessaging import blocking
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.server.disk_watch import ProbeResponder
+from openmessaging.server.disk_watch import DiskWatch, ProbeResponder
+from openmessaging.serving.timing import Timing
 from openmessaging.system import disk
 from tests.servers import serving
 from tests.waiting import PATIENCE, until
@@ -130,3 +131,22 @@ def test_a_silent_client_blocks_no_others(monkeypatch: pytest.MonkeyPatch) -> No
         for client in clients:
             client.close()
         responder.close()
+
+
+def test_each_sample_tells_for_how_long_a_read_has_hung(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    answered, seconds = threading.Event(), []
+    (tmp_path / "file").touch()
+    monkeypatch.setattr(disk, "_pread", lambda *_: answered.wait(PATIENCE) and b"")
+    reader = threading.Thread(target=disk.SystemDisk().open(str(tmp_path / "file")).read_at, args=(0, 1))
+    watch = DiskWatch(dict, lambda: None, Timing())
+    watch.on_sample = seconds.append
+    reader.start()
+    watch.start()
+    try:
+        until(lambda: any(seconds))
+        answered.set()
+        until(lambda: seconds[-1] == 0)
+    finally:
+        answered.set()
+        reader.join()
+        watch.stop()
