@@ -16,13 +16,16 @@ from openmessaging.broker.routes.admin import RouteAdmin
 from openmessaging.broker.state import Contents
 from openmessaging.broker.timers import delays, schedules
 from openmessaging.filters import compile_condition
-from openmessaging.model.errors import error
+from openmessaging.model.errors import OMSUnsupportException, error
 from openmessaging.model.schedule import ScheduleInfo, ScheduleSpec
 from openmessaging.model.spi import DelayedInfo, GroupInfo, QueueInfo, SubscriptionSpec
 
 
 class Admin(RouteAdmin):
     """Resource operations on a runner; each change returns once it is durable."""
+
+    outdated_nodes: Callable[[], Sequence[str]] = tuple
+    """Returns the nodes of a cluster that run an earlier release."""
 
     # ---- namespaces and queues -----------------------------------------------------------------------------------
 
@@ -258,7 +261,16 @@ class Admin(RouteAdmin):
 
     def _throttle(self, queue: str, group: str, decide: Callable[[Engine, int], Entry | None]) -> GroupInfo:
         self.runner.flush()  # raises if the log has failed, where a `Throttle` would only be held in memory
-        self.runner.change(decide)
+        outdated = self.outdated_nodes()
+
+        def readable_by_all(engine: Engine, now_ms: int) -> Entry | None:
+            entry = decide(engine, now_ms)
+            if entry is not None and outdated:
+                reason = f"a pause or a rate limit would stop the nodes of an earlier release: {', '.join(outdated)}"
+                raise OMSUnsupportException(1400, reason, next_step="Upgrade them first")
+            return entry
+
+        self.runner.change(readable_by_all)
         return self.describe_group(queue, group)
 
     def delete_group(self, queue: str, group: str) -> None:

@@ -51,6 +51,8 @@ class Progress:
         self.disk_ok = True
         self.ready = True
         self.damaged = False
+        self.outdated = False
+        """Its last reply was that of a release which reads no entries of format 2."""
         self.refilling = False
         """It gets a snapshot because it is damaged, not because it needs one to go on."""
         self.next_refill = -inf
@@ -94,7 +96,8 @@ class Progress:
         """Note the state that it reports."""
         self.missed = 0
         self.disk_ok, self.ready, self.damaged = reply.disk_ok, reply.ready, reply.damaged
-        self._excused = reply.syncing or reply.arriving is None
+        self.outdated = reply.arriving is None
+        self._excused = reply.syncing or self.outdated
         # Only a new maximum counts: on a link that drops large packets, each new connection delivers a few bytes.
         if (nearest := (reply.matched, reply.arriving or 0)) > self._nearest:
             self._nearest = nearest

@@ -154,7 +154,14 @@ class ClusterNode(Node):
     def _driver_of(self, store: Store) -> Driver:
         if store.maintenance.disk_log is not None:  # a server reports disk problems itself
             store.maintenance.disk_log.stop()
-        return EmbeddedDriver(BlockingEmbeddedDriver(store, lambda: None))
+        driver = BlockingEmbeddedDriver(store, lambda: None)
+        driver.outdated_nodes = self._outdated_nodes
+        return EmbeddedDriver(driver)
+
+    def _outdated_nodes(self) -> list[str]:
+        replica = self.leadership.replica
+        with replica.lock:
+            return sorted(node for node, progress in replica.core.progress.items() if progress.outdated)
 
     async def _switch_to(self, driver: Driver) -> None:
         """Drop the clients and the caches of the previous driver: another leader may have changed anything."""

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from openmessaging import blocking as oms
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
 from openmessaging.testing.servers import LocalCluster
 from tests import released
 from tests.server.cluster.nodes import PATIENT
@@ -113,7 +113,7 @@ def test_a_dead_node_is_replaced_under_load(tmp_path: Path) -> None:
 RELEASED_CLIENT = """
 import sys, time
 from openmessaging import blocking as oms
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
 for _ in range(100):  # its first connection fails during an election
     try:
         mq = oms.connect(sys.argv[1], {"OPERATION_TIMEOUT": 120_000}).__enter__()
@@ -152,17 +152,37 @@ def test_a_cluster_passes_the_conformance_kit(tmp_path: Path, scheme: str) -> No
         released.run(released.ROOT, "-m", "openmessaging.cli", "conformance", url_of(cluster, scheme), timeout=280)
 
 
-@pytest.mark.soak
-def test_a_rolling_upgrade_under_load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The next version is this code under another number."""
-    installed = tmp_path / "next" / "openmessaging-99.dist-info"
-    installed.mkdir(parents=True)
-    (installed / "METADATA").write_text("Name: openmessaging\nVersion: 99\n")
-    with cluster_in(tmp_path) as cluster, load(cluster.url, "q") as progress:
-        monkeypatch.syspath_prepend(installed.parent)
-        for upgraded, node in enumerate(cluster.nodes.values(), 1):
-            node.stop()
-            node.start()
-            cluster.wait_until_whole()
+def test_a_released_cluster_is_upgraded_under_load_and_pauses_no_group_until_then(tmp_path: Path) -> None:
+    cluster = cluster_in(tmp_path)
+    for node in cluster.nodes.values():
+        node.environment = {"PYTHONPATH": str(released.released(released.SECOND)), "PYTHONSAFEPATH": "1"}
+
+    def upgrade(node) -> None:
+        node.stop()
+        node.environment = {}
+        node.start()
+        cluster.wait_until_whole()
+        progress()
+
+    def refusals() -> list[str]:
+        if cluster.leader().id == "c":
+            cluster.nodes["c"].stop()  # it hands over
+            cluster.nodes["c"].start()
+        cluster.wait_until_whole()
+        with oms.connect(cluster.url) as mq:
+            with pytest.raises(OMSUnsupportException) as pausing:
+                mq.resource_manager().pause_group("mails", "mailer")
+            with pytest.raises(OMSUnsupportException) as limiting:
+                mq.resource_manager().limit_group("mails", "mailer", "5/s")
+        return [pausing.value.reason, limiting.value.reason]
+
+    with cluster, load(cluster.url, "q") as progress:
+        with oms.connect(cluster.url) as mq, mq.create_pull_consumer("mails", group="mailer"):
             progress()
-            assert [until(each.status).version for each in cluster.nodes.values()].count("99") == upgraded
+        upgrade(cluster.nodes["a"])
+        upgrade(cluster.nodes["b"])
+        until(refusals, lambda reasons: all(each.endswith("nodes of an earlier release: c") for each in reasons))
+        upgrade(cluster.nodes["c"])
+        with oms.connect(cluster.url) as mq:
+            assert mq.resource_manager().pause_group("mails", "mailer").paused
+        cluster.wait_until_whole()
