@@ -40,12 +40,13 @@ def is_to_send(listener: Listener, result: Any) -> bool:
     """Whether a result is a list of messages. For an empty one, the function's return type tells."""
     if not isinstance(result, list | tuple):
         return False
-    return all(isinstance(each, Message) for each in result) if result else _has_messages(listener.signature.result)
+    return all(isinstance(each, Message) for each in result) if result else has_messages(listener.signature.result)
 
 
-def _has_messages(kind: Any) -> bool:
+def has_messages(kind: Any) -> bool:
+    """Whether a type is or contains `Message`."""
     if arguments := get_args(kind):
-        return any(map(_has_messages, arguments))
+        return any(map(has_messages, arguments))
     return isinstance(kind, type) and issubclass(kind, Message)
 
 

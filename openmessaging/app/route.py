@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, get_args
 
 from openmessaging.app.callee import Callee, Watch, decoder_of
 from openmessaging.app.handler import handler
-from openmessaging.app.signature import bad, signature
+from openmessaging.app.results import has_messages
+from openmessaging.app.signature import bad, signature, without_none
 from openmessaging.model.codec import encode
 from openmessaging.model.errors import Code, OMSDestinationException, error
 from openmessaging.model.message import Message
@@ -84,5 +85,7 @@ async def _routed(handle: Callable[..., Any], made: AppRoute, message: Message) 
     if result is None or isinstance(result, Message):
         return result
     if isinstance(result, list | tuple) and all(isinstance(each, Message) for each in result):
-        return result
+        kind = made.signature.result
+        if result or has_messages(kind) or not get_args(without_none(kind)):  # an empty `list[int]` is a body
+            return result
     return encode(made.codec, result)

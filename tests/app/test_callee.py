@@ -321,3 +321,19 @@ async def test_dead_letters_carry_the_end_of_the_traceback() -> None:
     assert len(long["dead-letter.reason"]) == 1_000
     assert 3_990 < len(long["dead-letter.traceback"].encode()) <= 4_000
     assert "dead-letter.traceback" not in {*rejected, *crowded}
+
+
+async def test_a_route_sends_an_empty_list_of_values() -> None:
+    app = new_app()
+
+    @app.route("source", "values")
+    async def values(count: int) -> list[int]:
+        return []
+
+    @app.route("source", "messages")
+    async def messages(count: int) -> list[oms.Message]:
+        return []
+
+    async with TestApp(app) as test:
+        await test.send("source", 0)
+        assert (test.sent("values"), test.sent("messages")) == ([[]], [])

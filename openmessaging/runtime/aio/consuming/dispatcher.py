@@ -178,7 +178,8 @@ class Dispatcher:
 
     async def _run(self) -> None:
         while not self._stopping:
-            if not await self._consumer.resumed.wait_within(0.5):
+            if not self._consumer.resumed.is_set():
+                await self._consumer.resumed.wait_within(0.5)
                 continue
             try:
                 await self._fetch_or_wait()
@@ -208,7 +209,7 @@ class Dispatcher:
         if self._abandoned.is_full():
             await self._room.wait_within(self._consumer.intervals.retry)
         elif room <= 0:
-            await self._room.wait_within(None)
+            await self._room.wait()
         else:
             await self._fetch.run([(None, partial(self._subscription.fetch, room, MAX_BYTES))], wait)
 

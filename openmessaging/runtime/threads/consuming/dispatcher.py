@@ -179,7 +179,8 @@ class Dispatcher:
 
     def _run(self) -> None:
         while not self._stopping:
-            if not self._consumer.resumed.wait_within(0.5):
+            if not self._consumer.resumed.is_set():
+                self._consumer.resumed.wait_within(0.5)
                 continue
             try:
                 self._fetch_or_wait()
@@ -209,7 +210,7 @@ class Dispatcher:
         if self._abandoned.is_full():
             self._room.wait_within(self._consumer.intervals.retry)
         elif room <= 0:
-            self._room.wait_within(None)
+            self._room.wait()
         else:
             self._fetch.run([(None, partial(self._subscription.fetch, room, MAX_BYTES))], wait)
 
