@@ -29,7 +29,9 @@ def list_groups(queue: str | None, url: str | None, as_json: bool) -> None:
             (info.name, info.queue, info.lag, info.in_flight, info.retrying, as_time(info.oldest_ms), _state(info))
             for info in groups
         ]
-        print_table(("group", "queue", "behind", "in flight", "retrying", "oldest", "state"), rows)
+        columns = ("group", "queue", "behind", "in flight", "retrying", "oldest", "state")
+        shown = len(columns) if any(row[-1] for row in rows) else -1  # scripts read the table as it was without a state
+        print_table(columns[:shown], [row[:shown] for row in rows])
 
 
 @command.command("describe")

@@ -16,7 +16,7 @@ def test_list(oms_group: Oms) -> None:
     oms_group("send", "bills", "x")
     oms_group("receive", "bills", "--group", "h", "--timeout", "0")
     head, first, second = oms_group("group", "list").stdout.splitlines()
-    assert head.split() == ["group", "queue", "behind", "in", "flight", "retrying", "oldest", "state"]
+    assert head.split() == ["group", "queue", "behind", "in", "flight", "retrying", "oldest"]
     assert first.split()[:3] == ["h", "default://bills", "0"]
     assert second.split()[:3] == ["g", "default://orders", "1"]
     assert second.endswith("Z")
