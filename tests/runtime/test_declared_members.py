@@ -7,7 +7,7 @@ import pytest
 
 from openmessaging import blocking, connect, runtime
 
-NOT_DRIVERS = {"os", "asyncio", "listener", "value"}
+NOT_DRIVERS = {"os", "asyncio", "listener", "value", "coroutine"}
 """What may be probed: the platform, and what users' functions are or return."""
 
 

@@ -153,7 +153,9 @@ async def test_each_broadcast_loop_gets_every_message_and_leaves_no_group(memory
 
 async def test_wrong_options_of_receive_are_named(memory: str) -> None:
     async with connect(memory) as mq:
-        with pytest.raises(TypeError, match=r"no option 'group_id'.* group, "):
+        with pytest.raises(TypeError, match=r"no option 'colour'.* group, "):
+            mq.receive("q", colour="g")
+        with pytest.raises(TypeError, match=r"'group_id'. Write group="):
             mq.receive("q", group_id="g")
         wrong = {"filter": {"a": 1}, "start": [0], "backoff": {}, "order": "keys", "timeout": "5", "queue": None}
         for name, value in [*wrong.items(), ("timeout", float("nan"))]:

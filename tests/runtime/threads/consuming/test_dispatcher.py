@@ -172,7 +172,7 @@ def test_failures_and_dead_letters_are_errors_in_the_log(memory: str, caplog: py
             dead = dead_letters(access_point)
             if len(dead) == 1:  # the second delivery of the other one may not have failed yet
                 dead += dead_letters(access_point)
-            assert [body for body, _ in dead] == [b"reject", b"fail"]
+            assert sorted(body for body, _ in dead) == [b"fail", b"reject"]  # a retry may come before the next fetch
     errors = [record for record in caplog.records if record.levelno == logging.ERROR]
     first, last = (record.getMessage() for record in errors)
     assert "the listener of default://q (group g) failed on delivery 1 of 2 of " in first
