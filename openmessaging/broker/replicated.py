@@ -78,6 +78,7 @@ class ReplicatedStore:
         self._bytes_since_snapshot = 0
         self._last_at_load = -1
         self._next_round = 0.0
+        self._damaged_log: Storage | None = None
 
     @property
     def applied(self) -> int:
@@ -100,8 +101,19 @@ class ReplicatedStore:
     def step(self, replica: Replica) -> bool:
         """Do the next thing that the replica's role and log require; return whether to call again at once.
 
-        Raises OMSRuntimeException 1501 if the disk fails, 1101 for data of a newer release. It may be called again.
+        After damage it waits for the leader's files. Raises OMSRuntimeException 1501 if the disk fails or no other
+        node has a copy, 1101 for data of a newer release. It may be called again.
         """
+        try:
+            return self._step(replica)
+        except OMSRuntimeException as failure:
+            if not replica.ask_for_refill(failure):
+                raise
+        self._damaged_log = replica.log
+        self.unload()
+        return True
+
+    def _step(self, replica: Replica) -> bool:
         storage = replica.storage
         # A leader's state is of no use to a later term.
         following = self._loaded is not None and self.store is None and not replica.snapshot_ready
@@ -115,6 +127,8 @@ class ReplicatedStore:
         elif replica.snapshot_ready:
             self.unload()
             replica.install()
+        elif replica.log is self._damaged_log:
+            return False
         elif self._loaded is None or self._loaded.storage is not replica.log:
             self.load(replica.log)
         elif storage is None:

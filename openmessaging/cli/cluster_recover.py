@@ -32,6 +32,8 @@ class Copy(msgspec.Struct, frozen=True, rename="camel"):
     last_index: int
     size_bytes: int | None = None
     serving: bool = False
+    damaged_index: int | None = None
+    """The first damaged entry in a directory."""
 
 
 @click.command("recover")
@@ -50,8 +52,8 @@ def recover(
     """Make the stopped node in DIRECTORY the only member, after a majority was lost for good.
 
     Confirmed messages that had not reached this node are lost, so choose the survivor with the highest last term, and
-    among equals the highest last index. A log that is empty, or worse than one that it is compared with, is refused.
-    The former members can join again only with new directories.
+    among equals the highest last index. A log that is empty, damaged, or worse than one that it is compared with, is
+    refused. The former members can join again only with new directories.
     """
     from openmessaging.ledger import recovery
     from openmessaging.storage.lock import StoreLock
@@ -64,7 +66,15 @@ def recover(
             locks.callback(StoreLock.acquire(os.path.realpath(path)).release)
             held[path] = recovery.inspect(disk, path)
         copies = {
-            path: Copy(each.node, path, each.cluster_id, each.last_term, each.last_index, each.size_bytes)
+            path: Copy(
+                each.node,
+                path,
+                each.cluster_id,
+                each.last_term,
+                each.last_index,
+                each.size_bytes,
+                damaged_index=each.damaged_index,
+            )
             for path, each in held.items()
         }
         chosen = copies.pop(directory)
@@ -86,6 +96,8 @@ def recover(
 
 def check_choice(chosen: Copy, others: Sequence[Copy]) -> None:
     """Raise OMSRuntimeException 1418 if recovering from a log would lose what another has (Raft paper, 5.4.1)."""
+    from openmessaging.ledger.recovery import repair_step
+
     if chosen.last_index < 0:
         raise error(1418, f"{chosen.directory} holds no entries", next_step="Name the directory of a survivor")
     for each in others:
@@ -96,17 +108,23 @@ def check_choice(chosen: Copy, others: Sequence[Copy]) -> None:
             reason = f"{each.directory} is of another cluster, or one of the two was recovered before"
             raise error(1418, reason, next_step="Check the directories; their logs cannot be compared")
     best = max((each for each in (chosen, *others) if _comparable(each, chosen)), key=_rank)
-    if best is not chosen:
+    if best is chosen and chosen.damaged_index is None:
+        return
+    instead = best.directory or f"the directory of node {best.node}, after stopping it"
+    step = f"Recover {instead}" if best.damaged_index is None else repair_step(instead)
+    if chosen.damaged_index is not None:
+        reason = f"{chosen.directory} is damaged at entry {chosen.damaged_index}"
+    else:
         reason = (
             f"node {best.node} has more: its log ends in term {best.last_term} at index {best.last_index}, and that "
             f"of node {chosen.node} in term {chosen.last_term} at index {chosen.last_index}"
         )
-        instead = best.directory or f"the directory of node {best.node}, after stopping it"
-        raise error(1418, reason, next_step=f"Recover {instead}; --force gives up the difference")
+        step += "; --force gives up the difference"
+    raise error(1418, reason, next_step=step)
 
 
-def _rank(copy: Copy) -> tuple[int, int]:
-    return copy.last_term or 0, copy.last_index
+def _rank(copy: Copy) -> tuple[int, int, bool]:
+    return copy.last_term or 0, copy.last_index, copy.damaged_index is None
 
 
 def _comparable(copy: Copy, chosen: Copy) -> bool:
@@ -143,6 +161,11 @@ def _show(copies: Sequence[Copy], unseen: Sequence[str]) -> None:
         for each in copies
     ]
     print_table(("node", "directory", "cluster id", "last term", "last index", "bytes"), rows)
+    for each in copies:
+        if each.damaged_index is not None:
+            print(
+                escape_controls(f"{each.directory} is damaged at entry {each.damaged_index}; later entries are counted")
+            )
     if unseen:
         step = "If one of them has survived, run this with --dry-run on its directory first"
         print(escape_controls(f"not compared: {', '.join(unseen)}. {step}"))

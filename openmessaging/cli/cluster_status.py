@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 _POLL_INTERVAL = 0.25
 _CHECK_WAIT = 10.0
-"""Seconds to wait for the nodes to check their links."""
+"""Seconds to wait for the nodes to check their links and disks."""
 _COLUMNS = "node", "role", "state", "lag", "lag bytes", "last term", "last index", "address", "version"
 url_option = click.option(
     "--url", envvar="OMS_URL", metavar="URL", help="Any of the nodes: oms://HOST:PORT,…  [env: OMS_URL]"
@@ -36,8 +36,8 @@ def status(wait: float, url: str | None, as_json: bool) -> int:
     """Show the nodes, what is wrong, and which of them may be stopped.
 
     Exits with 0 only if any one node may be stopped: there are three or more voters, the leader commits, all members
-    are ready and up to date, each can open a new connection to each, and clocks, certificates and users are in order.
-    Otherwise it exits with 1. Warnings do not change the exit code.
+    are ready and up to date, each can write to its disk and open a new connection to each, and clocks, certificates and
+    users are in order. Otherwise it exits with 1. Warnings do not change the exit code.
     """
     where, attributes, _ = connection(url, create=True)
     views, judged = asyncio.run(_ask(ClusterAdmin(where, attributes, slow_node=max(wait, SLOW_NODE)), wait))
@@ -62,7 +62,7 @@ def status(wait: float, url: str | None, as_json: bool) -> int:
 
 
 async def _ask(admin: ClusterAdmin, wait: float) -> tuple[list[ClusterStatus], Verdict]:
-    """Ask until the nodes have checked their links, which the first question makes them do, and `wait` is over."""
+    """Ask until the nodes have made the checks that the first question starts, and `wait` is over."""
     from openmessaging.server.cluster.verdict import verdict
 
     began = time.monotonic()

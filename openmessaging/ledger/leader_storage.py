@@ -52,7 +52,8 @@ class LeaderStorage:
             try:
                 result = self.log.append(parts, reserved=reserved, hook=hook)
             except OMSRuntimeException as failure:
-                replica.raft_log.note_full(failure)
+                if replica.raft_log.note_full(failure) and replica.give_way():
+                    raise replica.not_leader() from failure  # so that the caller repeats it where there is room
                 raise
             self._appended = result.index
             return result

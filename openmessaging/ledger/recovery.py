@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+from collections import deque
 from contextlib import closing
+from itertools import pairwise
 from random import Random
 
 import msgspec
@@ -11,15 +13,17 @@ from msgspec.structs import replace
 
 from openmessaging.ledger import watermark
 from openmessaging.ledger.config import MEMBERSHIP
-from openmessaging.ledger.membership_file import Member, read_member, write_member
+from openmessaging.ledger.membership_file import MEMBER, Member, read_member, write_member
 from openmessaging.ledger.raft import Doubt, Membership, Vote
 from openmessaging.ledger.raft_log import decode_membership, snapshot_index
-from openmessaging.model.errors import error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.storage.files import failed, read_record
 from openmessaging.storage.history import HISTORY, History, SavedHistory
+from openmessaging.storage.inspect import items_of
 from openmessaging.storage.interface import EntryKind
 from openmessaging.storage.log import Log
-from openmessaging.storage.recovery import INSTALLING, load_segments, scan, segment_read
+from openmessaging.storage.recovery import INSTALLING, SegmentRead, judge, load_segments, scan, segment_read
+from openmessaging.storage.segment.writer import Segment
 from openmessaging.storage.transfer import FileList, finish_install
 from openmessaging.system.disk import Disk
 
@@ -32,13 +36,15 @@ class Holdings(msgspec.Struct, frozen=True):
     node: str
     last_term: int
     last_index: int
-    """The last entry that can be read; -1 if there is none."""
+    """The last entry, also if it comes after damage; -1 if there is none."""
     commit_index: int
     """The last entry that the node knew to be committed. Later ones may be too."""
     size_bytes: int
     members: tuple[str, ...]
     doubt: Doubt | None
     """Why the node may lack entries that it had acknowledged."""
+    damaged_index: int | None
+    """The first entry that is damaged."""
 
     @property
     def recovering(self) -> bool:
@@ -52,13 +58,13 @@ class Holdings(msgspec.Struct, frozen=True):
 
 
 def inspect(disk: Disk, directory: str) -> Holdings:
-    """Read what a member's directory holds, and change nothing.
+    """Read and check all entries in a member's directory, and change nothing.
 
-    Raises OMSRuntimeException 1418 if the directory is not a member's, 1501 for damage or a failing disk.
+    Raises OMSRuntimeException 1418 if the directory is not a member's, 1501 for other damage or a failing disk.
     """
     try:
         member = _member_of(disk, directory)
-        history, last, size = _extent(disk, directory)
+        history, last, size, damaged_index = _extent(disk, directory)
         verdict = watermark.judge(disk, directory, history, last, member.vote.term)
         committed = min(last, max(snapshot_index(disk, directory), verdict.commit_index))
     except OSError as failure:
@@ -75,6 +81,15 @@ def inspect(disk: Disk, directory: str) -> Holdings:
         size_bytes=size,
         members=decode_membership(own[-1]).nodes if own else (),
         doubt=vote.doubt if vote.recovering else None,
+        damaged_index=damaged_index,
+    )
+
+
+def repair_step(directory: str) -> str:
+    """How to go on from a damaged directory that is the best one."""
+    return (
+        f"Copy {directory}, delete the file {MEMBER} in the copy, and run `oms store repair` on it, which leaves out "
+        "only the damaged messages. Then start all nodes: one with that copy, the others with new directories"
     )
 
 
@@ -86,20 +101,39 @@ def _member_of(disk: Disk, directory: str) -> Member:
     return member
 
 
-def _extent(disk: Disk, directory: str) -> tuple[History, int, int]:
-    """History, last index and bytes of the log, as they will be once an installation or truncation is completed."""
+def _extent(disk: Disk, directory: str) -> tuple[History, int, int, int | None]:
+    """History, last index, bytes and first damaged entry of the log, once an installation or truncation is complete."""
     if (files := read_record(disk, os.path.join(directory, INSTALLING), FileList)) is not None:
-        return files.history, files.index, sum(each.size for each in files.files if each.name.startswith("log/"))
+        size = sum(each.size for each in files.files if each.name.startswith("log/"))
+        return files.history, files.index, size, None  # its entries were checked as they arrived
     saved = read_record(disk, os.path.join(directory, HISTORY), SavedHistory) or SavedHistory(History())
     end = saved.truncate_at
     segments = load_segments(disk, os.path.join(directory, "log"))
     segments = [each for each in segments if end is None or each.base_position <= end]
     if not segments:
-        return History(), -1, 0
+        return History(), -1, 0, None
     with closing(disk.open(segments[-1].path, read_only=True)) as file:
-        found = scan(segment_read(file, segments[-1], end), segments[-1])
-    last = found.next_index - 1
-    return saved.history.up_to(last), last, found.position - segments[0].base_position
+        last, position, damaged_index = _end_of(segments[-1], segment_read(file, segments[-1], end))
+    for segment, following in pairwise(segments):
+        with closing(disk.open(segment.path, read_only=True)) as file:
+            found = scan(segment_read(file, segment, following.base_position), segment)
+        if found.next_index != following.base_index:
+            damaged_index = found.next_index
+            break
+    return saved.history.up_to(last), last, position - segments[0].base_position, damaged_index
+
+
+def _end_of(segment: Segment, read: SegmentRead) -> tuple[int, int, int | None]:
+    """Last index, end and first damaged entry of the last segment. A torn tail is no part of it."""
+    found = scan(read, segment)
+    try:
+        judge(read, segment, found)
+    except OMSRuntimeException as failure:
+        if failure.kind != ErrorKind.DAMAGED:
+            raise
+        (last,) = deque(items_of(segment, read, last=True), maxlen=1)
+        return last.index, last.position + last.size, found.next_index
+    return found.next_index - 1, found.position, None
 
 
 def recover(disk: Disk, directory: str, random: Random) -> None:
@@ -111,7 +145,11 @@ def recover(disk: Disk, directory: str, random: Random) -> None:
     Raises OMSRuntimeException 1418 if the directory is not a member's or has no entries, 1501 for damage or a failing
     disk.
     """
-    if inspect(disk, directory).last_index < 0:
+    held = inspect(disk, directory)
+    if held.damaged_index is not None:  # the node could not replay it, nor refill another
+        reason = f"{directory} is damaged at entry {held.damaged_index}, and its log ends at entry {held.last_index}"
+        raise error(1501, reason, next_step=repair_step(directory), kind=ErrorKind.DAMAGED)
+    if held.last_index < 0:
         step = "Name the directory of a node that has data, or restore a backup"
         raise error(1418, f"{directory} holds no entries, so the cluster would be empty", next_step=step)
     try:

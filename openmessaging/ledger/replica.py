@@ -40,6 +40,7 @@ from openmessaging.system.disk import Disk
 
 SMALL_SYNC_BYTES = 16 << 10
 """Zeroing a segment ahead speeds up smaller syncs. For larger ones it costs more to write every byte twice."""
+_HEALING = "Check the disk. The leader refills this node by itself, once the others are a healthy majority"
 
 T = TypeVar("T")
 _log = logging.getLogger("openmessaging.ledger")
@@ -114,7 +115,10 @@ class Replica:
         """A leader's files have arrived: the state machine must let go of its own, and call `install`."""
         self.peer_problems: dict[str, str] = {}
         """Why peers cannot be talked to."""
+        self.disk_checked_at = self._now()
+        """When the latest write of `check_disk` that has been synced began; at first, when the node started."""
 
+        self._disk_check_wanted = False
         self._stopped = False
         self._unsaved_vote: Vote | None = None
         self._keep_from = 0
@@ -286,9 +290,27 @@ class Replica:
     def note_damage(self, term: int, failure: OMSRuntimeException) -> None:
         """Act on damage that the leader of a term has met in its own log, as `report_damage` does."""
         with self.lock:
-            if self._leads(term) and self.raft_log.damage is None and len(self.core.membership.voters) > 1:
+            if self._leads(term):
+                self.ask_for_refill(failure)
+
+    def ask_for_refill(self, failure: OMSRuntimeException) -> bool:
+        """Act on a failure to read this node's files. Returns whether it is damage, and another node has a copy.
+
+        The node then goes on voting and following until `snapshot_ready`, and the failure says so as its next step.
+        """
+        with self.lock:
+            if failure.kind != ErrorKind.DAMAGED or self._stopped or self.core.membership.voters == (self.node,):
+                return False
+            failure.next_step = _HEALING
+            if self.raft_log.damage is None:
                 self.raft_log.damage = -1, failure
                 self._carry_out()
+            return True
+
+    def check_disk(self) -> None:
+        """Have `work` write and sync a few bytes. Otherwise an idle node would not notice that its disk has failed."""
+        self._disk_check_wanted = True
+        self.on_work()
 
     def report_disk_wait(self, seconds: float) -> None:
         """Report the age of the process's oldest call to the disk. A leader hands over when that has hung."""
@@ -326,6 +348,12 @@ class Replica:
         """Send the entries that the leader has staged. The caller holds `lock`."""
         self.core.appended(self._now())
         self._carry_out()
+
+    def give_way(self) -> bool:
+        """Begin to hand over if a voter is ready; returns whether one is. The caller leads, and holds `lock`."""
+        begun = self.core.give_way(self._now())
+        self._carry_out()
+        return begun
 
     @property
     def needs_sync(self) -> bool:
@@ -472,6 +500,9 @@ class Replica:
                     self._prepare_at = now + self.config.election_timeout
             try:
                 self._watermark.maintain(now)
+                if self._disk_check_wanted:
+                    self._watermark.rewrite()
+                    self.disk_checked_at, self._disk_check_wanted = now, False
             except OMSRuntimeException as failure:
                 self.fail(failure)
                 return False
@@ -582,7 +613,7 @@ class Replica:
                     self.raft_log.use(self.log)
                     self._watermark.raise_to(offer.files.term, offer.files.index)
             except OMSRuntimeException as failure:
-                self.fail(failure)
+                self.fail(_with_refill(failure))
                 raise
             finally:
                 self._receiver.end(discard=False)  # after a failure, the next start completes the installation
@@ -748,8 +779,7 @@ def _with_refill(failure: OMSRuntimeException) -> OMSRuntimeException:
 
 def _with_healing(failure: OMSRuntimeException) -> OMSRuntimeException:
     """Damage with the next step for a member that goes on."""
-    step = "Check the disk. The leader refills this node by itself, once the others are a healthy majority"
-    return error(1501, failure.reason, next_step=step)
+    return error(1501, failure.reason, next_step=_HEALING)
 
 
 def _unconfirmed(what: str, timeout: float) -> OMSRuntimeException:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+from collections.abc import Iterator
 from math import inf
 from typing import Any, Protocol
 
@@ -11,6 +12,7 @@ from openmessaging.ledger.membership_file import REFILL
 from openmessaging.ledger.replica import Replica
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.storage.interface import StoredEntry
+from openmessaging.storage.log import Log
 from openmessaging.storage.snapshot import SnapshotStore
 
 _STEP_ENTRIES = 1000
@@ -47,6 +49,7 @@ class Applier:
         """Lists that get the result of `apply`, by the entry's term and index."""
         self.applied = self._saved = -1
         self._saved_position = 0
+        self._damaged_log: Log | None = None
         self._load()
 
     def _load(self) -> None:
@@ -76,16 +79,29 @@ class Applier:
         elif self.applied > self._saved and self._snapshot_is_due():
             self._save()
         last = replica.commit_index
-        if last <= self.applied:
+        if last <= self.applied or replica.log is self._damaged_log:
             return False
         if self._machine is not None:
             last = min(last, self.applied + _STEP_ENTRIES)
-            for entry in replica.log.entries(self.applied + 1, last):
-                result = self._machine.apply(entry)
+            done = self.applied
+            for entry in self._readable_up_to(last):
+                result, done = self._machine.apply(entry), entry.index
                 if (wanted := self.results.get((entry.term, entry.index))) is not None:
                     wanted.append(result)
+            if replica.log is self._damaged_log:
+                last = done
         self.applied = replica.core.applied = last
         return self._machine is not None
+
+    def _readable_up_to(self, last: int) -> Iterator[StoredEntry]:
+        """The next entries. They end at a damaged one, which the leader's files will bring."""
+        replica = self._replica
+        try:
+            yield from replica.log.entries(self.applied + 1, last)
+        except OMSRuntimeException as failure:
+            if not replica.ask_for_refill(failure):
+                raise
+            self._damaged_log = replica.log
 
     def _snapshot_is_due(self) -> bool:
         if self._machine is not None:

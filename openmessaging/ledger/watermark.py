@@ -149,6 +149,12 @@ class Watermark:
             self._sync_at = now + SYNC_INTERVAL
             self._sync()
 
+    def rewrite(self) -> None:
+        """Write and sync the file although nothing has changed."""
+        with self._lock:
+            self._write(again=True)
+        self._sync()
+
     def close(self) -> None:
         """Close the file."""
         if self._file is not None:
@@ -158,8 +164,8 @@ class Watermark:
         term, index = self._last
         return _FIELDS.pack(self._id, term, index, min(self.commit_index, index), self.vote_term)
 
-    def _write(self, *, needed: bool = False) -> None:
-        if self._file is not None and (fields := self._encode()) != self._written:
+    def _write(self, *, needed: bool = False, again: bool = False) -> None:
+        if self._file is not None and ((fields := self._encode()) != self._written or again):
             try:
                 self._file.write_at(0, [fields + _crc(fields)])
             except OSError as failure:

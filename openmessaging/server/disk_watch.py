@@ -100,7 +100,8 @@ class DiskWatch:
         """Is told the age in seconds of the oldest disk call after each sample; 0 if there is none."""
         self._problems = problems
         self._alive = alive
-        self._logged: dict[str, str] = {}
+        self.found: dict[str, str] = {}
+        """The reasons at the last sample. Reading them takes no call to the disk."""
         self._loop_thread = 0
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._run, name="openmessaging-watch", daemon=True)
@@ -134,18 +135,18 @@ class DiskWatch:
             if self.calls.seconds(self._loop_thread) >= self._timing.disk_stall:
                 self._alive()
                 if self.responder is not None:
-                    self.responder.answer(SAMPLE_INTERVAL, self._logged)
+                    self.responder.answer(SAMPLE_INTERVAL, self.found)
                     pause = 0.0
         self._log_changes()  # changes since the last sample
 
     def _log_changes(self) -> None:
         """Log problems that have appeared or been resolved."""
         found = {name: text for name, text in self._problems().items() if name not in _SILENT}
-        for name in found.keys() - self._logged.keys():
+        for name in found.keys() - self.found.keys():
             logger.log(logging.ERROR if name in _SEVERE else logging.WARNING, "not ready: %s", found[name])
-        for name in self._logged.keys() - found.keys():
-            logger.info("resolved: %s", self._logged[name])
-        self._logged = found
+        for name in self.found.keys() - found.keys():
+            logger.info("resolved: %s", self.found[name])
+        self.found = found
 
 
 class ProbeResponder:

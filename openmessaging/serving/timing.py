@@ -31,7 +31,7 @@ class Timing(msgspec.Struct, kw_only=True):
     member_wait: float = 2.0
     """Time for the members to answer before a change of the cluster is refused."""
     link_check: float = 5.0
-    """Time between the checks of a link to another node."""
+    """Time between the checks of a link to another node, and of a node's disk."""
     peer_timeout: float = 3.0
     """Time for each step of a handshake between nodes, and of a link check."""
     behind: float = 5.0

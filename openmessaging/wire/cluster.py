@@ -94,3 +94,5 @@ class ClusterStatus(msgspec.Struct, frozen=True, rename="camel", omit_defaults=T
     """On the leader: for how long the oldest entry that each member lacks has been committed."""
     expiries: dict[str, float] = {}
     """When its `certificate`, `authority` and `client_authority` expire, in seconds since 1970."""
+    disk_check_age: float | None = None
+    """Seconds since the latest test write to its disk began, of those that have been synced."""

@@ -129,6 +129,19 @@ def test_a_message_that_the_leader_cannot_read_comes_from_the_next_in_its_order(
     assert (bodies(found), {each.attempt for each in found}) == (["before", "damaged", "after"], {1})
 
 
+def test_a_follower_that_meets_damage_while_it_applies_is_refilled(cluster, old):
+    old.send("damaged")
+    old.send("after")
+    cluster.wait(lambda: False, 1)
+    node = cluster.nodes["b"]
+    path = node.replica.log.segments()[-1].path
+    node.disk.flip_bit(path, contents(node.disk, path).index(b"damaged"), 0)
+    node.step()
+    assert "refills this node" in node.replica.status().problem
+    cluster.settle()
+    assert bodies(lease(cluster.lead("b"), 10)) == ["damaged", "after"]
+
+
 def test_the_receipt_of_a_lost_lease_settles_nothing(cluster, old):
     old.send("a", "b")
     [lost] = old.fetch(old.join(), 1)

@@ -1,4 +1,5 @@
 from random import Random
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -7,7 +8,8 @@ from openmessaging import OMSRuntimeException
 from openmessaging.ledger import raft_log
 from openmessaging.ledger.config import ClusterConfig
 from openmessaging.ledger.membership_file import MEMBER
-from openmessaging.ledger.recovery import recover
+from openmessaging.ledger.recovery import inspect, recover
+from openmessaging.ledger.state_machine import Applier
 from openmessaging.storage.files import contents
 from tests.ledger.replicas import ROOT, Replicas, led_by_a
 
@@ -242,7 +244,7 @@ def test_a_leader_with_a_bad_disk_is_replaced_within_3_seconds_and_not_restored(
         cluster["a"].storage.append([b"x"])
     else:
         setattr(cluster.disks["a"], *(("fail_sync_in", 1) if fault == "failed" else ("capacity_bytes", 0)))
-        with refused("1504" if fault == "failed" else "1501.*full"):
+        with refused("1504" if fault == "failed" else "1503"):
             for _ in range(100):
                 cluster.append(bytes(1000))
     assert cluster.wait(lambda: cluster["b"].storage or cluster["c"].storage, 10)
@@ -315,6 +317,64 @@ def test_a_full_follower_catches_up_when_space_returns() -> None:
     cluster.run()
     assert cluster["c"].commit_index > last
     assert cluster["c"].status().problem is None
+
+
+def test_a_full_leader_sends_writers_on_until_no_node_has_room() -> None:
+    cluster, codes = led_by_a(), []
+    for disk in cluster.disks.values():
+        disk.capacity_bytes -= disk.free_bytes(ROOT)
+    for _ in "abc":
+        with refused("150") as refusal:
+            cluster.leader().storage.append([bytes(100_000)])
+        codes.append(refusal.value.code)
+        cluster.run(1)
+    assert codes == [1503, 1503, 1501]
+
+
+def test_a_check_finds_the_failed_disk_of_an_idle_node() -> None:
+    cluster = led_by_a()
+    cluster.run()
+    cluster.disks["c"].fail_sync_in = 1
+    cluster.run()
+    assert cluster["c"].failure is None
+    for node in "bc":
+        cluster[node].check_disk()
+    asked = cluster.clock.monotonic()
+    cluster.run(0.1)
+    assert cluster["c"].disk_checked_at < asked <= cluster["b"].disk_checked_at
+    assert "cannot sync" in str(cluster["c"].failure)
+
+
+def test_a_state_machine_that_meets_damage_goes_on_with_the_leaders_files() -> None:
+    cluster, applied = led_by_a(), []
+    bodies = [b"first", b"second", b"third"]
+    cluster.append(*bodies)
+    cluster.run(0.5)
+    damage(cluster, "c", b"second")
+    applier = Applier(cluster["c"], SimpleNamespace(apply=lambda entry: applied.append(entry.body)), 100)
+    for _ in range(2):
+        applier.step()
+        assert applied == [b"first"]
+    cluster.run()
+    applier.step()
+    assert (applied, cluster["c"].status().problem) == (bodies, None)
+
+
+@pytest.mark.parametrize("more", [0, 1, 60], ids=["last entry", "last segment", "earlier segment"])
+def test_a_forced_recovery_counts_the_entries_after_damage_and_changes_nothing(more: int) -> None:
+    cluster = led_by_a()
+    first = last = cluster.append(b"first")
+    for _ in range(more):
+        last = cluster.append(bytes(2000))
+    cluster.crash("abc")
+    disk = cluster.disks["a"]
+    assert inspect(disk, ROOT).damaged_index is None
+    damage(cluster, "a", b"first")
+    held = inspect(disk, ROOT)
+    assert (held.damaged_index, held.last_index, held.doubt) == (first, last, None)
+    with refused(f"1501.*damaged at entry {first}.*oms store repair"):
+        recover(disk, ROOT, Random(1))
+    assert inspect(disk, ROOT) == held
 
 
 def test_a_dead_node_is_replaced() -> None:

@@ -108,7 +108,7 @@ class Core:
         self.applied = inf
         """The state machine's last index; -inf while it loads. A hint for choosing leaders that any thread may set."""
         self.reluctant = False
-        """A like hint that another node should lead, as when this one's clock is wrong."""
+        """A like hint that another node should lead, as when this one's clock is wrong or its disk nearly full."""
         self.arriving = 0
         """Bytes that have arrived of an `Append` that is not whole yet. Any thread may set it."""
         self.warnings: deque[str] = deque(maxlen=16)
@@ -902,6 +902,18 @@ class Core:
             raise Refused(reason, "Check that node, or choose another.", temporary=True)
         self._begin_transfer(node)
 
+    def give_way(self, now: float) -> bool:
+        """Start a transfer now if a voter is ready for it, and none has just failed. Returns whether it has begun."""
+        self._now = now
+        successor = self._successor()
+        if successor is None or not self._may_take_over(successor) or self._backs_off():
+            return False
+        self._begin_transfer(successor)
+        return True
+
+    def _backs_off(self) -> bool:
+        return self._now < self._transfer_deadline + TRANSFER_BACKOFF * self._timeout
+
     def _begin_transfer(self, node: str) -> None:
         self.transferee = node
         self._transfer_round = -1
@@ -955,7 +967,7 @@ class Core:
         """End a transfer that takes too long, or start one if another node should lead."""
         if self._now >= self._transfer_deadline:
             self.transferee = None
-        if self._now < self._transfer_deadline + TRANSFER_BACKOFF * self._timeout:
+        if self._backs_off():
             return
         preferred = self.settings.preferred
         if not self._health.ok or self.reluctant:

@@ -25,7 +25,7 @@ async def execute(node: ClusterNode, identity: Identity, call: Call) -> ClusterS
     """Run an operation and return the status afterwards. Changes need the leader and `admin *`, and are audited."""
     name = call.operation
     if name == "cluster_status":
-        node.watch.links.want_fresh()
+        node.watch.want_fresh()
         return node.status()
     arguments = operation(name, _CHANGES).read_arguments(call.arguments)
     node.security.require(identity, Action.ADMIN, operation=" ".join(filter(None, (name, *arguments)))[:300])

@@ -97,6 +97,8 @@ class Leadership:
         nodes = {node: address(where) for node, where in wanted.items() if where}
         term = self.replica.term if self.storage is None else self.storage.term
         cluster_id = self.replica.status().cluster_id
+        if not cluster_id:  # it has only heard of that term, and clients would take it for a node of a rival cluster
+            term = 0
         return ClusterView(self._name, term, self.serving, self.replica.leader, nodes, cluster_id)
 
     def refusal(self) -> OMSRuntimeException:

@@ -11,8 +11,8 @@ from openmessaging.serving.timing import Timing
 
 _RETRY = 1.0
 """Seconds between the checks of a link that fails."""
-_SHORTEST_PAUSE = 0.5
-"""Seconds between the checks of a link, however often the status is asked for."""
+SHORTEST_PAUSE = 0.5
+"""Seconds between two checks, however often the status is asked for."""
 
 
 class Links:
@@ -45,7 +45,7 @@ class Links:
 
     def _pause(self, last: Outcome) -> float:
         if last.began < self._wanted_at:
-            return _SHORTEST_PAUSE
+            return SHORTEST_PAUSE
         return _RETRY if last.problem else self._timing.link_check
 
     def close(self) -> None:

@@ -43,6 +43,8 @@ _TRANSFER_GRACE = 0.3
 """Seconds for pending requests before a transfer. Clients repeat what is left."""
 _REPORT_INTERVAL = 0.25
 """Seconds between looks at what raises no event: the members' health, and a transfer that was given up."""
+_UNFIT_TO_LEAD = frozenset(("low", "full", "gone", "failed"))
+"""Reasons for not being ready that another leader would not have. A late event loop comes with the load."""
 
 
 class ClusterNode(Node):
@@ -195,7 +197,8 @@ class ClusterNode(Node):
             self.watch.sample(time.monotonic())
             self.watch.links.update(self._peers())
             view = self._view()
-            self.leadership.replica.core.reluctant = clock_is_odd(view)
+            unfit = not _UNFIT_TO_LEAD.isdisjoint(self.disk_watch.found)
+            self.leadership.replica.core.reluctant = unfit or clock_is_odd(view)
             found = findings(view, {}, self.now_ms() / 1000, self.timing.behind)
             if view.leader is None:
                 found.append(Finding("no_leader", "this node knows no leader", "See `oms cluster status`"))
@@ -276,6 +279,7 @@ class ClusterNode(Node):
             lag_bytes=watch.lag_bytes,
             lag_seconds=watch.lag_seconds,
             expiries=self.security.expiries(),
+            disk_check_age=time.monotonic() - replica.disk_checked_at,
         )
 
     @property

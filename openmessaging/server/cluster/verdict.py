@@ -35,7 +35,7 @@ def verdict(views: Sequence[ClusterStatus], denied_by: Sequence[str] = (), max_a
     Args:
         views: those of the nodes that answered, the best informed first.
         denied_by: the hosts that refused the credentials.
-        max_age: seconds after which the check of a link proves nothing.
+        max_age: seconds after which the check of a link or a disk proves nothing.
     """
     best = views[0]
     members = [each.node for each in best.members]
@@ -133,6 +133,8 @@ def _of_node(view: ClusterStatus, best: ClusterStatus, max_age: float) -> Iterat
     for peer in stale:
         text = f"on node {node}: the check of the link to node {peer} has not ended"
         yield Finding("unchecked", text, "Ask again", node, peer)
+    if view.disk_check_age is not None and view.disk_check_age > max_age:
+        yield Finding("unchecked", f"on node {node}: a test write has not ended", "Check its disk", node)
 
 
 def _of_earlier_release(view: ClusterStatus) -> Iterator[Finding]:
@@ -147,7 +149,7 @@ def _of_earlier_release(view: ClusterStatus) -> Iterator[Finding]:
             yield Finding("behind", f"node {each.node} is receiving a snapshot", WAIT, each.node)
         elif (each.lag or 0) > _MAX_LAG and each.reachable:
             yield Finding("behind", f"node {each.node} lacks {each.lag:,} entries", WAIT, each.node)
-    unknown = "its links to the others, large packets, its clock and its certificates' expiry"
+    unknown = "its links to the others, large packets, its disk, its clock and its certificates' expiry"
     text = f"node {node} is of an earlier release, so these are not checked: {unknown}"
     text += ", and how many bytes its followers lack" if view.serving else ""
     yield Finding("unknown", text, "Upgrade it", node, warning=True)

@@ -1,4 +1,4 @@
-"""Measures what Raft does not need to know: how far logs are behind, and whether the links to all members work."""
+"""Measures what Raft does not need to know: how far logs are behind, and whether the disk and all links work."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from openmessaging.ledger.raft import DiskState
 from openmessaging.ledger.status import Status
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.server.cluster.backlog import Backlog, Pace
-from openmessaging.server.cluster.links import Links
+from openmessaging.server.cluster.links import SHORTEST_PAUSE, Links
 from openmessaging.serving.timing import Timing
 from openmessaging.wire.cluster import LinkStatus
 
@@ -32,6 +32,7 @@ class Watch:
         self._ledger = ledger
         self._timing = timing
         self._term = -1
+        self._wanted_at = 0.0
         self._members: dict[str, Backlog] = {}
 
     @property
@@ -39,9 +40,17 @@ class Watch:
         """Whether the node has found damage in its log, and waits to be refilled."""
         return self._ledger.replica.core.disk is DiskState.DAMAGED
 
+    def want_fresh(self) -> None:
+        """Have the disk and every link checked again soon."""
+        self._wanted_at = time.monotonic()
+        self.links.want_fresh()
+
     def sample(self, now: float) -> None:
-        """Compare the indexes. `now` is in monotonic seconds."""
+        """Compare the indexes, and have the disk checked if that is due. `now` is in monotonic seconds."""
         replica = self._ledger.replica
+        checked = replica.disk_checked_at
+        if now >= checked + (SHORTEST_PAUSE if checked < self._wanted_at else self._timing.link_check):
+            replica.check_disk()
         with replica.lock:
             status, core = replica.status(), replica.core
             synced, leader_commit, last_term = replica.log.durable_index(), core.leader_commit, replica.log.term

@@ -1,6 +1,7 @@
 """`oms cluster` against running nodes."""
 
 import json
+import shutil
 from pathlib import Path
 from unittest.mock import patch
 
@@ -55,6 +56,37 @@ def test_the_better_of_two_survivors_is_recovered(tmp_path: Path) -> None:
         cli("cluster", "recover", best, "--compare", worse, "--yes")
         nodes.start(leader)
         assert "kept" in cli("receive", "q", "--peek").stdout
+        for name in set("abc") - {leader}:  # empty nodes that wait to be added are no second cluster
+            (tmp_path / name).rename(tmp_path / f"{name}.old")
+            nodes.start(name)
+            replica = nodes[name].leadership.replica
+            replica.core._deadline = 0.0  # it campaigns, and hears of the leader's term
+            until(lambda replica=replica: replica.term)
+        assert "kept" in cli("receive", "q", "--peek").stdout
+        assert nodes.verdict()["leader"] == leader
+
+
+@pytest.mark.slow
+def test_a_cluster_goes_on_from_the_repaired_copy_of_a_damaged_survivor(tmp_path: Path) -> None:
+    with Nodes(tmp_path) as nodes:
+        nodes.start("abc")
+        best, cli = tmp_path / nodes.leader(), nodes.cli()
+        for body in ("before", "spoilt", "after"):
+            cli("send", "q", body)
+        for name in "abc":
+            nodes.stop(name)
+        (segment,) = (path for path in best.glob("log/*.seg") if b"spoilt" in path.read_bytes())
+        segment.write_bytes(segment.read_bytes().replace(b"spoilt", b"sp?ilt"))
+        assert "oms store repair" in cli("cluster", "recover", str(best), "--force", "--yes", code=1).stderr
+        for name in "abc":
+            (tmp_path / name).rename(tmp_path / f"{name}.old")
+        shutil.copytree(best.with_suffix(".old"), best)
+        (best / "MEMBER").unlink()
+        assert "1 message left out" in cli("store", "repair", str(best)).stdout
+        nodes.start("abc")
+        nodes.transfer(nodes.follower())
+        received = cli("receive", "q", "--peek").stdout
+        assert ("before" in received, "ilt" in received, "after" in received) == (True, False, True)
 
 
 @pytest.mark.slow

@@ -79,6 +79,13 @@ def test_fewer_than_three_voters_can_spare_none(names):
     assert Cluster(names).outcome() == (False, ["voters"], "")
 
 
+def test_a_node_whose_test_write_does_not_end_is_not_relied_on():
+    cluster = Cluster()
+    cluster.change("b", disk_check_age=0.5)
+    cluster.change("c", disk_check_age=1.5)
+    assert cluster.outcome() == (False, ["unchecked"], "c")
+
+
 def test_a_learner_is_no_third_voter():
     cluster = Cluster()
     cluster.member("c", role="learner")

@@ -3,6 +3,7 @@
 import re
 import shutil
 import subprocess
+import time
 from collections import defaultdict
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -77,6 +78,23 @@ def test_a_wrong_clock_is_reported_and_not_made_the_leaders(nodes):
         assert get(nodes, odd, "/readyz").is_success
         assert f"the clock of node {odd} is wrong" in cli("cluster", "transfer", odd, code=1).stderr
     cli(*WHOLE)
+
+
+def test_a_leader_that_is_short_of_space_hands_over_before_a_write_fails(nodes):
+    old = nodes[nodes.leader()]
+    with patch.object(old, "config", replace(old.config, health=replace(old.config.health, disk_free_bytes=1 << 62))):
+        until(
+            lambda: (
+                any(get(nodes, name, "/readyz?leader=true").is_success for name in "abc") and not old.leadership.serving
+            )
+        )
+    nodes.cli()(*WHOLE)
+
+
+def test_the_status_has_each_disk_written_to(nodes):
+    began = time.monotonic()
+    with patch.object(nodes.timing, "link_check", 1000.0):
+        until(nodes.verdict, lambda _: all(nodes[name].leadership.replica.disk_checked_at > began for name in "abc"))
 
 
 def test_a_follower_that_falls_behind_is_not_ready_and_the_others_are(nodes):
