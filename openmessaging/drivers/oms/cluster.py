@@ -144,7 +144,8 @@ class ClusterAdmin:
         except OMSRuntimeException:
             raise
         except OSError as cause:
-            raise unreachable(self._access_point, cause) from cause
+            step = "Start the nodes, and list them in the URL in place of a load balancer"
+            raise unreachable(self._access_point, cause, step) from cause
         try:
             if link.welcome.cluster is None:
                 step = "A node of a cluster is started with: oms serve --cluster FILE --node NAME"

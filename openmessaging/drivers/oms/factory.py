@@ -86,7 +86,7 @@ async def connect(access_point: AccessPoint, attributes: dict[str, Any], dial: D
         await asyncio.sleep(FIRST_PAUSE)
 
 
-def unreachable(access_point: AccessPoint, cause: OSError) -> OMSRuntimeException:
-    """Build the error for hosts of which none answers."""
-    step = next_step(cause, "Start it: oms serve")
+def unreachable(access_point: AccessPoint, cause: OSError, step: str = "Start it: oms serve") -> OMSRuntimeException:
+    """Build the error for hosts of which none answers. `step` applies unless the cause suggests a better one."""
+    step = next_step(cause, step)
     return error(10000, f"{access_point.url}: {str(cause) or 'no answer'}", next_step=step)

@@ -165,5 +165,6 @@ def test_what_is_not_a_cluster(tmp_path: Path, unused_port: int) -> None:
     assert "not the store of a cluster" in cli.error("cluster", "recover", str(tmp_path), "--yes")["reason"]
     for command in ("status", "transfer"):
         assert cli.error("cluster", command, "--url", f"oms://127.0.0.1:{unused_port}")["code"] == 10000
+        assert "load balancer" in cli("cluster", command, "--url", f"http://127.0.0.1:{unused_port}", code=1).stderr
         with serving(memory()) as single:
             assert "single server" in cli.error("cluster", command, "--url", single.url)["reason"]

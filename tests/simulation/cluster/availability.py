@@ -22,7 +22,10 @@ LEADER_FAULTS = (
     "fails to sync", "fails to write", "has a full disk", "is cut off", "cannot receive", "cannot send", "is killed",
     "loses power", "hangs in a read", "finds damage", "loses large packets", "loses large packets and a follower",
 )  # fmt: skip
-CLUSTER_FAULTS = ("has slow links", "has slow followers", "has a follower rolled back", "has no majority that counts")
+CLUSTER_FAULTS = (
+    "has slow links", "has slow followers", "has a follower rolled back", "has no majority that counts",
+    "has a majority rolled back",
+)  # fmt: skip
 SCENARIOS = [
     *product(["follower"], FOLLOWER_FAULTS),
     *product(["leader"], LEADER_FAULTS),
@@ -63,6 +66,8 @@ class AvailabilityRun(LogRun):
             self._rejoin(follower, leader)
         elif self.fault == "has a follower rolled back":
             self._roll_back(follower)
+        elif self.fault == "has a majority rolled back":
+            self._roll_back_all_but(follower)
         elif self.fault == "has no majority that counts":
             self._lose_majority(follower, leader)
         else:
@@ -102,6 +107,34 @@ class AvailabilityRun(LogRun):
         follower.start()
         noticed = self.events.run_until(lambda: follower.replica.core.recovering, 2)
         assert noticed, f"old copy: {follower.name} went on voting after it had lost what it acknowledged"
+
+    def _roll_back_all_but(self, keeper: LogNode) -> None:
+        """The others forget a commit unnoticed and elect a leader. The last copy of it must not be overwritten."""
+        cluster, self._calling = self.cluster, False
+        self.events.run_for(1)
+        copies = {node: node.copy() for node in cluster.members() if node is not keeper}
+        kept = len(cluster.invariants.committed)
+        self._write_large(cluster.wait_for_leader())
+        self.events.run_for(1)
+        last = keeper.replica.commit_index
+        assert last >= kept, "no progress: the write is not committed"
+        entry = keeper.entry(last)
+        keeper.kill()
+        for node, files in copies.items():
+            node.put_back(files, as_volume=True)
+        cluster.invariants.lost(keeper, kept)
+        self.events.run_for(0.1)  # a heartbeat that is still on its way would tell them
+        for node in copies:
+            node.start()
+        cluster.wait_for_leader()
+        keeper.supervised, keeper.disk_was_faulty = False, True
+        keeper.start()
+        self.events.run_for(FAILOVER_SECONDS)
+        objects = "without entries that were committed" in str(keeper.replica.failure)
+        assert objects, f"last copy: {keeper.name} goes on with a leader that lacks committed entries"
+        assert keeper.entry(last) == entry, f"last copy: {keeper.name} has replaced a committed entry"
+        keeper.wipe()
+        keeper.start()
 
     def _lose_majority(self, follower: LogNode, leader: LogNode) -> None:
         cluster = self.cluster

@@ -6,11 +6,15 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from openmessaging.broker.maintenance.restore import after_time
 from openmessaging.broker.replicated import ReplicatedStore
 from openmessaging.broker.store import Store, StoreOptions, open_store
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.simulation.disk import SimulatedDisk
+from openmessaging.storage.backup import write_backup
+from openmessaging.storage.restore import restore_backup
 from tests.simulation.broker import ROOT
 from tests.simulation.cluster.cluster import PATIENCE
 from tests.simulation.cluster.faults import Fault
@@ -188,6 +192,24 @@ class BrokerRun(Run[BrokerNode]):
         partitions = first.state.engine.partitions.values()
         self.reached["compactions"] += sum(partition.generation for partition in partitions)
         self.reached["messages removed by retention"] += sum(each.start for each in partitions if each.queue.config)
+        if self.random.random() < 0.25:
+            node = self.cluster.wait_for_leader()
+            node.after(0, node.serve, self._restore_twice)
+            self.events.run_for(0.1)
+
+    def _restore_twice(self, store: Store) -> None:
+        """Three stores go on from one backup, and the receipts of each must settle nothing in the others."""
+        admin, disk = BlockingEmbeddedDriver(store, lambda: None), SimulatedDisk(self.random)
+        plan, clock = admin.begin_backup(), store.runner.clock
+        write_backup(disk, "/backup", plan, partial(admin.read_backup, plan.id), lambda *_: None)
+        next_ids = {store.runner.engine.next_lease_id}
+        for path in ("/one", "/other"):
+            restore_backup(disk, "/backup", path, after_time(plan.time_ms), lambda *_: None)
+            copy = open_store(path, OPTIONS, disk=disk, clock=clock, chance=self.random, background=False)
+            next_ids.add(copy.runner.engine.next_lease_id)
+            copy.close()
+        assert len(next_ids) == 3, "receipts: a restored store gives out the lease ids of another"
+        self.reached["backups restored"] += 1
 
     def _all_applied(self) -> bool:
         return self.cluster.converged() and all(

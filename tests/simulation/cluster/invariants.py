@@ -54,6 +54,7 @@ class Invariants:
         self._states: dict[EntryId, tuple[str, bytes]] = {}
         self._best_synced: dict[str, EntryId] = {}
         self._votes: defaultdict[str, dict[int, str]] = defaultdict(dict)
+        self._last_copy: str | None = None
 
     def stopped(self, node: Node) -> None:
         """Allow a node to forget what was only in its memory."""
@@ -64,6 +65,13 @@ class Invariants:
         """Allow a node to forget everything."""
         self._seen[node.name] = _Seen()
         self._votes[node.name].clear()
+        if node.name == self._last_copy:
+            self._last_copy = None
+
+    def lost(self, keeper: Node, index: int) -> None:
+        """Allow the cluster to forget its commits from an index on. One node has them, unchecked until it is wiped."""
+        del self.committed[index:]
+        self._seen[keeper.name], self._last_copy = _Seen(), keeper.name
 
     def sent(self, node: Node, receiver: str, message: Message) -> None:
         """Check that a node stands by its term and its vote, also after a restart."""
@@ -95,6 +103,8 @@ class Invariants:
 
     def check(self, node: Node, core: Core) -> None:
         """Check a node after a step."""
+        if node.name == self._last_copy:
+            return
         seen, log = self._seen[node.name], core.log
         last = log.max_index()
         summary = (core.term, core.role, core.commit_index, last, log.term_at(last), log.durable_index())

@@ -10,12 +10,13 @@ import argparse
 import sys
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
+from random import Random
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from openmessaging.broker import snapshot
+from openmessaging.broker import snapshot, store
 from openmessaging.broker.leader import LeaderRunner
 from openmessaging.broker.replicated import ReplicatedStore
 from openmessaging.drivers.oms.binding import Binding
@@ -215,6 +216,8 @@ MISTAKES = {
     "leader serves on with damage": Mistake("availability", Replica, "note_damage", _returns(None)),
     "damaged node not refilled": _core("_review_damage", _returns(None), "availability"),
     "fallen acknowledgement not noticed": _core("_has_forgotten", _returns(False), "availability"),
+    "last copy of committed entries given up": _core("_contradicts", _returns(False), "availability"),
+    "contradicted node goes on": Mistake("availability", Replica, "_object", _returns(None)),
     # The replicated log
     "lost end not noticed": Mistake("log", Watermark, "raise_to", _returns(None)),
     "old copy not noticed": Mistake("log", SimulatedDisk, "file_id", _returns(1)),
@@ -236,6 +239,10 @@ MISTAKES = {
     "send confirmed before the commit": Mistake("broker", LeaderStorage, "flush", _flushes_locally),
     "description without the read index": Mistake("broker", LeaderRunner, "confirm", _returns(None)),
     "leases end at a fail-over": Mistake("broker", ReplicatedStore, "promote", _followed_by(_releases_leases)),
+    "lease ids go on after a restore": Mistake("broker", store, "_disown_receipts", _returns(None)),
+    "same gap in lease ids after each restore": Mistake(
+        "broker", store, "skip_leases", lambda right, engine, _: right(engine, Random(0))
+    ),
     "timers lost at a fail-over": Mistake(
         "broker", ReplicatedStore, "promote", _followed_by(lambda state: state.engine.timers.clear())
     ),

@@ -32,6 +32,8 @@ SAMPLE = {
     "slow link taken for a broken one": 36,
     "leader serves on with damage": 30,
     "client takes whatever serves at an address": 19,
+    "contradicted node goes on": 44,
+    "same gap in lease ids after each restore": 1,
 }
 """Mistakes that many seeds find, each with one of those. Others are searched if a change has shifted it."""
 
