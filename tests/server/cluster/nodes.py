@@ -3,6 +3,7 @@
 import asyncio
 import json
 import time
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -12,6 +13,8 @@ from click.testing import CliRunner
 
 from openmessaging.cli import main
 from openmessaging.drivers.oms.cluster import ClusterAdmin
+from openmessaging.ledger.raft import Role
+from openmessaging.ledger.replica import Replica
 from openmessaging.model.errors import error
 from openmessaging.server.cluster.node import ClusterNode
 from openmessaging.testing.servers import free_port
@@ -107,6 +110,18 @@ class Nodes(ExitStack):
             return None
 
         return until(agreed, seconds=200)
+
+    def campaign(self, name: str, done: Callable[[Replica], object]) -> None:
+        """Have a node that knows no leader ask for votes now, until a condition holds."""
+        replica = self[name].leadership.replica
+
+        def ask() -> object:
+            with replica.lock:
+                if replica.leader is None and replica.core.role is not Role.CANDIDATE:
+                    replica.core._deadline = 0.0
+                return done(replica)
+
+        until(ask)
 
     def follower(self) -> str:
         return min(self.running.keys() - {self.leader()})

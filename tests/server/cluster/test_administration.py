@@ -59,9 +59,7 @@ def test_the_better_of_two_survivors_is_recovered(tmp_path: Path) -> None:
         for name in set("abc") - {leader}:  # empty nodes that wait to be added are no second cluster
             (tmp_path / name).rename(tmp_path / f"{name}.old")
             nodes.start(name)
-            replica = nodes[name].leadership.replica
-            replica.core._deadline = 0.0  # it campaigns, and hears of the leader's term
-            until(lambda replica=replica: replica.term)
+            nodes.campaign(name, lambda it: it.term)  # it hears of the leader's term
         assert "kept" in cli("receive", "q", "--peek").stdout
         assert nodes.verdict()["leader"] == leader
 
@@ -84,6 +82,7 @@ def test_a_cluster_goes_on_from_the_repaired_copy_of_a_damaged_survivor(tmp_path
         (best / "MEMBER").unlink()
         assert "1 message left out" in cli("store", "repair", str(best)).stdout
         nodes.start("abc")
+        nodes.campaign(best.name, lambda it: it.leader)
         nodes.transfer(nodes.follower())
         received = cli("receive", "q", "--peek").stdout
         assert ("before" in received, "ilt" in received, "after" in received) == (True, False, True)
