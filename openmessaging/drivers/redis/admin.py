@@ -65,12 +65,14 @@ class Admin(Reader):
         await self._link.execute(
             ("HSET", names.CONFIG, name, json.dumps(settings)), ("HSET", names.REGISTRY, name, partitions)
         )
+        await self._see(name)
 
     async def delete_queue(self, name: str) -> None:
         """Delete a queue and its groups. Raises 1404 when missing."""
         partitions = await self._current_partitions(name)
         keys = [names.REGISTRY, names.CONFIG, names.groups(name), *names.streams(name, partitions)]
         await self._run(scripts.DELETE, keys, name, names.retry("", "").removesuffix("/"))
+        self._seen.pop(name, None)
         self._forget(name)
 
     async def purge_queue(self, name: str) -> int:
@@ -117,13 +119,11 @@ class Admin(Reader):
 
     async def _current_partitions(self, queue: str) -> int:
         """The partition count, bypassing the cache. Raises 1404."""
-        found, kind = await self._link.execute(
-            ("HGET", names.REGISTRY, queue), ("TYPE", names.stream(queue, 0, partitions=1))
-        )
+        partitions = await self._look_up(queue)
         self._forget(queue)
-        if found is None and kind != b"stream":
+        if partitions is None:
             raise no_queue(queue)
-        return int(found or 1)
+        return partitions
 
     async def _config(self, queue: str) -> dict[str, Any]:
         text = await self._ask("HGET", names.CONFIG, queue)

@@ -18,7 +18,7 @@ from openmessaging.drivers.redis import names, scripts
 from openmessaging.drivers.redis.admin import Admin
 from openmessaging.drivers.redis.entries import Argument, to_entry
 from openmessaging.drivers.redis.link import ConnectionLost, Hosts, Link, script, translate_error
-from openmessaging.drivers.redis.reader import start_of
+from openmessaging.drivers.redis.reader import logger, start_of
 from openmessaging.drivers.redis.source import RedisSource
 from openmessaging.model.batch import encode_own
 from openmessaging.model.errors import OMSRuntimeException, error
@@ -27,6 +27,7 @@ from openmessaging.model.spi import (
     Capability,
     Durability,
     GroupConfig,
+    GroupInfo,
     OutgoingBatch,
     Placement,
     SubscriptionSpec,
@@ -91,6 +92,8 @@ class RedisDriver(Admin):
         self._number = 0
         self._durability = Durability.MEMORY
         self._durability_of = -1
+        self._limits: dict[tuple[str, str], float | None] = {}
+        """The rate limits that this client has set, by queue and group."""
 
     # ---- sending ---------------------------------------------------------------------------------------------------
 
@@ -149,15 +152,9 @@ class RedisDriver(Admin):
         """Store parts in one script call and record the outcomes of their batches."""
         if not parts:
             return
-        keys = [self._marker, names.REGISTRY]
-        heads: list[Argument] = []
-        arguments: list[Argument] = []
-        for _, part in parts:
-            keys.append(names.stream(part.outgoing.destination, part.partition, part.partitions))
-            heads += (part.outgoing.destination, part.partitions, part.count, len(part.arguments))
-            arguments += part.arguments
         try:
-            answer = await self._call(keys, mode, [*heads, *arguments])
+            async with self._calling:
+                answer = await self._put([part for _, part in parts], mode)
         except OMSRuntimeException as failure:
             for at, _ in parts:
                 outcomes[at] = failure
@@ -181,20 +178,38 @@ class RedisDriver(Admin):
         # A later part of a split batch. Offsets are consecutive only within one ms.
         return msgspec.structs.replace(before, base_offset=-1)
 
-    async def _call(self, keys: Sequence[str], mode: str, arguments: Sequence[Argument]) -> list[bytes]:
+    async def _put(self, parts: Sequence[_Part], mode: str) -> list[bytes]:
+        """Store parts, and once more those whose queues the server has lost."""
+        answer = await self._call(parts, mode)
+        if b"OMSGONE" in answer:
+            gone = {at: parts[at].outgoing.destination for at, first in enumerate(answer) if first == b"OMSGONE"}
+            back = {queue for queue in set(gone.values()) if await self._look_up(queue)}
+            again = [at for at, queue in gone.items() if queue in back]
+            if again and (mode == "each" or len(again) == len(parts)):
+                for at, first in zip(again, await self._call([parts[at] for at in again], mode), strict=True):
+                    answer[at] = first
+        return answer
+
+    async def _call(self, parts: Sequence[_Part], mode: str) -> list[bytes]:
         """Run `PUT`, retrying after a lost connection. The script detects a repeated call."""
-        async with self._calling:
-            self._number += 1
-            now = self._loop.time()
-            renewed = now > self._renew_marker
-            if renewed:
-                self._renew_marker = now + _RENEW_EVERY
-            command = script(scripts.PUT, keys, self._number, mode, int(renewed), *arguments)
-            (answer,) = await self._sends.execute(command)
-            if self._durability_of != self._sends.connected:
-                self._durability = await self._find_durability()
-                self._durability_of = self._sends.connected
-            return list(answer)
+        keys = [self._marker, names.REGISTRY]
+        heads: list[Argument] = []
+        arguments: list[Argument] = []
+        for part in parts:
+            keys.append(names.stream(part.outgoing.destination, part.partition, part.partitions))
+            heads += (part.outgoing.destination, part.partitions, part.count, len(part.arguments))
+            arguments += part.arguments
+        self._number += 1
+        now = self._loop.time()
+        renewed = now > self._renew_marker
+        if renewed:
+            self._renew_marker = now + _RENEW_EVERY
+        command = script(scripts.PUT, keys, self._number, mode, int(renewed), *heads, *arguments)
+        (answer,) = await self._sends.execute(command)
+        if self._durability_of != self._sends.connected:
+            self._durability = await self._find_durability()
+            self._durability_of = self._sends.connected
+        return list(answer)
 
     async def _find_durability(self) -> Durability:
         """The durability of an acknowledged write; MEMORY if the server's settings cannot be read."""
@@ -215,13 +230,42 @@ class RedisDriver(Admin):
         check_spec(spec, broadcast=True)
         if self._closed:
             raise closed()
-        partitions = await self.partition_count(spec.destination)
-        config = await self._join(spec, partitions)
-        spec = msgspec.structs.replace(spec, config=config)
-        source = RedisSource(Link(self._hosts), self._link, spec, partitions, self._stored, self._leave)
+        queue = spec.destination
+        partitions = await self._look_up(queue) or await self.partition_count(queue)
+        spec = msgspec.structs.replace(spec, config=await self._join(spec, partitions, spec.config.start))
+        epoch = await self._epoch(queue)
+
+        async def rejoin() -> bool:
+            nonlocal epoch
+            if epoch in (None, await self._ask("HGET", names.CONFIG, names.EPOCH)):  # deleted on purpose
+                return False
+            await self._rejoin(spec, partitions)
+            epoch = await self._epoch(queue)
+            return True
+
+        source = RedisSource(Link(self._hosts), self._link, spec, partitions, self._stored, self._leave, rejoin)
         return ForeignSubscription(source, spec, self._dead_letter, redelivers=True)
 
-    async def _join(self, spec: SubscriptionSpec, partitions: int) -> GroupConfig:
+    async def limit_group(self, queue: str, group: str, rate_limit: float | None) -> GroupInfo:
+        """See `Admin.limit_group`."""
+        info = await super().limit_group(queue, group, rate_limit)
+        self._limits[queue, group] = rate_limit
+        return info
+
+    async def _epoch(self, queue: str) -> bytes | None:
+        await self._begin_epoch()
+        return (await self._see(queue))[1]
+
+    async def _rejoin(self, spec: SubscriptionSpec, partitions: int) -> None:
+        """Create the queue and the group that the server has lost."""
+        await self._current_partitions(spec.destination)
+        if rate_limit := self._limits.get((spec.destination, spec.group)):
+            _, field, _ = names.throttle(names.NAMING.group(spec.group))
+            await self._ask("HSETNX", names.groups(spec.destination), field, repr(rate_limit))
+        await self._join(spec, partitions, "earliest")  # all that is there was sent after the loss
+        logger.warning("Redis has lost its data: the group %s of %s is created again", spec.group, spec.destination)
+
+    async def _join(self, spec: SubscriptionSpec, partitions: int, start: str) -> GroupConfig:
         """Create the group if needed and return its effective settings."""
         config = msgspec.structs.replace(spec.config, broadcast=spec.broadcast)
         group = names.NAMING.group(spec.group)
@@ -235,7 +279,7 @@ class RedisDriver(Admin):
             spec.destination,
             partitions,
             names.consumer("join", config.invisible_time),
-            *[start_of(config.start)] * partitions,
+            *[start_of(start)] * partitions,
         )
         try:
             (settings,) = await self._link.execute(command)

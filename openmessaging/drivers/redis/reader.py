@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
+import secrets
 from collections.abc import Sequence
-from typing import Any
+from contextlib import suppress
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -14,15 +17,24 @@ from openmessaging.drivers.partial import PartialDriver, check_partition
 from openmessaging.drivers.redis import names, scripts
 from openmessaging.drivers.redis.entries import from_entry
 from openmessaging.drivers.redis.link import Link, script
-from openmessaging.model.destination import split_name
-from openmessaging.model.errors import Code, OMSRuntimeException, error, unsupported
+from openmessaging.model.destination import DEFAULT_NAMESPACE, split_name
+from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, error, unsupported
 from openmessaging.model.settings import QueueConfig
 from openmessaging.model.spi import Delivery
 
+logger = logging.getLogger("openmessaging.driver")
 TRIM_INTERVAL = 1.0
 """Seconds between trims of an active stream."""
 _POLL_INTERVAL = 0.2
 """The polling interval at the end of a stream, in seconds."""
+
+
+class _Seen(NamedTuple):
+    """A queue as this client last saw it, from which it is created again after a loss of data."""
+
+    partitions: int
+    config: bytes | None
+    epoch: bytes | None
 
 
 class Reader(PartialDriver):
@@ -33,6 +45,7 @@ class Reader(PartialDriver):
         self._link = link
         self._default_partitions = default_partitions
         self._partitions: dict[str, int] = {}
+        self._seen: dict[str, _Seen] = {}
         self._round_robin: dict[str, int] = {}
         self._trim_timers: dict[tuple[str, int, int], asyncio.TimerHandle] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -50,32 +63,59 @@ class Reader(PartialDriver):
             known = self._partitions[destination] = await self._find_partitions(destination)
         return known
 
-    async def _find_partitions(self, queue: str) -> int:
-        found, kind = await self._link.execute(
-            ("HGET", names.REGISTRY, queue), ("TYPE", names.stream(queue, 0, partitions=1))
+    async def _look_up(self, queue: str) -> int | None:
+        """The partition count, bypassing the cache; None if missing. A queue that the server has lost is made again."""
+        partitions, epoch = await self._see(queue)
+        if partitions is not None or (seen := self._seen.get(queue)) is None:
+            return partitions
+        if seen.epoch in (None, epoch):  # deleted on purpose
+            del self._seen[queue]
+            return None
+        logger.warning("Redis has lost its data: the queue %s is created again, without its messages", queue)
+        if (namespace := split_name(queue)[0]) != DEFAULT_NAMESPACE:
+            await self._ask("SADD", names.NAMESPACES, namespace)
+        return await self._ensure(queue, seen.partitions, json.loads(seen.config or b"{}"))
+
+    async def _see(self, queue: str) -> tuple[int | None, bytes | None]:
+        """Remember a queue if it exists. Returns its partition count and the server's epoch."""
+        found, kind, config, epoch = await self._link.execute(
+            ("HGET", names.REGISTRY, queue),
+            ("TYPE", names.stream(queue, 0, partitions=1)),
+            ("HGET", names.CONFIG, queue),
+            ("HGET", names.CONFIG, names.EPOCH),
         )
-        if found is not None:
-            return int(found)
-        if kind == b"stream":
-            return 1
+        if found is None and kind != b"stream":
+            return None, epoch
+        seen = self._seen[queue] = _Seen(int(found or 1), config, epoch)
+        return seen.partitions, epoch
+
+    async def _begin_epoch(self) -> None:
+        with suppress(OMSSecurityException):
+            await self._ask("HSETNX", names.CONFIG, names.EPOCH, secrets.token_hex(8))
+
+    async def _find_partitions(self, queue: str) -> int:
+        if (partitions := await self._look_up(queue)) is not None:
+            return partitions
         if self._default_partitions:
             return await self._ensure(queue, self._default_partitions)
         raise no_queue(queue)
 
-    async def _ensure(self, queue: str, partitions: int) -> int:
+    async def _ensure(self, queue: str, partitions: int, config: dict[str, Any] | None = None) -> int:
         """Create a queue if it is missing; returns how many partitions it has."""
         try:
-            await self._create(queue, partitions, checked_config({}, {}))
+            await self._create(queue, partitions, checked_config(config or {}, {}))
         except OMSRuntimeException as failure:
             if failure.code != Code.DESTINATION_ALREADY_EXISTS:
                 raise
-            return int(await self._ask("HGET", names.REGISTRY, queue) or 1)
+            return (await self._see(queue))[0] or 1
         return partitions
 
     async def _create(self, queue: str, partitions: int, config: dict[str, Any]) -> None:
         namespace = split_name(queue)[0]
         keys = [names.REGISTRY, names.CONFIG, names.NAMESPACES, *names.streams(queue, partitions)]
         await self._run(scripts.CREATE, keys, queue, namespace, partitions, json.dumps(config))
+        await self._begin_epoch()
+        await self._see(queue)
 
     def _forget(self, queue: str) -> None:
         self._partitions.pop(queue, None)

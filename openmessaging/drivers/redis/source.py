@@ -23,6 +23,7 @@ from openmessaging.drivers.consuming import Received
 from openmessaging.drivers.redis import names, scripts
 from openmessaging.drivers.redis.entries import from_entry
 from openmessaging.drivers.redis.link import ConnectionLost, Link, script, translate_error
+from openmessaging.model.errors import OMSDestinationException
 from openmessaging.model.rate import BURST_MS
 from openmessaging.model.spi import SubscriptionSpec
 
@@ -55,6 +56,7 @@ class RedisSource:
         partitions: int,
         stored: Callable[[str, int, int], None],
         leave: Callable[[SubscriptionSpec], Awaitable[None]],
+        rejoin: Callable[[], Awaitable[bool]],
     ) -> None:
         self._pulls = pulls
         self._settles = settles
@@ -67,6 +69,8 @@ class RedisSource:
         self._retries = [names.retry(stream, self._group) for stream in self._streams]
         self._stored = stored
         self._on_close = leave
+        self._rejoin = rejoin
+        """Creates the group again if the server has lost its data, and says whether it has."""
         self._loop = asyncio.get_running_loop()
         self._held: set[PendingEntry] = set()
         self._claim_at = 0.0
@@ -85,6 +89,12 @@ class RedisSource:
                 except ConnectionLost:
                     self._lost = True
                     await self._pulls.execute(("PING",))
+                    continue
+                except OMSDestinationException:
+                    if not await self._rejoin():
+                        raise
+                    self._held.clear()
+                    self._claim_at = 0.0  # learn of a rate limit before reading
                     continue
                 if found and self._closed:
                     await self.nack(found, 0.0, counted=False)

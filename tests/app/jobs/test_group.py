@@ -6,10 +6,12 @@ import sys
 import uuid
 
 import pytest
+import redis.asyncio as redis
 
 import openmessaging as oms
 from openmessaging.jobs import JobContext
 from openmessaging.testing.servers.oms import child_environment
+from openmessaging.testing.servers.redis import Redis
 from tests.servers import memory, serving
 from tests.waiting import PATIENCE, until_async
 
@@ -108,6 +110,31 @@ async def test_all_states_on_a_server():
 
 async def test_all_states_on_redis(redis_server):
     await all_states(redis_server.url)
+
+
+@pytest.mark.system("redis")
+async def test_jobs_go_on_when_redis_comes_back_empty(caplog):
+    async def double(number: int) -> int:
+        return 2 * number
+
+    with Redis() as server:
+        worker, web = oms.App(server.url), oms.App(server.url)
+        for app in (worker, web):
+            app.queue("jobs", partitions=2, retention_age=999)
+            app.listener("jobs", keep_results=3600, rate_limit=500, start="latest")(double)
+        async with worker, web.sending():
+            for number in range(3):
+                if number:
+                    async with redis.Redis(port=server.port) as client:
+                        await client.flushall()
+                    await asyncio.to_thread(server.restart)
+                job_id = (await web.send("jobs", number)).message_id
+                assert await web.job_result(job_id, timeout=PATIENCE) == 2 * number
+                manager = web.access_point.resource_manager()
+                queue = await manager.describe_queue("jobs")
+                assert (queue.partitions, queue.config["retention_age"]) == (2, 999)
+                assert (await manager.describe_group("jobs", "default")).rate_limit == 500
+    assert "the group default of default://jobs is created again" in caplog.text
 
 
 async def test_all_states_on_nats(nats_server):
