@@ -13,12 +13,12 @@ Next on a message's path: `openmessaging.storage.log` writes and syncs, then `En
 from __future__ import annotations
 
 import contextlib
+import queue  # not its classes, which gevent may yet replace
 import threading
 from collections import deque
 from collections.abc import Callable
 from functools import partial
 from itertools import pairwise
-from queue import SimpleQueue
 from typing import TypeVar
 
 from openmessaging.model.errors import OMSRuntimeException, error
@@ -123,7 +123,7 @@ class Committer:
         """Monotonic time at which the last flush finished."""
         self.observe: Callable[[float], object] | None = None
         """Called by the writer with the duration of each flush, in seconds."""
-        self._turn: SimpleQueue[None] = SimpleQueue()
+        self._turn: queue.SimpleQueue[None] = queue.SimpleQueue()
         self._woken = False
         self._stopping = False
         self._thread: threading.Thread | None = None

@@ -36,6 +36,7 @@ from openmessaging.model.transaction import Settlement
 from openmessaging.runtime.aio.primitives import call
 from openmessaging.runtime.packer import MAY_BE_STORED
 from openmessaging.runtime.timeouts import open_bounded
+from openmessaging.system.greenlets import run_forever
 
 logger = logging.getLogger("openmessaging.driver")
 LAST = 3.0
@@ -48,10 +49,12 @@ def bridge_loop() -> asyncio.AbstractEventLoop:
     """The loop of the background thread, started on first use."""
     global _loop
     with _starting:
-        if _loop is None:
-            _loop = asyncio.new_event_loop()
-            threading.Thread(target=_loop.run_forever, name="openmessaging-bridge", daemon=True).start()
-        return _loop
+        if _loop is not None:
+            return _loop
+        loop = _loop = asyncio.new_event_loop()
+    # Outside the lock: under gevent this lets others run, and a lock made before its patches would stop them all.
+    threading.Thread(target=run_forever, args=(loop,), name="openmessaging-bridge", daemon=True).start()
+    return loop
 
 
 def _forget_loop() -> None:

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import os
+import queue  # not its classes, which gevent may yet replace
 import threading
 from collections.abc import Callable
 from contextvars import copy_context
 from functools import partial
-from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -53,14 +53,14 @@ class _Worker:
 
     def __init__(self, idle_timeout: float = IDLE_TIMEOUT) -> None:
         self._idle_timeout = idle_timeout
-        self.jobs: SimpleQueue[Job] = SimpleQueue()
+        self.jobs: queue.SimpleQueue[Job] = queue.SimpleQueue()
         threading.Thread(target=self._work, name="openmessaging-call", daemon=True).start()
 
     def _work(self) -> None:
         while True:
             try:
                 job = self.jobs.get(timeout=self._idle_timeout)
-            except Empty:
+            except queue.Empty:
                 try:
                     _idle.remove(self)
                 except ValueError:  # a caller has just claimed this thread

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import os
+import queue  # not its classes, which gevent may yet replace
 import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from functools import partial
-from queue import SimpleQueue
 from typing import Any, TypeVar
 
 from openmessaging.system.fork import exit_if_forked
@@ -82,7 +82,7 @@ class OneThread(Executor):
     def __init__(self, around: Callable[[], AbstractContextManager[object]]) -> None:
         self._around = around
         self._mutex = threading.Lock()
-        self._jobs: SimpleQueue[Job | None] | None = None
+        self._jobs: queue.SimpleQueue[Job | None] | None = None
         self._calls: list[ThreadCall] = []
         self._closed = False
 
@@ -97,7 +97,7 @@ class OneThread(Executor):
         with self._mutex:
             still_running(self._calls).append(call)
             if self._jobs is None:
-                self._jobs = SimpleQueue()
+                self._jobs = queue.SimpleQueue()
                 start(partial(self._work, self._jobs))
             self._jobs.put(job)
             if self._closed:
@@ -117,7 +117,7 @@ class OneThread(Executor):
             self._jobs.put(None)
             self._jobs = None
 
-    def _work(self, jobs: SimpleQueue[Job | None]) -> None:
+    def _work(self, jobs: queue.SimpleQueue[Job | None]) -> None:
         with self._around():
             while job := jobs.get():
                 job()

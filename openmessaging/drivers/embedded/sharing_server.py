@@ -20,6 +20,7 @@ from openmessaging.drivers.embedded.endpoint import Endpoint, client_name
 from openmessaging.drivers.embedded.handshake import authenticate_as_owner
 from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.system.fork import keep_private
+from openmessaging.system.greenlets import run_forever
 
 if TYPE_CHECKING:
     from openmessaging.serving.native.server import Server
@@ -55,7 +56,7 @@ class SharingServer:
         self._loop.call_soon_threadsafe(self._loop.stop)
 
     def _run(self) -> None:
-        self._loop.run_forever()
+        run_forever(self._loop)
         self._loop.close()
 
     async def _accept(self) -> None:
