@@ -31,7 +31,7 @@ def work(url: str, log: str) -> None:
     async def job(_number: int) -> None:
         os.write(notes, f"{time.time()}\n".encode())
 
-    app.run()
+    app.run_sync()
 
 
 def calls(log: Path) -> list[float]:

@@ -47,11 +47,12 @@ Lifespan = Callable[[Any], AbstractAsyncContextManager[Any]]
 
 @explains_attributes("app")
 class App(Declarations, JobCalls):
-    """An application made of listeners. Run it with `oms run`, `await app.run()` or `async with app:`.
+    """An application made of listeners. Run it with `oms run`, `app.run_sync()`, `await app.run()` or `async with`.
 
     A listener's parameters are filled by type: `oms.Message` gets the message, `oms.ListenerContext` its context,
     `oms.App` this app, and `Annotated[T, oms.Depends(function)]` a dependency. One remaining parameter gets the decoded
-    body; several get its fields. A plain function runs in a thread and may block.
+    body, or its only field if that has the parameter's name; several get its fields. A plain function runs in a thread
+    and may block.
 
     A message is acknowledged when the listener returns, and redelivered after a back-off if it raises. A body that
     cannot be decoded is dead-lettered at once, with the invalid field as the reason.
@@ -246,7 +247,6 @@ class App(Declarations, JobCalls):
         """Start, run until SIGTERM or SIGINT, then stop.
 
         A second signal ends the process at once, and so does an event loop that is still blocked after `grace`.
-        In a script without an event loop, the statement `app.run()` does what `asyncio.run(app.run())` does.
 
         Args:
             once: also stop when no message is due. Messages that wait for a retry or in a paused group stay queued.
@@ -268,6 +268,12 @@ class App(Declarations, JobCalls):
                 await self.running.rest()
                 signals.relax()
         logger.info("%s has stopped", self.title)
+
+    def run_sync(self, *, once: bool = False, only: Names = None, exclude: Names = None) -> None:
+        """`run` for a script. It blocks, and raises OMSRuntimeException 1418 where an event loop runs."""
+        if asyncio._get_running_loop() is not None:
+            raise error(1418, "run_sync would block the running event loop", next_step="Write `await app.run()`")
+        asyncio.run(self.run(once=once, only=only, exclude=exclude))
 
     async def __aenter__(self) -> Self:
         await self.start()

@@ -374,7 +374,8 @@ def _check_alone(app: App, made: Listener | Service) -> None:
         shared = set(made.queues) & set(other.queues)
         if shared and made.group == other.group:
             text = f"{made.name} and {other.name} would share the messages of {min(shared)} in group {made.group}"
-            raise error(1418, text, next_step="Give one of them another group", field="group")
+            step = "Give each a queue of its own. If both are to get every message, give one of them another group"
+            raise error(1418, text, next_step=step, field="group")
 
 
 def _add_listener(app: App, made: Listener) -> None:

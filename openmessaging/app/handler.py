@@ -3,24 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import re
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from openmessaging.app import django
-from openmessaging.app.callee import (
-    Callee,
-    Handler,
-    Rule,
-    Rules,
-    Watch,
-    decoder_of,
-    field_of,
-    given,
-    is_body,
-    whole_body_hint,
-)
+from openmessaging.app.callee import Callee, Handler, Rule, Rules, Watch, decoder_of, given, is_body
+from openmessaging.app.fields import field_of
 from openmessaging.app.injection import BODY, Call, Overrides, Planner, waits
 from openmessaging.model.codec import Decode
 from openmessaging.model.message import Message
@@ -30,6 +21,7 @@ from openmessaging.runtime.listener import NOT_RUN, ListenerContext, Reject, Ret
 if TYPE_CHECKING:
     from openmessaging.app.application import App
 
+logger = logging.getLogger("openmessaging.app")
 _NO_COROUTINE = "coroutine (object is|was|or an awaitable is) (required|expected)|be used in 'await'|can't be awaited"
 """Python's error texts for running or awaiting a value that is not a coroutine."""
 
@@ -90,7 +82,7 @@ def _single(call: Call, decode: Decode, of: Callee) -> Handler:
         try:
             body = decode(message.record.data)
         except Exception as failure:
-            raise of.refusal(_unreadable(of, failure, message)) from failure
+            raise of.refusal(_unreadable(of, failure)) from failure
         if context is None:
             return await call(body, message, context)
         try:
@@ -112,7 +104,9 @@ def _batch(call: Call, decode: Decode, of: Callee) -> Handler:
             try:
                 bodies.append(decode(message.record.data))
             except Exception as failure:
-                context.reject(message, _unreadable(of, failure, message))
+                why = _unreadable(of, failure)
+                context.reject(message, why)
+                logger.error("%s of %s is a dead letter: %s", message.message_id, message.destination, why)
             else:
                 kept.append(message)
         try:
@@ -134,9 +128,8 @@ def _checked(of: Callee, result: Any) -> Any:
     return result
 
 
-def _unreadable(of: Callee, failure: Exception, message: Message) -> str:
-    hint = whole_body_hint(of, message.record.data)
-    return f"{of.name} cannot read the body: {failure}" + (f"; {hint}" if hint else "")
+def _unreadable(of: Callee, failure: Exception) -> str:
+    return f"{of.name} cannot read the body: {failure}"
 
 
 async def apply_rules(rules: tuple[Rules, ...], failure: Exception, message: object) -> Any:

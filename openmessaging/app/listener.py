@@ -14,7 +14,7 @@ from openmessaging.filters import compile_condition
 from openmessaging.model.errors import error
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.aio.consuming.consumer import is_pattern
-from openmessaging.runtime.listener import Reject
+from openmessaging.runtime.listener import Refusal
 
 
 class Listener(Callee, frozen=True, eq=False):
@@ -55,7 +55,7 @@ class Listener(Callee, frozen=True, eq=False):
 
     def refusal(self, why: str) -> Exception:
         """Dead-letter the message."""
-        return Reject(why)
+        return Refusal(why)
 
 
 def queues_of(given: str | Iterable[str], what: str) -> tuple[str, ...]:

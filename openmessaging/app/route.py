@@ -17,7 +17,7 @@ from openmessaging.model.routing import Operator, Transform
 from openmessaging.model.spi import Backoff
 from openmessaging.routing.text import read_operator
 from openmessaging.runtime.aio.access_point import AccessPoint
-from openmessaging.runtime.listener import ListenerContext, Reject
+from openmessaging.runtime.listener import ListenerContext, Refusal
 
 if TYPE_CHECKING:
     from openmessaging.app.application import App
@@ -36,7 +36,7 @@ class AppRoute(Callee, frozen=True, eq=False):
 
     def refusal(self, why: str) -> Exception:
         """Dead-letter the message."""
-        return Reject(why)
+        return Refusal(why)
 
     async def provide(self, access_point: AccessPoint) -> None:
         """Create the route if missing. Raises OMSDestinationException 1406 if it exists with different settings."""

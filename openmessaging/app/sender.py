@@ -17,6 +17,7 @@ from openmessaging.model.message import Message
 from openmessaging.runtime.arguments import NO_BODY, messages_of
 from openmessaging.runtime.result import SendResult
 from openmessaging.runtime.state import ServiceState, not_started
+from openmessaging.system.greenlets import is_patched
 from openmessaging.system.loops import runs_here
 
 if TYPE_CHECKING:
@@ -44,6 +45,11 @@ def await_optional(method: F) -> F:
                 return sender._connection().in_background(method(self, *arguments, **named))
         elif (sender._is_paused() and not is_discarded(sys._getframe(1))) or wants_coroutine(sys._getframe(1)):
             return sender._in_own_loop(lambda: method(self, *arguments, **named))
+        if method.__name__ != "resume":
+            at, codec = (0, self.codec) if isinstance(self, Publisher) else (1, named.get("codec"))
+            arguments = tuple(sender._body(each, codec) if n == at else each for n, each in enumerate(arguments))
+            if "value" in named:
+                named["value"] = sender._body(named["value"], codec)
         result = sender._block(lambda: method(self, *arguments, **named))
         return _AwaitableResult(result.origin, result.position) if type(result) is SendResult else result
 
@@ -208,7 +214,8 @@ class Sender:
 
         Raises as `send`, and OMSRuntimeException 1418 in the thread of the app's event loop, which it would block.
         """
-        return self._block(lambda: self.send(queue, value, key=key, properties=properties, codec=codec, **headers))
+        body = self._body(value, codec)
+        return self._block(lambda: self.send(queue, body, key=key, properties=properties, codec=codec, **headers))
 
     async def send_once(
         self, queue: str, value: Any, *, once_key: str, codec: Codec | None = None, **fields: Unpack[MessageFields]
@@ -227,7 +234,8 @@ class Sender:
         self, queue: str, value: Any, *, once_key: str, codec: Codec | None = None, **fields: Unpack[MessageFields]
     ) -> SendResult:
         """`send_once` for sync code. It blocks, and raises as `send_once` and `send_sync`."""
-        return self._block(lambda: self.send_once(queue, value, once_key=once_key, codec=codec, **fields))
+        body = self._body(value, codec)
+        return self._block(lambda: self.send_once(queue, body, once_key=once_key, codec=codec, **fields))
 
     @overload
     async def request(
@@ -329,9 +337,10 @@ class Sender:
         **fields: Unpack[MessageFields],
     ) -> Any:
         """`request` for sync code. It blocks, and raises as `request` and `send_sync`."""
+        body = self._body(value, codec)
         return self._block(
             lambda: self.request(
-                queue, value, kind, timeout=timeout, idempotent=idempotent, call_id=call_id, codec=codec, **fields
+                queue, body, kind, timeout=timeout, idempotent=idempotent, call_id=call_id, codec=codec, **fields
             )
         )
 
@@ -395,6 +404,10 @@ class Sender:
         body = encode(codec or self.codec, value)
         return self._connection().producer.create_message(queue, body, key=key, properties=properties, **headers)
 
+    def _body(self, value: Any, codec: Codec | None) -> Any:
+        """Encode a value before it leaves the caller's thread, whose language a lazy translation needs."""
+        return value if value is NO_BODY else encode(codec or self.codec, value)
+
     def _connection(self) -> Connection:
         """This process's connection. Raises OMSRuntimeException 1503 after the app has stopped."""
         raise NotImplementedError
@@ -420,6 +433,8 @@ class Sender:
         loop = self._own_loop() or _background_loop()
         if runs_here(loop):
             step = "Await the method without `_sync`, or call this code with `await asyncio.to_thread(…)`"
+            if is_patched():
+                step = "gevent has made all threads part of that loop's. Run listeners in a process without its patches"
             raise error(1418, "a sync call in the app's event loop would wait for itself", next_step=step)
         if loop.is_closed():
             raise not_started("app", ServiceState.STOPPED)

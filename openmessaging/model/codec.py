@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import fields, is_dataclass
 from functools import partial
 from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, Protocol, Union, get_args, get_origin
@@ -17,6 +18,14 @@ from openmessaging.model.pydantic_types import is_pydantic as is_pydantic
 
 Decode = Callable[[bytes], Any]
 Encode = Callable[[Any], bytes]
+_PLAIN: dict[type, Callable[[Any], Any]] = {
+    str: str.__str__,
+    int: int.__int__,
+    float: float.__float__,
+    bytes: bytes.__bytes__,
+}
+_LAZY_TEXTS = frozenset(("__proxy__", "LazyString"))
+"""The names of the classes of lazy translations, in Django and in Flask-Babel."""
 
 
 class Codec(Protocol):
@@ -121,13 +130,54 @@ def encode(codec: Codec, value: Any) -> bytes:
     """The body of a value: the inverse of `decoder`."""
     if isinstance(value, bytes):
         return value
-    return value.encode() if isinstance(value, str) else codec.encode(value)
+    if isinstance(value, str):
+        return value.encode()
+    if type(value).__name__ in _LAZY_TEXTS:
+        return str(value).encode()
+    try:
+        return codec.encode(value)
+    except _Unwritable as failure:
+        path = next(_paths(value, failure.value, "$", set()), "$")
+        step = "Convert it, or send its id"
+        raise TypeError(f"{failure}{'' if path == '$' else f' - at `{path}`'}. {step}") from None
+
+
+class _Unwritable(TypeError):
+    """A value that the built-in codecs do not know."""
+
+    value: object
 
 
 def _to_builtins(value: Any) -> Any:
     if is_pydantic(type(value)):
         return written(value)
-    raise TypeError(f"a {type(value).__name__} cannot be written")
+    for base, plain in _PLAIN.items():
+        if isinstance(value, base):  # a subclass, whose own conversion may return itself
+            return plain(value)
+    if type(value).__name__ in _LAZY_TEXTS:
+        return str.__str__(str(value))
+    failure = _Unwritable(f"a {type(value).__name__} cannot be written")
+    failure.value = value
+    raise failure
+
+
+def _paths(value: Any, wanted: object, path: str, seen: set[int]) -> Iterator[str]:
+    """Where an object is inside a value, in the notation of msgspec's errors."""
+    if value is wanted:
+        yield path
+    elif id(value) not in seen:
+        seen.add(id(value))
+        for step, part in _parts(value):
+            yield from _paths(part, wanted, path + step, seen)
+
+
+def _parts(value: Any) -> list[tuple[str, Any]]:
+    if isinstance(value, dict):
+        return [(f".{key}", part) for key, part in value.items()]
+    if isinstance(value, list | tuple | set | frozenset):
+        return [(f"[{at}]", part) for at, part in enumerate(value)]
+    names = [each.name for each in fields(value)] if is_dataclass(value) else getattr(value, "__struct_fields__", ())
+    return [(f".{name}", getattr(value, name, None)) for name in names]
 
 
 class Checked:

@@ -114,7 +114,7 @@ ATTRIBUTES: dict[Owner, dict[str, str]] = {
         "on_startup after_startup on_shutdown after_shutdown": "Write oms.App(url, lifespan=…)",
         "conf config_from_object": "Settings are arguments of oms.App and of @app.listener",
         "add_middleware": "Write @app.middleware",
-        "worker_main": "Write `oms run module:app`, or await app.run()",
+        "worker_main": "Write `oms run module:app`, or app.run_sync()",
         "broker": "The app sends by itself, and its connection is app.access_point",
     },
     "connection": {

@@ -99,6 +99,10 @@ class Reject(Exception):
         self.reason = reason
 
 
+class Refusal(Reject):
+    """A rejection that the listener did not ask for, as of a body that it cannot read. It is logged as an error."""
+
+
 class Retry(Exception):
     """Raise this in a listener when a message cannot be handled now: it is delivered again.
 

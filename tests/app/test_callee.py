@@ -19,7 +19,8 @@ from pydantic import BaseModel, ConfigDict, Field, PositiveInt, SecretBytes, Sec
 
 import openmessaging as oms
 from openmessaging.app.asyncapi import document
-from openmessaging.app.callee import decoder_of, field_of
+from openmessaging.app.callee import decoder_of
+from openmessaging.app.fields import field_of
 from openmessaging.model.codec import JsonCodec, MessagePackCodec, encode
 from openmessaging.schemas.formats import schema_of
 from openmessaging.testing import TestApp
@@ -141,6 +142,8 @@ def test_a_listener_reads_what_its_app_sends(kind, values) -> None:
     def check(value) -> None:
         for codec, read_whole, read_fields in readers:
             assert read_whole(encode(codec, value)) == value
+            if kind not in (bytes, Renamed):  # which accept the whole body
+                assert read_whole(encode(codec, {"value": value})) == value
             assert field_of(read_fields(encode(codec, {"value": value})), "value") == value
 
     check()
@@ -204,23 +207,6 @@ def test_a_type_that_nothing_can_read_is_refused_by_its_parameter() -> None:
 
     with pytest.raises(oms.OMSRuntimeException, match="parameter oven: a Oven cannot be read"):
         new_app().listener("dishes")(bake)
-
-
-async def test_one_parameter_gets_the_whole_body_and_says_so(caplog) -> None:
-    app = new_app()
-
-    @app.listener("mails")
-    async def mail(to: str) -> None: ...
-
-    @app.listener("users")
-    async def welcome(user_id: int) -> None: ...
-
-    async with TestApp(app) as test:
-        await test.send("mails", {"to": "ann"})
-        await test.send("users", {"user_id": 1})
-        assert test.received(mail) == ['{"to":"ann"}']
-        assert "not the field `user_id`" in test.dead_letters("users")[0].properties["dead-letter.reason"]
-    assert "mail: its only parameter gets the whole body, not the field `to`" in caplog.text
 
 
 def lines(order: dict):

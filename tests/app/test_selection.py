@@ -81,5 +81,7 @@ app.run(once=True)
 """
 
 
-def test_a_script_runs_the_app_without_asyncio(tmp_path):
-    assert run(ROOT, "-W", "error::RuntimeWarning", "-c", SCRIPT, directory=tmp_path).strip() == "mailed ann"
+@pytest.mark.parametrize("name", ["run", "run_sync"])
+def test_a_script_runs_the_app_without_asyncio(tmp_path, name):
+    script = SCRIPT.replace("app.run", f"app.{name}")
+    assert run(ROOT, "-W", "error::RuntimeWarning", "-c", script, directory=tmp_path).strip() == "mailed ann"

@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import threading
 from pathlib import Path
 from unittest import mock
 
@@ -291,3 +292,20 @@ assert app.send_sync("mails", 3).offset == 3
 
 def test_a_forked_web_worker_sends_lists_and_asks_for_jobs(tmp_path: Path) -> None:
     run(ROOT, "-W", "ignore::DeprecationWarning", "-c", FORKS, directory=tmp_path)
+
+
+async def test_a_lazy_translation_is_written_in_the_thread_of_its_sender() -> None:
+    app, language = oms.App("memory://never-opened"), threading.local()
+    mails = app.publisher("mails", dict)
+    value = {"text": type("__proxy__", (), {"__str__": lambda _: getattr(language, "code", "en")})()}
+
+    def view():
+        language.code = "de"
+        app.send_sync("mails", value)
+        app.send("mails", value=value)
+        mails.send(value)
+        mails.send_sync(value)
+
+    async with TestApp(app) as test:
+        await asyncio.to_thread(view)
+        assert test.sent("mails") == [{"text": "de"}] * 4

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from openmessaging.app.jobs import lookup
-from openmessaging.app.jobs.group import GroupJobs
+from openmessaging.app.jobs.group import EXPIRED, GroupJobs
 from openmessaging.app.jobs.queues import provide, require_support
 from openmessaging.app.jobs.state import Job, JobState
 from openmessaging.app.sender import Connection, Sender
@@ -173,6 +173,8 @@ def result_of(job: Job[T], waited: float) -> T | None:
             return job.result
         case JobState.FAILED:
             step = "Mend the cause, and send it back with `oms dead-letter redrive`"
+            if (job.error or "").startswith(EXPIRED):
+                step = "Mend the cause, and send it again"
             raise OMSRemoteException(1500, f"the job {job.id} has failed: {job.error}", next_step=step)
         case JobState.CANCELLED:
             raise OMSRemoteException(1500, f"the job {job.id} was cancelled", next_step="Send it again if it is wanted")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 from openmessaging.app.jobs.index import Index
@@ -26,7 +27,13 @@ from openmessaging.app.jobs.state import (
 )
 from openmessaging.model import dead_letter
 from openmessaging.model.codec import Codec
-from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, OMSUnsupportException, error
+from openmessaging.model.errors import (
+    OMSDestinationException,
+    OMSRuntimeException,
+    OMSSecurityException,
+    OMSUnsupportException,
+    error,
+)
 from openmessaging.model.message import Message, partition_of_key
 from openmessaging.model.spi import Capability, Driver, QueueInfo
 from openmessaging.runtime import clock
@@ -37,6 +44,7 @@ MAX_DELAYED = 100_000
 """The most delayed messages that a lookup lists, on a server that cannot find one by its id."""
 _MESSAGE_ID = re.compile("[0-9a-f]{32}")
 LOST = "its worker has stopped without ending it"
+EXPIRED = "its ttl has ended before the next attempt"
 
 
 class GroupJobs:
@@ -86,7 +94,7 @@ class GroupJobs:
         if entry.state is JobState.RUNNING and not lapsed:
             return Job(job_id, entry.state, entry.attempt, value_of(PROGRESS, report.body, stored.data))
         if report.offset is not None and report.offset < await self._floor(report.partition):
-            return await self._waiting(job_id, entry.redrives + 1) or unknown
+            return await self._waiting(job_id, entry.redrives + 1) or await self._dropped(job_id, kind, entry, report)
         if entry.state is JobState.RUNNING:
             return Job(job_id, JobState.RETRYING, entry.attempt, error=LOST)
         return Job(job_id, entry.state, entry.attempt, error=report.error)
@@ -95,6 +103,16 @@ class GroupJobs:
         """Ask the workers to stop a job, or not to begin it. Call `find` first."""
         await producer.send(self._cancellations.queue, b"1", key=job_id)
         await producer.send(record(producer, self._stem, job_id, Report(JobState.CANCELLED, self._retention)))
+
+    async def _dropped(self, job_id: str, kind: Any, entry: Entry, report: Report) -> Job[Any]:
+        """A job that has begun, and whose message is gone although no end is on record."""
+        if not 0 < report.expires_ms <= _now_ms():
+            return Job(job_id, JobState.UNKNOWN)
+        await await_commits(self._driver)
+        if (await self._entry(job_id))[1] != entry:  # a last attempt has ended meanwhile
+            return await self.find(job_id, kind)
+        last = LOST if entry.state is JobState.RUNNING else report.error
+        return Job(job_id, JobState.FAILED, entry.attempt, error=f"{EXPIRED}, after: {last}" if last else EXPIRED)
 
     async def _entry(self, job_id: str) -> tuple[int, Entry | None]:
         """The partition of a job's records, and what they add up to."""
@@ -180,6 +198,13 @@ class GroupJobs:
         until_ms = expires_ms if expires_ms >= stored_ms else 0
         entry = Entry(JobState.WAITING, message.offset or 0, stored_ms, until_ms, redrives_of(message))
         _put(entries, message.message_id, entry)
+
+
+async def await_commits(driver: Driver) -> None:
+    """Wait until what has been committed so far can be read."""
+    if Capability.TRANSACTIONS in driver.capabilities:
+        with suppress(OMSSecurityException):
+            await driver.commit((), ())
 
 
 def _take_record(entries: dict[str, Entry], message: Message) -> None:

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Any
 
-from openmessaging.app.jobs.group import GroupJobs
+from openmessaging.app.jobs.group import GroupJobs, await_commits
 from openmessaging.app.jobs.state import Job, JobState
-from openmessaging.model.errors import OMSSecurityException, error
-from openmessaging.model.spi import Capability, Driver
+from openmessaging.model.errors import error
+from openmessaging.model.spi import Driver
 from openmessaging.runtime.aio.producing.producer import Producer
 
 FIRST_PAUSE, LONGEST_PAUSE = 0.01, 0.5
@@ -61,9 +60,7 @@ async def _locate(
         return found
     # A job moves from the delayed messages to its queue, and on to the records or the dead letters. It may have moved
     # between two reads, or its new place may not be readable yet: an empty commit waits for that.
-    if Capability.TRANSACTIONS in driver.capabilities:
-        with suppress(OMSSecurityException):
-            await driver.commit((), ())
+    await await_commits(driver)
     return await _known(groups, job_id, kind)
 
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from openmessaging.app.jobs.state import PROPERTY, Report
-from openmessaging.model.errors import Code, OMSDestinationException, OMSUnsupportException
+from openmessaging.model.errors import Code, OMSDestinationException, OMSSecurityException, OMSUnsupportException
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability, Driver
 from openmessaging.runtime.positions import READ_MESSAGES, end_of, messages_of
@@ -41,16 +41,39 @@ async def provide(access_point: AccessPoint, listener: Listener, queue: str, *, 
     require_support(access_point)
     stem = f"{access_point.full(queue)}.{listener.group}"
     driver = await access_point.get_driver()
-    # A job that waits for its next attempt writes nothing, so its last record has to outlast the back-off.
-    pause = listener.retry.maximum * (1 + listener.retry.jitter) + 2 * listener.invisible_time
-    states = {"retention": "keep", "retention_age": max(listener.keep_results or 0.0, pause)}
+    age = _age(listener, listener.retry.maximum * (1 + listener.retry.jitter))
+    states = {"retention": "keep", "retention_age": age}
     cancellations: dict[str, Any] = {"retention": "keep", "retention_age": CANCELLATION_AGE}
     if Capability.TABLE in driver.capabilities:
         cancellations = {"compact": True}
     await _ensure(driver, stem + CANCELLATIONS, 1, cancellations)
     found = await _ensure(driver, stem + STATES, PARTITIONS if access_point.is_own else 1, states)
-    if update and found.get("retention_age") != states["retention_age"]:
+    before = found.get("retention_age") or 0.0
+    if update and (
+        before < age or (before > age and not await _has_retries(driver, access_point.full(queue), listener))
+    ):
         await driver.update_queue(stem + STATES, states)
+
+
+async def outlast(driver: Driver, listener: Listener, stem: str, delay: float) -> None:
+    """Keep the records of a group for longer, if a job's next attempt is further away than any back-off."""
+    age = _age(listener, delay)
+    if age > _age(listener, listener.retry.maximum):
+        before = (await driver.describe_queue(stem + STATES)).config.get("retention_age") or 0.0
+        if before < age:
+            await driver.update_queue(stem + STATES, {"retention": "keep", "retention_age": 2 * age})
+
+
+def _age(listener: Listener, pause: float) -> float:
+    """Seconds to keep records. A job writes none while it waits for its next attempt, so they outlast that pause."""
+    return max(listener.keep_results or 0.0, pause + 2 * listener.invisible_time)
+
+
+async def _has_retries(driver: Driver, queue: str, listener: Listener) -> bool:
+    try:
+        return (await driver.describe_group(queue, listener.group)).retrying > 0
+    except (OMSDestinationException, OMSSecurityException):
+        return False
 
 
 async def _ensure(driver: Driver, queue: str, partitions: int, settings: dict[str, Any]) -> dict[str, Any]:

@@ -28,7 +28,7 @@ class JobState(StrEnum):
     """An attempt has failed or its worker has died, and another will follow."""
     DONE = "done"
     FAILED = "failed"
-    """It is a dead letter. A redrive makes it wait again."""
+    """It is a dead letter, which a redrive makes wait again. Or its `ttl` has ended between two attempts."""
     CANCELLED = "cancelled"
     UNKNOWN = "unknown"
     """Never sent, removed before it ran (by its `ttl` or a purge), or ended more than `keep_results` ago."""
@@ -73,6 +73,8 @@ class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     body: str = ""
     """How the body is written: `bytes`, `text` or `codec`; empty for None."""
     error: str | None = None
+    expires_ms: int = 0
+    """When the `ttl` of the job's message ends; 0: never."""
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):

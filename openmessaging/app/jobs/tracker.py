@@ -10,7 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from openmessaging.app.jobs.context import ATTRIBUTE, JobContext
-from openmessaging.app.jobs.queues import Cancellations, record
+from openmessaging.app.jobs.queues import Cancellations, outlast, record
 from openmessaging.app.jobs.state import JobState, Report, redrives_of, written
 from openmessaging.app.results import is_pending, is_to_send, replies_of, send_and_ack
 from openmessaging.model.errors import OMSRuntimeException
@@ -20,7 +20,7 @@ from openmessaging.runtime.aio.consuming.message import ReceivedMessage
 from openmessaging.runtime.aio.primitives import Future
 from openmessaging.runtime.failures import storable
 from openmessaging.runtime.interceptor import ConsumerInterceptor, InterceptContext
-from openmessaging.runtime.listener import ListenerContext, Reject, Retry
+from openmessaging.runtime.listener import ListenerContext, Refusal, Reject, Retry
 
 if TYPE_CHECKING:
     from openmessaging.app.listener import Listener
@@ -67,6 +67,7 @@ class Tracker(ConsumerInterceptor):
         self._listener = listener
         self._queue = queue
         self._stem = f"{queue}.{listener.group}"
+        self._driver = driver
         self._capabilities = driver.capabilities
         self._producer = producer
         self._call = call
@@ -119,6 +120,11 @@ class Tracker(ConsumerInterceptor):
                     self._post(each, JobState.FAILED, error=_reason(failure))
                 elif isinstance(failure, asyncio.CancelledError) and not context.timed_out:  # released at a stop
                     self._post(each, JobState.WAITING)
+            if isinstance(failure, Retry) and failure.delay:
+                try:
+                    await outlast(self._driver, self._listener, self._stem, failure.delay)
+                except OMSRuntimeException as refused:
+                    logger.warning("a job of %s may seem `waiting` before its next attempt: %s", self._queue, refused)
             raise
 
     async def _finish(self, messages: list[ReceivedMessage], result: Any) -> None:
@@ -134,7 +140,7 @@ class Tracker(ConsumerInterceptor):
             try:
                 records.append(self._record(each, JobState.DONE, *written(listener.codec, results[each])))
             except Exception as failure:  # another attempt would repeat the work, and end the same way
-                raise Reject(f"the result of {listener.name} cannot be kept: {_reason(failure)}") from failure
+                raise Refusal(f"the result of {listener.name} cannot be kept: {_reason(failure)}") from failure
         replies = replies_of(listener, self._producer, messages, result)
         await self._commit(messages, replies, records)
 
@@ -215,7 +221,8 @@ class Tracker(ConsumerInterceptor):
         listener = self._listener
         lasts = listener.invisible_time if state is JobState.RUNNING else listener.keep_results or 0.0
         place = message.partition or 0, message.offset
-        report = Report(state, lasts, message.delivery_count or 1, redrives_of(message), *place, how, error)
+        expires_ms = message.get_header("expireTime") or 0
+        report = Report(state, lasts, message.delivery_count or 1, redrives_of(message), *place, how, error, expires_ms)
         return record(self._producer, self._stem, message.message_id or "", report, body)
 
 

@@ -7,6 +7,7 @@ import msgspec
 import pytest
 
 import openmessaging as oms
+from openmessaging.app.jobs.queues import provide
 from openmessaging.jobs import Job, JobContext
 from openmessaging.testing import TestApp
 from tests.waiting import PATIENCE, until, until_async
@@ -301,3 +302,29 @@ def test_what_cannot_work_is_refused_at_once(app):
     for wrong in (True, 0, -1, float("inf"), "1h"):
         with pytest.raises(oms.OMSRuntimeException, match="keep_results"):
             app.listener("q", keep_results=wrong)(work)
+
+
+async def test_a_job_whose_ttl_ends_between_two_attempts_has_failed(app):
+    @app.listener("jobs", keep_results=DAY, retry=TWICE)
+    async def work() -> None:
+        raise ValueError("no luck")
+
+    async with TestApp(app) as test:
+        job_id = await start(app, ttl=5)
+        await test.advance(60)
+        job = await app.job(job_id)
+        assert (job.state, job.attempt) == ("failed", 1)
+        assert job.error == "its ttl has ended before the next attempt, after: ValueError: no luck"
+
+
+async def test_a_job_is_retrying_for_as_long_as_it_asked(app):
+    @app.listener("jobs", keep_results=60)
+    async def work() -> None:
+        raise oms.Retry(delay=DAY, reason="tomorrow")
+
+    async with TestApp(app) as test:
+        job_id = await start(app)
+        await test.advance(1)
+        await provide(app.access_point, app.listeners[0], "jobs", update=True)  # as another worker's start
+        await test.advance(DAY - 10)
+        assert await app.job(job_id) == Job(job_id, "retrying", 1, error="tomorrow")

@@ -16,7 +16,7 @@ from openmessaging.runtime.aio.primitives import call_within
 from openmessaging.runtime.failures import LogLimiter, text_of, traceback_of
 from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.intervals import INTERVALS, Intervals
-from openmessaging.runtime.listener import Reject, Retry
+from openmessaging.runtime.listener import Refusal, Reject, Retry
 
 LOOKUP_TIMEOUT = 2.0
 """Timeout in seconds for looking up a group's `max_delivery` for a log line."""
@@ -107,7 +107,9 @@ class FailureHandler:
             else f"{len(messages)} messages, the first {messages[0].message_id}"
         )
         where = f"in the dead-letter queue {queue_of(self._queue, self._group)}"
-        if dead and isinstance(failure, Reject):
+        if dead and isinstance(failure, Refusal):
+            logger.error("%s of %s is %s: %s", what, self._queue, where, failure.reason)
+        elif dead and isinstance(failure, Reject):
             logger.warning(
                 "%s of %s is %s, because its listener rejected it: %s", what, self._queue, where, failure.reason
             )

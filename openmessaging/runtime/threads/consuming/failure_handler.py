@@ -15,7 +15,7 @@ from openmessaging.model.spi import GroupInfo
 from openmessaging.runtime.failures import LogLimiter, text_of, traceback_of
 from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.intervals import INTERVALS, Intervals
-from openmessaging.runtime.listener import Reject, Retry
+from openmessaging.runtime.listener import Refusal, Reject, Retry
 from openmessaging.runtime.threads.consuming.message import ReceivedMessage, by_lease
 from openmessaging.runtime.threads.primitives import call_within
 
@@ -108,7 +108,9 @@ class FailureHandler:
             else f"{len(messages)} messages, the first {messages[0].message_id}"
         )
         where = f"in the dead-letter queue {queue_of(self._queue, self._group)}"
-        if dead and isinstance(failure, Reject):
+        if dead and isinstance(failure, Refusal):
+            logger.error("%s of %s is %s: %s", what, self._queue, where, failure.reason)
+        elif dead and isinstance(failure, Reject):
             logger.warning(
                 "%s of %s is %s, because its listener rejected it: %s", what, self._queue, where, failure.reason
             )
