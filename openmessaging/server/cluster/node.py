@@ -24,6 +24,7 @@ from openmessaging.server.cluster.file import check_distinct, read_cluster_file
 from openmessaging.server.cluster.findings import clock_is_odd, findings
 from openmessaging.server.cluster.leadership import FollowerDriver, Leadership
 from openmessaging.server.cluster.monitoring import EventLog, FindingLog, families
+from openmessaging.server.cluster.restart import RestartCheck
 from openmessaging.server.cluster.store_thread import StoreThread
 from openmessaging.server.cluster.watch import Watch
 from openmessaging.server.config import Config
@@ -87,12 +88,14 @@ class ClusterNode(Node):
 
     async def _open_store(self) -> Driver:
         config, file = self.config, self.file
+        secret = file.secret(self.security)
+        self._restart = RestartCheck(file, secret, self.security)
         self._ledger = await asyncio.to_thread(
             LedgerNode,
             msgspec.structs.replace(file.for_ledger(), heartbeats=self.timing.heartbeats),
             config.cluster.node,
             self._directory,
-            secret=file.secret(self.security),
+            secret=secret,
             tls=file.tls(config, self.security),
             listen=config.cluster.listen,
             segment_bytes=config.store.segment_bytes,
@@ -200,6 +203,7 @@ class ClusterNode(Node):
             unfit = not _UNFIT_TO_LEAD.isdisjoint(self.disk_watch.found)
             self.leadership.replica.core.reluctant = unfit or clock_is_odd(view)
             found = findings(view, {}, self.now_ms() / 1000, self.timing.behind)
+            found += self._restart.findings(self.config)
             if view.leader is None:
                 found.append(Finding("no_leader", "this node knows no leader", "See `oms cluster status`"))
             for bad, line in log.lines(found, time.monotonic()):
@@ -243,6 +247,7 @@ class ClusterNode(Node):
         """Return this node's view of the cluster, with what it finds wrong."""
         view = self._view()
         found = findings(view, self._problems(), self.now_ms() / 1000, self.timing.behind)
+        found += self._restart.findings(self.config)
         if self._signer is not None and self._signer.problem:
             found.append(Finding("proofs", f"no tree head is signed: {self._signer.problem}", "Read its log"))
         problems = [each.text for each in found if not each.warning]

@@ -101,7 +101,9 @@ class Upstream:
             if request.method in ("GET", "HEAD"):
                 raise Unreachable(_described(cause)) from cause
             reason = f"node {self.to.node}, the leader, was lost before it answered; the request may have taken effect"
-            step = "Check whether it did. A send can be repeated safely if it has an Idempotency-Key"
+            step = (
+                "Check whether it did. A queue with a deduplication window stores a send with an Idempotency-Key once"
+            )
             raise error(1504, reason, next_step=step) from cause
 
     async def _response(self, answer: aiohttp.ClientResponse) -> Response:
