@@ -12,7 +12,7 @@ const BASE = `http://${hostname}:${port}/v1`;
 const CAPABILITIES = [
   "admin", "seek", "dead-letter", "redrive", "delay", "recall", "expiry", "priority", "filter", "routing", "key-order",
   "lease", "extend-lease", "nack-delay", "atomic-batch", "peek", "namespaces", "listing", "queue-filter", "cancel", "lifecycle", "metadata",
-  "keep", "share", "count", "durable-ack",
+  "keep", "share", "count", "durable-ack", "group-redrive",
 ];
 const MAX_BODY = 4 * 1024 * 1024; // a request of JSON may have 8 MiB, with the body in base64
 
