@@ -154,7 +154,7 @@ def test_each_broadcast_loop_gets_every_message_and_leaves_no_group(memory: str)
 
 def test_wrong_options_of_receive_are_named(memory: str) -> None:
     with connect(memory) as mq:
-        with pytest.raises(TypeError, match=r"no option 'colour'.* group, "):
+        with pytest.raises(TypeError, match=r"'colour'. It takes .* group, "):
             mq.receive("q", colour="g")
         with pytest.raises(TypeError, match=r"'group_id'. Write group="):
             mq.receive("q", group_id="g")
