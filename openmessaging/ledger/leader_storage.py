@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from math import inf
+from threading import get_ident
 from typing import TYPE_CHECKING, TypeVar
 
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
@@ -30,6 +31,8 @@ class LeaderStorage:
         """False once the node has stopped leading."""
         self.commit_index = replica.commit_index
         """The replica's, as long as the term lasts. Later, the same indexes may hold another leader's entries."""
+        self.awaited: dict[int, int] = {}
+        """The index for whose commit each thread waits."""
         self._appended = self.commit_index
         self._closed = False
         self.on_backlog: Callable[[], None] = lambda: None
@@ -70,7 +73,12 @@ class LeaderStorage:
                 replica.replicate()
         if self.commit_index < last and self.active:
             replica.sync(force=True)
-            replica.wait(lambda: self.commit_index >= last or not self.active, inf)
+            thread = get_ident()
+            self.awaited[thread] = last
+            try:
+                replica.wait(lambda: self.commit_index >= last or not self.active, inf)
+            finally:
+                del self.awaited[thread]
         if self.commit_index < last:
             cause = f" ({replica.failure.reason})" if replica.failure else ""
             reason = f"node {replica.node} stopped leading before entry {last} was committed{cause}"

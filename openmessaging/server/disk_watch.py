@@ -88,7 +88,7 @@ class DiskWatch:
 
     Args:
         problems: returns the reasons, as `health.problems`; called in this thread.
-        alive: called on behalf of the event loop while it is blocked on the disk.
+        alive: called on behalf of the event loop while it is blocked on the disk or on a commit.
         timing: says when the disk counts as stalled.
     """
 
@@ -98,6 +98,8 @@ class DiskWatch:
         self.responder: ProbeResponder | None = None
         self.on_sample: Callable[[float], object] = float
         """Is told the age in seconds of the oldest disk call after each sample; 0 if there is none."""
+        self.why_blocked: Callable[[int], str | None] = lambda _: None
+        """Is asked at each sample whether a thread, the event loop's, has waited too long for something else."""
         self._problems = problems
         self._alive = alive
         self.found: dict[str, str] = {}
@@ -132,10 +134,11 @@ class DiskWatch:
             self.on_sample(self.calls.seconds())
             self._log_changes()
             pause = SAMPLE_INTERVAL
-            if self.calls.seconds(self._loop_thread) >= self._timing.disk_stall:
+            why = self.why_blocked(self._loop_thread)
+            if why or self.calls.seconds(self._loop_thread) >= self._timing.disk_stall:
                 self._alive()
                 if self.responder is not None:
-                    self.responder.answer(SAMPLE_INTERVAL, self.found)
+                    self.responder.answer(SAMPLE_INTERVAL, self.found | {"commit": why} if why else self.found)
                     pause = 0.0
         self._log_changes()  # changes since the last sample
 
@@ -150,7 +153,7 @@ class DiskWatch:
 
 
 class ProbeResponder:
-    """Answers health probes while the event loop is blocked on the disk: alive, but not ready.
+    """Answers health probes while the event loop is blocked on the disk or on a commit: alive, but not ready.
 
     It accepts connections from the loop's own sockets, and only while the loop cannot.
 

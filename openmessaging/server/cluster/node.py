@@ -104,6 +104,7 @@ class ClusterNode(Node):
         self._ledger.clock, self._ledger.note = lambda: self.now_ms() / 1000, self._users_digest()
         self.disk_watch.on_sample = self._ledger.replica.report_disk_wait
         self.watch = Watch(self._ledger, self.timing)
+        self.disk_watch.why_blocked = self.watch.why_blocked
         scheme = "https" if config.tls.certificate else "http"
         self.leadership = Leadership(self._ledger.replica, file, scheme, self.timing)
         notify = partial(asyncio.get_running_loop().call_soon_threadsafe, self.leadership.notify)

@@ -17,6 +17,7 @@ from openmessaging.wire.cluster import LinkStatus
 
 MAX_APPLY_LAG = 10_000
 """Committed entries that a follower may have left to apply and still be ready."""
+_CANNOT_COMMIT = "it leads but cannot commit: "
 
 
 class Watch:
@@ -33,6 +34,8 @@ class Watch:
         self._timing = timing
         self._term = -1
         self._wanted_at = 0.0
+        self._awaited: tuple[int | None, float] = None, 0.0
+        """The entry for whose commit the event loop waits, and since when."""
         self._members: dict[str, Backlog] = {}
 
     @property
@@ -120,7 +123,7 @@ class Watch:
         elif not serving:
             found["leader"] = "it is taking or handing over the leadership"
         elif why := self.why_no_commits(status):
-            found["commit"] = f"it leads but cannot commit: {why}"
+            found["commit"] = _CANNOT_COMMIT + why
         return found
 
     def why_no_commits(self, status: Status) -> str | None:
@@ -130,5 +133,21 @@ class Watch:
         if 2 * (len(voters) - len(missing)) <= len(voters):
             return f"no majority is left without {', '.join(missing)}, which do not answer or are being refilled"
         if self.uncommitted.seconds > self._timing.commit_stall:
-            return f"an entry has waited {self.uncommitted.seconds:.0f} s for a majority"
+            return _waited(self.uncommitted.seconds)
         return None
+
+    def why_blocked(self, thread: int) -> str | None:
+        """Why the node is not ready, if the event loop in that thread has waited too long for a commit.
+
+        While commits are quick the loop waits for them itself, and takes no samples meanwhile.
+        """
+        storage, now = self._ledger.replica.storage, time.monotonic()
+        index = None if storage is None else storage.awaited.get(thread)
+        if index != self._awaited[0]:
+            self._awaited = index, now
+        seconds = now - self._awaited[1]
+        return _CANNOT_COMMIT + _waited(seconds) if index is not None and seconds > self._timing.commit_stall else None
+
+
+def _waited(seconds: float) -> str:
+    return f"an entry has waited {seconds:.0f} s for a majority"

@@ -111,13 +111,21 @@ def test_a_follower_that_falls_behind_is_not_ready_and_the_others_are(nodes):
 
 
 def test_a_leader_that_cannot_commit_is_not_ready(nodes):
+    """The commit is awaited in a thread after slow ones, and in the event loop after quick ones."""
     leader = nodes.leader()
+    storage, loop = nodes[leader].leadership.storage, nodes.running[leader].loop
     with blocking.connect(nodes.url, PATIENT) as mq, mq.create_producer() as producer:
         producer.send("orders", b"first")
+        nodes[leader]._store.store.runner._committer.note_flush(time.monotonic() - PATIENCE)
         with losing_entries(nodes, "abc"), patch.object(nodes.timing, "commit_stall", 0.0):
             sending = producer.send_async(producer.create_message("orders", b"second"))
             until(lambda: "cannot commit" in get(nodes, leader, "/readyz?leader=true").text)
             until(lambda: metric(nodes, leader, "oms_cluster_is_leader") == 0)
+            loop.call_soon_threadsafe(storage.flush)
+            until(lambda: nodes[leader].disk_watch._loop_thread in storage.awaited)
+            blocked = get(nodes, leader, "/readyz?leader=true")
+            assert (blocked.status_code, "cannot commit" in blocked.text) == (503, True)
+            assert get(nodes, leader, "/healthz").is_success
         sending.result()
     until(lambda: get(nodes, leader, "/readyz?leader=true").is_success)
 
