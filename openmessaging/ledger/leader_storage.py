@@ -78,7 +78,7 @@ class LeaderStorage:
             try:
                 replica.wait(lambda: self.commit_index >= last or not self.active, inf)
             finally:
-                del self.awaited[thread]
+                self.awaited.pop(thread, None)  # the simulator nests the waits of all threads in one
         if self.commit_index < last:
             cause = f" ({replica.failure.reason})" if replica.failure else ""
             reason = f"node {replica.node} stopped leading before entry {last} was committed{cause}"
