@@ -113,7 +113,12 @@ class Tracker(ConsumerInterceptor):
                 self._runs.discard(run)
         except BaseException as failure:
             if context.cancelled and not context.timed_out:
-                await self._end_cancelled(messages)
+                # A listener may heed its cancellation before the interruption arrives, which must not end this instead.
+                ending = self._loop.create_task(self._end_cancelled(messages))
+                try:
+                    await asyncio.shield(ending)
+                finally:
+                    await ending
                 raise
             for each in messages:
                 if _is_acked(each):  # early, or by qos 1: no attempt and no dead letter follows

@@ -225,6 +225,20 @@ async def test_a_running_coroutine_is_cancelled_and_a_thread_can_tell(app):
         assert (test.messages("next"), test.dead_letters("threads"), test.dead_letters("coroutines")) == ([], [], [])
 
 
+@pytest.mark.parametrize("turns", range(5))
+async def test_a_job_that_heeds_its_cancellation_before_it_is_interrupted_is_cancelled(app, turns):
+    @app.listener("jobs", keep_results=DAY)
+    async def heed(context: oms.ListenerContext) -> None:
+        context.cancel()
+        for _ in range(turns):
+            await asyncio.sleep(0)
+
+    async with TestApp(app) as test:
+        job_id = await start(app)
+        await test.advance(1)
+        assert await app.job(job_id) == Job(job_id, "cancelled", 1)
+
+
 async def test_progress_in_a_tight_loop_writes_few_records(app):
     may_end = asyncio.Event()
 
