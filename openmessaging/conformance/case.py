@@ -86,7 +86,7 @@ class Case(msgspec.Struct, frozen=True):
     needs: frozenset[str]
     """Capabilities that it requires."""
     alone: bool
-    """Whether it must run alone because it disrupts the system."""
+    """Whether it must run alone, because it disrupts the system or needs it undisturbed."""
     seconds: float
     """Time limit."""
     run: Function
