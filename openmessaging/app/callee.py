@@ -23,8 +23,8 @@ Middleware = Callable[[Handler], Handler]
 Watch = Callable[["Callee", Call], Call]
 """Wraps a planned call, so that a test kit can record it."""
 Rule = type[Reject] | type[Retry] | Reject | Retry | Callable[[Any, Any], Any] | None
-"""`Reject` or `Retry`, as a class or an instance; a function of (exception, message) whose return value replaces the
-listener's; or None to treat the message as handled."""
+"""What to do when a listener raises an exception. It is `Reject` or `Retry`, as a class or an instance; a function of
+(exception, message) whose return value replaces the listener's; or None to treat the message as handled."""
 Rules = Mapping[type[Exception], Rule]
 
 

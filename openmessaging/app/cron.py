@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("openmessaging.app")
 PREFIX = "cron."
-"""With the function's name, the name of its queue and its schedule."""
+"""The prefix of a cron function's queue and schedule; the function's name follows."""
 KEY = "run"
 """The key of the messages of a function that must not overlap: its group has one message of a key in flight."""
 ENDED = "cron.ended"
@@ -24,10 +24,10 @@ Serve = Callable[[Any, ListenerContext], Awaitable[Any]]
 
 
 def skipping(serve: Serve, name: str, driver: Driver, producer: Producer) -> Serve:
-    """Wrap a listener so that it runs only for a message that is the last in its queue.
+    """Wrap a cron function so that it skips the runs that came due while it was running or had no worker.
 
-    Each run ends by appending a mark. So a message with another behind it either came while a run lasted, or has been
-    overtaken by a later one while no worker ran. That needs no clock, and no state outside the queue.
+    Only the last message of the queue is run, and each run ends by appending a mark. So a message with another behind
+    it came during a run, or was overtaken while no worker ran. That needs no clock, and no state outside the queue.
     """
     ends: dict[int, int] = {}
 

@@ -17,9 +17,9 @@ from openmessaging.model.pydantic_types import is_field, is_pydantic
 
 logger = logging.getLogger("openmessaging.app")
 MAX_UNKNOWN = 100
-"""After so many unknown fields, a function's bodies are no longer checked for more."""
+"""The most unknown fields that are warned of for one function."""
 _OBJECT = (b"{", b"\x81")
-"""How an object of one field begins, in JSON and in MessagePack."""
+"""The first byte of an object with one field, in JSON and in MessagePack."""
 
 
 def of_several(owner: str, codec: Codec, parameters: Sequence[Parameter]) -> Decode:
@@ -88,7 +88,7 @@ def of_one(owner: str, codec: Codec, parameter: Parameter) -> Decode:
 
 
 def of_partial(owner: str, codec: Codec, parameter: Parameter) -> Decode:
-    """Earlier releases took the bound keywords of a partial for fields, and so its one free parameter too."""
+    """The decoder for a `partial` with one free parameter: the field of that name, as before, or else the body."""
     as_field, whole = decoder(codec, struct_of(owner, [parameter])), decoder(codec, kind_of(parameter))
 
     def decode(body: bytes) -> Any:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("openmessaging.app")
 OWNERS = "app.schedule-owners"
-"""A table of the title of the app that has declared a schedule, by the schedule's name."""
+"""A compacted queue that maps each schedule's name to the title of the app that declared it."""
 
 
 async def provide_schedules(app: App, access_point: AccessPoint) -> None:

@@ -1,4 +1,4 @@
-"""The rate limit of a consumer group: how it is written, and its range."""
+"""Parses and formats a consumer group's rate limit, such as `50/s`."""
 
 from __future__ import annotations
 

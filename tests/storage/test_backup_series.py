@@ -1,4 +1,4 @@
-"""Backups of a cluster into one directory go on through changes of leader."""
+"""A cluster's incremental backups continue in the same directory after a fail-over."""
 
 import pytest
 

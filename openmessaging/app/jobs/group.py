@@ -1,4 +1,4 @@
-"""The asking side: finds the state of a job of one consumer group, and cancels it.
+"""Looks up and cancels the jobs of one consumer group.
 
 Workers record only what they do. That a job waits is read from its queue, and that it has failed from the dead letters,
 so both are right whoever has sent it, and also when no worker was alive to write it down.
@@ -105,7 +105,7 @@ class GroupJobs:
         await producer.send(record(producer, self._stem, job_id, Report(JobState.CANCELLED, self._retention)))
 
     async def _dropped(self, job_id: str, kind: Any, entry: Entry, report: Report) -> Job[Any]:
-        """A job that has begun, and whose message is gone although no end is on record."""
+        """The state of a job that began, but whose message expired or was purged before it ended."""
         if not 0 < report.expires_ms <= _now_ms():
             return Job(job_id, JobState.UNKNOWN)
         await await_commits(self._driver)
@@ -115,7 +115,7 @@ class GroupJobs:
         return Job(job_id, JobState.FAILED, entry.attempt, error=f"{EXPIRED}, after: {last}" if last else EXPIRED)
 
     async def _entry(self, job_id: str) -> tuple[int, Entry | None]:
-        """The partition of a job's records, and what they add up to."""
+        """The partition that has a job's state, and the latest state recorded there."""
         info = await self._describe(self._states.queue)
         if info is None:
             text = f"the group {self.group} of {self.queue} keeps no results"

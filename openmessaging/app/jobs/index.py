@@ -14,7 +14,7 @@ from openmessaging.runtime.aio.admin.replay import between
 from openmessaging.runtime.positions import messages_of
 
 Take = Callable[[dict[str, Entry], Message], None]
-"""Enters a message. An entry that changes is removed and added again, so that the oldest stay in front."""
+"""A function that adds a message to an index. An entry that changes is added again, so the oldest stay in front."""
 
 
 class _Partition:

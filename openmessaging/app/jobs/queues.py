@@ -1,4 +1,4 @@
-"""The two queues that a group with `keep_results` has beside its dead letters."""
+"""The queues of job states and of cancellations, which each group with `keep_results` has."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 STATES = ".job-states"
 CANCELLATIONS = ".job-cancellations"
 PARTITIONS = 16
-"""A lookup reads only the partition of its id."""
+"""Partitions of the queue of job states. A lookup reads only the one that has its id."""
 CANCELLATION_AGE = 30 * 86_400.0
 """Seconds that a request to cancel lasts where queues cannot be compacted."""
 _NEEDED = frozenset((Capability.ADMIN, Capability.BROWSE, Capability.KEEP))
@@ -77,7 +77,7 @@ async def _has_retries(driver: Driver, queue: str, listener: Listener) -> bool:
 
 
 async def _ensure(driver: Driver, queue: str, partitions: int, settings: dict[str, Any]) -> dict[str, Any]:
-    """Create a queue if it is missing, which alone needs the right to manage it. Returns its settings."""
+    """Create a queue if it is missing, and return its settings. An existing one needs no `manage` permission."""
     with suppress(OMSDestinationException):
         return (await driver.describe_queue(queue)).config
     try:

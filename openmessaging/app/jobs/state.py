@@ -1,4 +1,4 @@
-"""A job's state, the records that workers write of it, and how those add up. Nothing here does I/O."""
+"""A job's state, and how it follows from the records that workers write. Nothing here does I/O."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class Job(msgspec.Struct, Generic[T], frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a record says. Its body is the progress or the result."""
+    """One change of a job's state. The body of its message is the progress or the result."""
 
     state: JobState
     lasts: float
@@ -78,7 +78,7 @@ class Report(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):
-    """What an index holds of a job: the little that is needed to judge the next record, and where the rest is."""
+    """A job's latest state in an index, with the offset of its full record."""
 
     state: JobState
     offset: int

@@ -1,4 +1,4 @@
-"""The worker's side: records what happens to each job of a listener, and stops those that are cancelled."""
+"""Records the state of each job that a worker runs, and stops those that are cancelled."""
 
 from __future__ import annotations
 
@@ -197,7 +197,7 @@ class Tracker(ConsumerInterceptor):
                 await asyncio.sleep(min(interval, 1.0))
 
     def _on_progress(self, run: _Run, how: str, body: bytes) -> None:
-        """Called in any thread."""
+        """Note a job's progress, and have it recorded soon. Any thread may call this."""
         is_first = not run.progress[0]
         run.progress = how, body
         if not run.is_due:

@@ -303,7 +303,7 @@ class Core:
             self._resign()
 
     def set_disk_wait(self, seconds: float) -> None:
-        """Report the age of the oldest call to the disk that has not returned, reads included. From any thread."""
+        """Report how long the oldest pending disk read or write has taken. Any thread may call this."""
         self._health.call_seconds = seconds
 
     def duties(self) -> Duties:

@@ -239,7 +239,7 @@ class Request:
 
 
 class Stream(Protocol):
-    """A body that is sent piece by piece. It raises ConnectionError if its source breaks off."""
+    """A streamed response body. It raises ConnectionError if its source breaks off."""
 
     def __aiter__(self) -> AsyncIterator[bytes]: ...
 
