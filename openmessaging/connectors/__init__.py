@@ -5,6 +5,7 @@ This module has what a connector and a pipeline are made of. `connectors.worker`
 """
 
 from openmessaging.connectors.interface import (
+    Backlog,
     BadRecord,
     Checkpoint,
     ConnectException,
@@ -17,6 +18,7 @@ from openmessaging.connectors.record import Field, FieldType, Record, Schema
 from openmessaging.connectors.validation import Fault, InvalidPipeline
 
 __all__ = [
+    "Backlog",
     "BadRecord",
     "Checkpoint",
     "ConnectException",

@@ -5,7 +5,8 @@ Each is a plain function or class. Its keyword-only parameters are its settings,
 - A **source** is a generator function `(context, *, settings)`, async or plain. It yields a `Record` (or just its
   data), a `BadRecord`, a `Checkpoint`, or a list of these, and ends when its input does. A plain generator runs in a
   thread of its own; while it waits, it yields `[]` at least once a second, so that it can be stopped. The
-  worker reads ahead: a record is stored when its offset is in `context.offsets`, not when `yield` returns.
+  worker reads ahead: a record is stored when its offset is in `context.offsets`, not when `yield` returns. A source that
+  reads a log may have the attribute `backlog`: a plain function with the same parameters, which returns a `Backlog`.
 - A **transform** is a function `(record, *, settings)`, or a class whose instances are called with the record. It
   returns the record, which it may change in place, a list of records, or None to drop it.
 - A **sink** is a function `(records, *, settings)`, or a class with `put(records)` and optionally `start(context)` and
@@ -46,6 +47,10 @@ class Context:
     total: int | None = None
     """The size of the input in any unit. A source that knows it sets this and `done`, for the progress bar."""
     done: int = 0
+    behind_ms: int | None = None
+    """The age of the last change that a source has read, and 0 once it has read all. None if it does not know."""
+    skipped: dict[str, int] = field(default_factory=dict)
+    """The counts of `skip` by reason."""
     sink: str = ""
     """A sink's name in its pipeline."""
     store_id: str = ""
@@ -61,6 +66,11 @@ class Context:
         self.offsets = {**self.offsets, **offsets}
         self._changed.set()
         self._changed = asyncio.Event()
+
+    def skip(self, reason: str, count: int = 1) -> None:
+        """Count input that a source leaves out on purpose, under a plural such as "empty rows"."""
+        if count:
+            self.skipped[reason] = self.skipped.get(reason, 0) + count
 
     async def committed(self, condition: Callable[[Mapping[str, Any]], object]) -> None:
         """Wait until `offsets` meets a condition, for a source that must acknowledge its input."""
@@ -84,6 +94,16 @@ class BadRecord:
     error: Exception
     partition: str = ""
     offset: Any = None
+
+
+@dataclass(frozen=True)
+class Backlog:
+    """How much of a database's log waits for a source. None stands for what is not known."""
+
+    behind_bytes: int | None = None
+    """The log after the committed offset."""
+    retained_bytes: int | None = None
+    """The log that the database cannot delete because of this pipeline, such as the WAL of a replication slot."""
 
 
 class ConnectException(Exception):
