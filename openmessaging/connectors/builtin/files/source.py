@@ -16,11 +16,11 @@ import google_crc32c
 from msgspec import Meta
 
 from openmessaging.connectors.builtin.files.columns import ColumnType
-from openmessaging.connectors.builtin.files.delimited import read_csv
-from openmessaging.connectors.builtin.files.formats import Entry, Format, decompressed, format_of, require
+from openmessaging.connectors.builtin.files.formats import Format, decompressed
 from openmessaging.connectors.builtin.files.layout import CsvSettings
 from openmessaging.connectors.builtin.files.location import File, Local, Remote, accessing, locate
-from openmessaging.connectors.builtin.files.text import Text, read_json, read_lines
+from openmessaging.connectors.builtin.files.readers import Readers
+from openmessaging.connectors.builtin.files.text import Text
 from openmessaging.connectors.interface import BadRecord, Checkpoint, ConnectException, Context
 from openmessaging.connectors.record import Record
 from openmessaging.model.message import partition_of_key
@@ -81,7 +81,9 @@ def read_files(
     """
     csv = CsvSettings(columns or {}, delimiter, quote, header, footer, decimal, date_format, null_values, trim)
     location = locate(path, storage_options)
-    reader = _Reader(context, location, format or ("csv" if columns else None), encoding, csv, on_change, settle)
+    readers = Readers(context, format or ("csv" if columns else None), encoding, csv)
+
+    reader = _Reader(context, location, readers, on_change, settle)
     files = reader.find()
     if not files and not follow:
         raise ConnectException(f"There is no file at {location.path}. Check `path`, or set `follow: true` to wait")
@@ -160,9 +162,7 @@ class _Reader:
 
     context: Context
     location: Local | Remote
-    format: Format | None
-    encoding: str | None
-    csv: CsvSettings
+    readers: Readers
     on_change: str
     settle: float
     differing: dict[str, float] = field(default_factory=dict)
@@ -180,7 +180,7 @@ class _Reader:
         return partition_of_key(ascii(file.name), self.context.tasks) == self.context.task
 
     def format_of(self, file: File) -> Format:
-        return self.format or format_of(file.name)
+        return self.readers.format_of(file.name)
 
     def read(self, file: File, *, growing: bool = False) -> Iterator[Batch]:
         stored = self.offsets.get(file.name) or {"records": 0}
@@ -221,11 +221,11 @@ class _Reader:
         content = stream if tail else decompressed(stream)
         if growing and content is not stream:
             return True
-        text = Text(content.read, name, self.encoding, growing=growing)
+        text = Text(content.read, name, self.readers.encoding, growing=growing)
         count, checksum, text.line = (skip, stored["checksum"], tail.line) if tail else (0, 0, 0)
         batch: Batch = []
         size, done = 0, self.context.done
-        for entry in self._entries(kind, stream, text):
+        for entry in self.readers.entries(kind, stream, text):
             if entry is None:
                 yield []
                 continue
@@ -259,25 +259,6 @@ class _Reader:
                 self.tails[name] = _Tail(position, text.line, _bytes_before(stream, position), expires)
         yield [*batch, Checkpoint(name, end)] if end != stored else batch
         return True
-
-    def _entries(self, kind: Format, stream: IO[bytes], text: Text) -> Iterator[Entry | None]:
-        if kind == "parquet":
-            require("pyarrow", "connect")
-            from openmessaging.connectors.builtin.files.parquet import read_parquet
-
-            return read_parquet(stream)
-        if kind == "avro":
-            require("fastavro", "connect")
-            from openmessaging.connectors.builtin.files.avro import read_avro
-
-            return read_avro(stream)
-        if kind == "csv":
-            return read_csv(
-                lambda: Text(decompressed(stream).read, text.name, self.encoding, growing=text.growing), self.csv
-            )
-        if kind == "json":
-            return read_json(text)
-        return read_lines(text, as_json=kind == "jsonl", raw=self.context.raw_json)
 
 
 def _bytes_before(stream: IO[bytes], position: int) -> bytes:
