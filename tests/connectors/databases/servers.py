@@ -1,4 +1,8 @@
-"""PostgreSQL and MariaDB or MySQL as local processes."""
+"""PostgreSQL and MariaDB or MySQL as local processes.
+
+The installed ones are used, unless POSTGRES_BIN names the folder of another `initdb`, or MYSQL_BASE the folder above
+the `bin` of another MariaDB or MySQL. scripts/databases.sh sets these.
+"""
 
 import functools
 import os
@@ -50,6 +54,18 @@ def select(url, statement):
 class DatabaseServer(Server):
     ready_within = 180.0
     databases = 0
+    chosen: ClassVar = None
+    """The folder of the programs, if the environment names one."""
+    settings = ()
+    """More options for the command line, which override the usual ones."""
+
+    @classmethod
+    def program(cls, name):
+        if cls.chosen is None:
+            return super().program(name)
+        # Not Missing, which would skip the tests; and never the installed server in its place.
+        assert (cls.chosen / name).exists(), f"{cls.chosen} has no {name}"
+        return str(cls.chosen / name)
 
     def answers(self):
         return bool(select(self.url, "SELECT 1"))
@@ -64,6 +80,7 @@ class Postgres(DatabaseServer):
     name = "postgres"
     programs: ClassVar = dict.fromkeys(("postgres", "initdb"), "apt-get install postgresql")
     places: ClassVar = sorted(map(str, Path("/usr/lib/postgresql").glob("*/bin")), reverse=True)
+    chosen: ClassVar = Path(folder) if (folder := os.environ.get("POSTGRES_BIN")) else None
     wal_level = "logical"
 
     @property
@@ -83,7 +100,7 @@ class Postgres(DatabaseServer):
             (data / "pg_hba.conf").write_text("host all postgres 127.0.0.1/32 trust\nhost all all 127.0.0.1/32 md5\n")
         place = ["-D", str(data), "-h", "127.0.0.1", "-p", str(self.port), "-k", ""]
         settings = [f"--wal_level={self.wal_level}", "--max_replication_slots=64", "--fsync=off", "--autovacuum=off"]
-        self.spawn([*as_user, self.program("postgres"), *place, *settings, "--timezone=Asia/Kolkata"])
+        self.spawn([*as_user, self.program("postgres"), *place, *settings, "--timezone=Asia/Kolkata", *self.settings])
 
     def kill(self):
         # Its children have sessions of their own. SIGQUIT ends them too, without a checkpoint.
@@ -103,30 +120,42 @@ class Postgres(DatabaseServer):
 
 
 class MySql(DatabaseServer):
-    """MariaDB or MySQL, whichever has the first `mysqld` in PATH."""
+    """MariaDB or MySQL: the one in MYSQL_BASE, or whichever has the first `mysqld` in PATH."""
 
     name = "mysql"
     programs: ClassVar = dict.fromkeys(("mysqld", "mariadb-install-db"), "apt-get install mariadb-server")
+    chosen: ClassVar = Path(base, "bin") if (base := os.environ.get("MYSQL_BASE")) else None
 
     @classmethod
     def require(cls):
-        cls.program("mysqld")
+        cls.daemon()
+
+    @classmethod
+    def daemon(cls):
+        return cls.program("mariadbd" if cls.chosen and (cls.chosen / "mariadbd").exists() else "mysqld")
+
+    @functools.cached_property
+    def is_mariadb(self):
+        return b"MariaDB" in subprocess.check_output([self.daemon(), "--version"])
 
     @property
     def url(self):
         return f"mysql://root@127.0.0.1:{self.port}/mysql"
 
     def launch(self):
-        data, program = self.folder / "data", self.program("mysqld")
+        data, program = self.folder / "data", self.daemon()
         options = ["--no-defaults", f"--datadir={data}", f"--tmpdir={self.folder}", "--innodb-use-native-aio=0"]
         options += ["--loose-innodb-log-file-size=8M", "--innodb-flush-log-at-trx-commit=2"]
+        options += ["--innodb-flush-method=nosync", "--sync-binlog=0"]
+        options += [f"--basedir={self.chosen.parent}"] if self.chosen else []
         options += ["--user=root"] if os.geteuid() == 0 else []
         if not data.exists():
             command = [program, *options, "--initialize-insecure"]
-            if b"MariaDB" in subprocess.check_output([program, "--version"]):
+            if self.is_mariadb:
                 accounts = ["--auth-root-authentication-method=normal", "--skip-test-db", "--skip-name-resolve"]
                 command = [self.program("mariadb-install-db"), *options, *accounts]
             subprocess.run(command, check=True)
         place = ["--bind-address=127.0.0.1", f"--port={self.port}", "--socket=socket", "--loose-mysqlx=0"]
         binlog = ["--log-bin=binlog", "--server-id=1", "--binlog-format=ROW", "--binlog-row-metadata=FULL"]
-        self.spawn([program, *options, *place, *binlog, "--character-set-server=utf8mb4", "--default-time-zone=+05:30"])
+        locale = ["--character-set-server=utf8mb4", "--default-time-zone=+05:30"]
+        self.spawn([program, *options, *place, *binlog, *locale, *self.settings])

@@ -14,8 +14,9 @@ import sqlalchemy as sa
 
 from openmessaging.connectors.builtin.mysql.binlog import Changes, Offset, follow
 from openmessaging.connectors.builtin.sql.cdc import START_OVER, STREAM, Snapshot, Tables, commit, take_snapshots
+from openmessaging.connectors.builtin.sql.columns import describe
 from openmessaging.connectors.builtin.sql.database import Database, reflect, split_name, wrong_settings
-from openmessaging.connectors.builtin.sql.rows import Batch, RowFormat, describe, fetch
+from openmessaging.connectors.builtin.sql.rows import Batch, RowFormat, fetch
 from openmessaging.connectors.interface import ConnectException, Context, Secret
 
 log = logging.getLogger(__name__)

@@ -13,7 +13,7 @@ import sqlalchemy as sa
 from pymysqlreplication.constants import FIELD_TYPE, NONE_SOURCE
 
 from openmessaging.connectors.builtin.sql.rows import RowFormat
-from openmessaging.connectors.builtin.sql.types import schema_of_column
+from openmessaging.connectors.builtin.sql.types import Address, schema_of_column
 from openmessaging.connectors.builtin.sql.values import Convert, Row, conversion
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.record import FieldType, Schema
@@ -25,7 +25,7 @@ def row_format(table: sa.Table, columns: Sequence[Any]) -> RowFormat:
     for column in columns:
         declared = table.c[column.name].type if column.name in table.c else sa.types.NullType()
         is_binary = column.type == FIELD_TYPE.GEOMETRY or column.collation_name == "binary"
-        is_address = type(declared) is sa.String  # as `Database` reflects INET4 and INET6
+        is_address = isinstance(declared, Address)
         schema = schema_of_column(declared) or Schema(FieldType.BYTES if is_binary else FieldType.STRING)
         formats[column.name] = schema, _conversion(column, schema, is_address)
     key = [str(column.name) for column in table.primary_key]

@@ -12,6 +12,7 @@ from typing import Any, Literal
 
 import sqlalchemy as sa
 
+from openmessaging.connectors.builtin.sql.types import MYSQL_TYPES
 from openmessaging.connectors.interface import ConnectException, RetriableException
 
 CONNECT_TIMEOUT = 10
@@ -91,7 +92,7 @@ class Database:
         if self.dialect == "mysql":
             sa.event.listen(self.engine, "connect", _configure_mysql)
             known: Any = self.engine.dialect
-            known.ischema_names = {**known.ischema_names, "inet4": sa.String, "inet6": sa.String}  # MariaDB's
+            known.ischema_names = {**known.ischema_names, **MYSQL_TYPES}
 
     @property
     def arguments(self) -> dict[str, Any]:

@@ -15,8 +15,9 @@ from uuid import UUID
 import msgspec
 import sqlalchemy as sa
 
+from openmessaging.connectors.builtin.sql.columns import describe
 from openmessaging.connectors.builtin.sql.database import Database, reflect, split_name, wrong_settings
-from openmessaging.connectors.builtin.sql.rows import BATCH, Batch, RowFormat, describe, fetch
+from openmessaging.connectors.builtin.sql.rows import BATCH, Batch, RowFormat, fetch
 from openmessaging.connectors.builtin.sql.values import conversion
 from openmessaging.connectors.interface import Checkpoint, ConnectException, Context, Secret
 from openmessaging.connectors.record import FieldType, Schema

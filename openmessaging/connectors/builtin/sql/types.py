@@ -34,9 +34,9 @@ _POSTGRES = [  # the OID of a type, and that of its array
     (2950, 2951, FieldType.UUID),
     (3802, 3807, FieldType.JSON),
 ]
-_OF_OID = {oid: Schema(kind) for oid, _, kind in _POSTGRES} | {
-    oid: Schema(FieldType.ARRAY, value_schema=Schema(kind)) for _, oid, kind in _POSTGRES
-}
+_OF_OID = {oid: Schema(kind) for oid, _, kind in _POSTGRES}
+_OF_OID[114] = Schema(FieldType.JSON, parameters={"text": "true"})  # json, which holds some things that jsonb refuses
+_OF_OID |= {array: Schema(FieldType.ARRAY, value_schema=_OF_OID[oid]) for oid, array, _ in _POSTGRES}
 _OF_CLASS = {
     bool: FieldType.BOOLEAN,
     int: FieldType.INT64,
@@ -75,6 +75,23 @@ _MYSQL_COLUMNS: dict[FieldType, ColumnType] = {
 }
 
 
+class Vector(sa.types.UserDefinedType[bytes]):
+    """The VECTOR of MySQL and MariaDB, whose values travel as little-endian floats of four bytes."""
+
+    cache_ok = True
+
+    def __init__(self, dimensions: int | None = None) -> None:
+        self.dimensions = dimensions
+
+
+class Address(sa.String):
+    """MariaDB's INET4 and INET6."""
+
+
+MYSQL_TYPES: dict[str, type[ColumnType]] = {"vector": Vector, "inet4": Address, "inet6": Address}
+"""The types of MySQL and MariaDB that SQLAlchemy lacks, by name."""
+
+
 def struct(columns: Mapping[str, Schema]) -> Schema:
     """The schema of a row."""
     return Schema(FieldType.STRUCT, tuple(Field(*column) for column in columns.items()), optional=False)
@@ -99,6 +116,8 @@ def schema_of_column(column: ColumnType) -> Schema | None:
             return None
         case postgresql.DOMAIN():
             return schema_of_column(column.data_type)
+        case Vector():
+            return Schema(FieldType.ARRAY, value_schema=Schema(FieldType.FLOAT32))
         case sa.JSON() | sa.ARRAY():
             return Schema(FieldType.JSON)
         case sa.Float():
@@ -159,4 +178,4 @@ def column_type(schema: Schema, dialect: sa.Dialect, key_columns: int = 0) -> Co
     items = schema.value_schema
     if kind is FieldType.ARRAY and items and items.field_type in {*_COLUMNS, FieldType.DECIMAL}:
         return postgresql.ARRAY(column_type(items, dialect))
-    return postgresql.JSONB()
+    return postgresql.JSON() if schema.parameters.get("text") else postgresql.JSONB()

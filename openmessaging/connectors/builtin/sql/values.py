@@ -58,7 +58,8 @@ def _boolean(value: Any) -> bool:
     return msgspec.convert(value, bool, strict=False)
 
 
-def _string(value: Any) -> str:
+def as_text(value: Any) -> str:
+    """A value as text: a duration as MySQL writes it, and a structure as JSON."""
     if isinstance(value, str):
         return value
     if isinstance(value, timedelta):
@@ -92,7 +93,7 @@ _CONVERSIONS: dict[FieldType, Convert] = {
     FieldType.INT64: _integer,
     FieldType.FLOAT64: float,
     FieldType.BOOLEAN: _boolean,
-    FieldType.STRING: _string,
+    FieldType.STRING: as_text,
     FieldType.BYTES: _bytes,
     FieldType.DECIMAL: lambda value: Decimal(str(value)),
     FieldType.DATE: _date,
