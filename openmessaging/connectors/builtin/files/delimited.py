@@ -16,7 +16,7 @@ import msgspec
 from openmessaging.connectors.builtin.files import cells
 from openmessaging.connectors.builtin.files.columns import NUMBERS, Column
 from openmessaging.connectors.builtin.files.formats import Entry
-from openmessaging.connectors.builtin.files.layout import CsvSettings, Layout, Row, detect, split
+from openmessaging.connectors.builtin.files.layout import Layout, Row, TableSettings, detect, split
 from openmessaging.connectors.builtin.files.text import SET_ENCODING, Text
 from openmessaging.connectors.interface import BadRecord, ConnectException
 from openmessaging.connectors.record import Field, FieldType, Record, Schema
@@ -29,7 +29,7 @@ _TOTAL = re.compile(
 )
 
 
-def read_csv(reopen: Callable[[], Text], settings: CsvSettings) -> Iterator[Entry | None]:
+def read_csv(reopen: Callable[[], Text], settings: TableSettings) -> Iterator[Entry | None]:
     """Yield the rows of a file as typed records, and None now and then during the first pass."""
     text = reopen()
     file = text.name
@@ -108,7 +108,7 @@ def _lines(text: Text) -> Iterator[str]:
         raise ConnectException(f"{text.name}, line {text.line}: byte {byte:#x} is not UTF-8. {SET_ENCODING}") from None
 
 
-def _rows(text: Text, layout: Layout, settings: CsvSettings) -> Iterator[Row]:
+def _rows(text: Text, layout: Layout, settings: TableSettings) -> Iterator[Row]:
     """The rows below the header, without its repeats in files that were joined."""
     # A title need not be valid CSV.
     lines = ("\n" if text.line < layout.header else line for line in _lines(text))

@@ -8,7 +8,7 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from openmessaging.connectors.builtin.files import cells
 from openmessaging.connectors.builtin.files.columns import ColumnType
@@ -23,8 +23,8 @@ _SET_HEADER = "Set `header` to the line of the column names (0 if there are none
 
 
 @dataclass(frozen=True)
-class CsvSettings:
-    """The settings of `read_files` that concern CSV."""
+class TableSettings:
+    """The settings of `read_files` that concern rows and columns."""
 
     columns: dict[str, ColumnType]
     delimiter: str | None
@@ -35,6 +35,16 @@ class CsvSettings:
     date_format: str | None
     null_values: list[str] | None
     trim: bool
+    all_text: bool = False
+    comment: str | None = None
+    escape: str | None = None
+    verbatim: bool | None = None
+    sheet: str | int | None = None
+    nanoseconds: Literal["fail", "cut"] = "fail"
+    folder_columns: bool = True
+
+
+CsvSettings = TableSettings
 
 
 class Layout(NamedTuple):
@@ -49,7 +59,7 @@ class Layout(NamedTuple):
     """The number of fields in most rows."""
 
 
-def split(lines: Iterable[str], delimiter: str, settings: CsvSettings, *, strict: bool = True) -> Iterator[Row]:
+def split(lines: Iterable[str], delimiter: str, settings: TableSettings, *, strict: bool = True) -> Iterator[Row]:
     """Yield the rows that are not empty. Raises csv.Error, which starts with the line."""
     csv.field_size_limit(max(csv.field_size_limit(), MAX_RECORD_BYTES))
     reader = csv.reader(
@@ -71,7 +81,7 @@ def split(lines: Iterable[str], delimiter: str, settings: CsvSettings, *, strict
         raise csv.Error(f"line {line}: the quotes do not match ({error})") from None
 
 
-def detect(file: str, lines: list[str], settings: CsvSettings) -> Layout | None:
+def detect(file: str, lines: list[str], settings: TableSettings) -> Layout | None:
     """The layout of a file that starts with these lines; None if they are empty."""
     hint = re.match(r'"?sep=(.)', lines[0], re.IGNORECASE) if lines else None
     first = settings.header or (2 if hint else 1)
@@ -112,11 +122,11 @@ def _plain(name: str) -> str:
     return re.sub(r"[\s_-]+", "_", name.strip()).casefold()
 
 
-def _declared_in(row: list[str], settings: CsvSettings) -> int:
+def _declared_in(row: list[str], settings: TableSettings) -> int:
     return len(set(map(_plain, settings.columns)).intersection(map(_plain, row))) if settings.columns else 0
 
 
-def _score(rows: list[Row], delimiter: str, settings: CsvSettings) -> tuple[int, int, bool]:
+def _score(rows: list[Row], delimiter: str, settings: TableSettings) -> tuple[int, int, bool]:
     """How well a delimiter fits: the declared names that it finds, and the rows that it splits alike."""
     widths = Counter(len(row) for _, row in rows if len(row) > 1)
     alike = max(widths.values()) if widths and (widths.total() * 2 > len(rows) or len(rows[0][1]) > 1) else 0
