@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import importlib
 import io
-from typing import IO, Any, Literal, cast
+from typing import IO, Any, Literal, NamedTuple, cast
 
 from openmessaging.connectors.interface import BadRecord, ConnectException
 from openmessaging.connectors.record import Record
@@ -15,6 +15,14 @@ Entry = tuple[bytes, Record | BadRecord]
 """What a reader yields: the bytes that stand for a record in the file's checksum, and the record."""
 
 MAX_RECORD_BYTES = 16 << 20
+
+
+class Skipped(NamedTuple):
+    """Input that a reader passes over on purpose, as `Context.skip` counts it."""
+
+    reason: str
+    times: int = 1
+
 
 _FORMATS: dict[str, Format] = {
     "jsonl": "jsonl",

@@ -44,9 +44,6 @@ class TableSettings:
     folder_columns: bool = True
 
 
-CsvSettings = TableSettings
-
-
 class Layout(NamedTuple):
     """The shape of a table."""
 

@@ -17,7 +17,7 @@ from msgspec import Meta
 
 from openmessaging.connectors.builtin.files.columns import ColumnType
 from openmessaging.connectors.builtin.files.formats import Format, decompressed
-from openmessaging.connectors.builtin.files.layout import CsvSettings
+from openmessaging.connectors.builtin.files.layout import TableSettings
 from openmessaging.connectors.builtin.files.location import File, Local, Remote, accessing, locate
 from openmessaging.connectors.builtin.files.readers import Readers
 from openmessaging.connectors.builtin.files.text import Text
@@ -54,6 +54,13 @@ def read_files(
     date_format: str | None = None,
     null_values: list[str] | None = None,
     trim: bool = True,
+    all_text: bool = False,
+    comment: Annotated[str, Meta(min_length=1)] | None = None,
+    escape: Annotated[str, Meta(min_length=1, max_length=1)] | None = None,
+    verbatim: bool | None = None,
+    sheet: str | Annotated[int, Meta(ge=1)] | None = None,
+    nanoseconds: Literal["fail", "cut"] = "fail",
+    folder_columns: bool = True,
 ) -> Iterator[Batch]:
     """Read files on disk or in an object store, in the order of their names. Compression is detected.
 
@@ -67,21 +74,47 @@ def read_files(
         interval: the seconds between listings, with `follow`.
         settle: the seconds without a change after which a followed file counts as complete.
         on_change: what to do with a file in which records have changed since they were read.
-        columns: the CSV columns that must be there, with their types. The types of other columns are inferred.
+        columns: the columns that a CSV or a sheet must have, with their types. The types of other columns are
+            inferred once, and then hold for all files.
         delimiter: the character between CSV fields. Comma, semicolon, tab and `|` are detected.
         quote: the character around CSV fields; empty for none.
-        header: the line of a CSV's column names. With 0 there is none, and `columns` names them in order.
-        footer: the number of rows to skip at the end of a CSV, not counting empty ones.
+        header: the line or row of the column names. With 0 there is none, and `columns` names them in order.
+        footer: the number of rows to skip at the end of a CSV or a sheet, not counting empty ones.
         decimal: the decimal mark of a CSV.
         date_format: a `strptime` format for a CSV's dates; or `excel`, `unix` or `unix_ms` for numbers in columns
             that are declared as dates.
         null_values: the texts that mean null in a CSV, besides the empty one. By default `NA`, `N/A`, `NULL`, `NaN`
             and the like do, but not in text columns.
-        trim: remove the white space around CSV values.
+        trim: remove the white space around CSV values, but not inside quotes.
+        all_text: read the columns that `columns` does not name as text, instead of inferring their types.
+        comment: the text that starts a comment line in a CSV, such as `#`.
+        escape: the character that makes a quote or delimiter after it an ordinary one in a CSV, usually a backslash.
+        verbatim: take every line of a CSV below the first as data, with nothing trimmed or skipped, and `""` as empty
+            text. By default, only the files of the `file` sink are read so.
+        sheet: the name of a workbook's sheet, or its number from 1. It is needed if several have data.
+        nanoseconds: what to do with a time in Parquet that is finer than a microsecond.
+        folder_columns: add the columns that folders such as `country=DE` name.
     """
-    csv = CsvSettings(columns or {}, delimiter, quote, header, footer, decimal, date_format, null_values, trim)
+    csv = TableSettings(
+        columns or {},
+        delimiter,
+        quote,
+        header,
+        footer,
+        decimal,
+        date_format,
+        null_values,
+        trim,
+        all_text,
+        comment,
+        escape,
+        verbatim,
+        sheet,
+        nanoseconds,
+        folder_columns,
+    )
     location = locate(path, storage_options)
-    readers = Readers(context, format or ("csv" if columns else None), encoding, csv)
+    readers = Readers(context, format, encoding, csv, location)
 
     reader = _Reader(context, location, readers, on_change, settle)
     files = reader.find()
