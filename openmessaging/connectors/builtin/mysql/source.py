@@ -14,9 +14,9 @@ import sqlalchemy as sa
 
 from openmessaging.connectors.builtin.mysql.binlog import Changes, Offset, follow
 from openmessaging.connectors.builtin.sql.cdc import START_OVER, STREAM, Snapshot, Tables, commit, take_snapshots
-from openmessaging.connectors.builtin.sql.columns import describe
 from openmessaging.connectors.builtin.sql.database import Database, reflect, split_name, wrong_settings
-from openmessaging.connectors.builtin.sql.rows import Batch, RowFormat, fetch
+from openmessaging.connectors.builtin.sql.reader import table_reader
+from openmessaging.connectors.builtin.sql.rows import Batch
 from openmessaging.connectors.interface import ConnectException, Context, Secret
 
 log = logging.getLogger(__name__)
@@ -55,8 +55,8 @@ def changes(
                 found = {table.fullname: table for table in (_find_table(connection, name) for name in tables)}
                 offset = _start(connection, context.offsets.get(STREAM))
             yield from commit(context, STREAM, offset._asdict())
-            begin = partial(_snapshot, database, found, context.dry_run) if snapshot else None
-            since = yield from take_snapshots(context, list(found), begin)
+            begin = partial(_snapshot, database, found, context.dry_run)
+            since = yield from take_snapshots(context, list(found), begin, initial=snapshot)
             if not context.dry_run:
                 server_id = server_id or zlib.crc32(context.pipeline.encode()) | 1 << 31
                 yield from follow(database, server_id, Changes(database, found, since, offset))
@@ -127,11 +127,4 @@ def _snapshot(
                 locker.exec_driver_sql("LOCK TABLES " + ", ".join(f"{quote(tables[name])} READ" for name in names))
             connection.exec_driver_sql("START TRANSACTION WITH CONSISTENT SNAPSHOT")
             position = _end_of_log(connection).number
-        formats, readers = {}, {}
-        for name in names:
-            table = tables[name]
-            columns, expressions = describe(connection, table)
-            key = [str(column.name) for column in table.primary_key]
-            formats[name] = RowFormat(columns, key, str(table.schema), str(table.name))
-            readers[name] = fetch(connection, sa.select(*expressions).select_from(table))
-        yield Snapshot(position, formats, readers)
+        yield Snapshot(position, {name: table_reader(connection, tables[name]) for name in names})

@@ -13,6 +13,7 @@ from typing import Annotated
 import msgspec
 
 from openmessaging.connectors.builtin.postgres import setup
+from openmessaging.connectors.builtin.postgres.rows import table_reader
 from openmessaging.connectors.builtin.postgres.stream import CONFIRM_INTERVAL, Changes, follow
 from openmessaging.connectors.builtin.postgres.tables import (
     Table,
@@ -20,10 +21,17 @@ from openmessaging.connectors.builtin.postgres.tables import (
     current_columns,
     find_table,
     quote,
-    read_rows,
     row_format,
 )
-from openmessaging.connectors.builtin.sql.cdc import STREAM, Snapshot, Tables, commit, is_captured, take_snapshots
+from openmessaging.connectors.builtin.sql.cdc import (
+    STREAM,
+    Snapshot,
+    Tables,
+    commit,
+    is_captured,
+    is_recopy,
+    take_snapshots,
+)
 from openmessaging.connectors.builtin.sql.database import Database, wrong_settings
 from openmessaging.connectors.builtin.sql.rows import Batch
 from openmessaging.connectors.interface import ConnectException, Context, Secret
@@ -66,9 +74,9 @@ def changes(
         found = {table.label: table for table in (find_table(cursor, name) for name in tables)}
         for table in found.values():
             setup.check_table(cursor, table)
-        begin = partial(_snapshot, database, found, publication, context.dry_run) if snapshot else None
+        begin = partial(_snapshot, database, found, publication, context.dry_run)
         if context.dry_run:
-            yield from take_snapshots(context, list(found), begin)
+            yield from take_snapshots(context, list(found), begin, initial=snapshot)
             return
         offset = context.offsets.get(STREAM) or {}
         committed = setup.parse_lsn(offset["lsn"]) if offset else None
@@ -79,7 +87,7 @@ def changes(
             with connect(database, replication=True) as replication:
                 start, _ = setup.create_slot(replication, slot)
             log.info("Created the replication slot %s, which keeps WAL until it is read or dropped", slot)
-        elif snapshot and not offset:
+        elif snapshot and not offset and not is_recopy(context):
             log.warning(
                 "The replication slot %s exists, but the pipeline has no offsets, so it takes a new snapshot. "
                 "Rows that were deleted since its last run stay in a target that you have not emptied",
@@ -87,7 +95,7 @@ def changes(
             )
         if not offset:
             yield from commit(context, STREAM, {"lsn": setup.format_lsn(start), "changes": 0})
-        since = yield from take_snapshots(context, list(found), begin)
+        since = yield from take_snapshots(context, list(found), begin, initial=snapshot)
         with connect(database, replication=True) as replication:
             reader = Changes(cursor, found, since, committed or start, offset.get("changes", 0))
             yield from follow(context, replication, slot, publication, reader, _confirm_interval)
@@ -116,12 +124,12 @@ def _snapshot(
         for name in names:
             cursor.execute(f"SELECT FROM {tables[name].sql} LIMIT 0")
         published = setup.published(cursor, publication)
-        formats, readers = {}, {}
+        readers = {}
         for name in names:
             table, limits = tables[name], published.get(name, {})
             columns = [
                 each for each in current_columns(cursor, table) if each.name in limits.get("attnames", [each.name])
             ]
-            formats[name] = row_format(cursor, table, columns)
-            readers[name] = read_rows(cursor, table, list(formats[name].columns), limits.get("rowfilter") or "true")
-        yield Snapshot(position, formats, readers)
+            form = row_format(cursor, table, columns)
+            readers[name] = table_reader(cursor, table.sql, table.oid, form, limits.get("rowfilter") or "true")
+        yield Snapshot(position, readers)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from datetime import date, datetime
 from typing import Any, NamedTuple
@@ -14,7 +14,7 @@ from psycopg2 import errors, extensions, extras
 
 from openmessaging.connectors.builtin.postgres.pgoutput import Column
 from openmessaging.connectors.builtin.sql.database import Database, split_name
-from openmessaging.connectors.builtin.sql.rows import BATCH, RowFormat
+from openmessaging.connectors.builtin.sql.rows import RowFormat
 from openmessaging.connectors.builtin.sql.types import schema_of_oid
 from openmessaging.connectors.builtin.sql.values import Convert, Row, conversion, convert_array
 from openmessaging.connectors.interface import ConnectException, RetriableException
@@ -144,16 +144,6 @@ def _parser(cursor: Any, schema: Schema) -> Convert:
             limits = {"infinity": kind.max, "-infinity": kind.min}
             return lambda text: convert(limits.get(text, text))
     return convert
-
-
-def read_rows(cursor: Any, table: Table, columns: Sequence[str], condition: str) -> Generator[Sequence[Any]]:
-    """Read a table piece by piece, in the cursor's open transaction."""
-    rows = cursor.connection.cursor()
-    extensions.register_type(_AS_TEXT, rows)
-    rows.execute(f"DECLARE snapshot NO SCROLL CURSOR FOR {_query(table, columns, condition)}")
-    while batch := select(rows, f"FETCH {BATCH} FROM snapshot"):
-        yield from batch
-    rows.execute("CLOSE snapshot")
 
 
 def read_current(cursor: Any, table: Table, columns: Sequence[str], key: Row, xid: int) -> Row:

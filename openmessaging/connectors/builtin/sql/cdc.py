@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import logging
+import shlex
 import time
+import zlib
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing
-from itertools import islice
 from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
-from openmessaging.connectors.builtin.sql.rows import BATCH, Batch, RowFormat
+from openmessaging.connectors.builtin.sql.reader import TableReader
+from openmessaging.connectors.builtin.sql.rows import Batch, RowFormat
 from openmessaging.connectors.builtin.sql.values import Row
 from openmessaging.connectors.interface import Checkpoint, Context
+from openmessaging.connectors.recopy import RECOPY, SNAPSHOT
 from openmessaging.connectors.record import Record
 
 log = logging.getLogger(__name__)
@@ -22,16 +25,20 @@ log = logging.getLogger(__name__)
 Tables = Annotated[list[str], msgspec.Meta(min_length=1)]
 STREAM = "stream"
 """The partition whose offset is the position in the database's log. Each table's snapshot has one of its own."""
-START_OVER = "empty the target tables and reset the pipeline's offsets, which takes a new snapshot"
-_SNAPSHOT = "snapshot:"
+START_OVER = "copy all tables again with `oms connect recopy NAME --all`"
+"""The next step when changes to any table may be lost."""
 
 
 class Snapshot(NamedTuple):
-    """Tables as they were at one position of the log."""
+    """Tables as they were at one position of the log. The position is any JSON value."""
 
-    position: int
-    formats: Mapping[str, RowFormat]
-    rows: Mapping[str, Generator[Sequence[Any]]]
+    position: Any
+    tables: Mapping[str, TableReader]
+
+
+def copy_again(*tables: str) -> str:
+    """The next step when the copies of some tables are wrong."""
+    return f"copy {', '.join(tables)} again with `oms connect recopy NAME {shlex.join(tables)}`"
 
 
 def commit(context: Context, partition: str, offset: Any) -> Iterator[Batch]:
@@ -44,47 +51,105 @@ def commit(context: Context, partition: str, offset: Any) -> Iterator[Batch]:
 
 
 def is_captured(context: Context, table: str) -> bool:
-    """Whether an earlier run began to capture a table."""
-    return bool(context.offsets.get(_SNAPSHOT + table))
+    """Whether an earlier run began to capture a table, and its changes since then are needed."""
+    return "since" in (context.offsets.get(SNAPSHOT + table) or {})
+
+
+def is_recopy(context: Context) -> bool:
+    """Whether a table is being copied again, or waits for that."""
+    return any(name.startswith(SNAPSHOT) and RECOPY in (offset or {}) for name, offset in context.offsets.items())
 
 
 def take_snapshots(
-    context: Context, tables: Sequence[str], begin: Callable[[list[str]], AbstractContextManager[Snapshot]] | None
-) -> Generator[Batch, None, dict[str, int]]:
-    """Yield the rows of the tables that have no complete snapshot, unless `begin` is None.
+    context: Context,
+    tables: Sequence[str],
+    begin: Callable[[list[str]], AbstractContextManager[Snapshot]],
+    *,
+    initial: bool = True,
+) -> Generator[Batch, None, dict[str, Any]]:
+    """Yield the rows of the tables that have no complete snapshot; without `initial`, only of those to copy again.
 
-    Returns for each table the position in the log from which its changes are needed.
+    Returns for each table the position in the log from which its changes are needed, or 0 if all are.
     """
     for partition in context.offsets:
-        if partition.startswith(_SNAPSHOT) and partition.removeprefix(_SNAPSHOT) not in tables:
+        if partition.startswith(SNAPSHOT) and partition.removeprefix(SNAPSHOT) not in tables:
             yield [Checkpoint(partition, {})]  # it will have missed changes if it is listed again
     for bare, count in Counter(name.partition(".")[2] for name in tables).items():
         if count > 1 and not all(is_captured(context, name) for name in tables):
-            log.warning("%d tables are named %s. To keep them apart, put {schema} in an sql sink's table", count, bare)
-    offsets = {name: context.offsets.get(_SNAPSHOT + name) or {} for name in tables}
+            log.warning("%d tables are named %s. To keep them apart, put {schema} in the sink's table", count, bare)
+    for name in tables:
+        if context.offsets.get(SNAPSHOT + name) == {}:
+            log.warning("%s is listed again. If rows were deleted meanwhile, %s", name, copy_again(name))
+    offsets = {name: context.offsets.get(SNAPSHOT + name) or {} for name in tables}
     since = {name: offset.get("since", 0) for name, offset in offsets.items()}
-    pending = [name for name in tables if not offsets[name].get("done")]
-    if begin is None or not pending:
-        yield [Checkpoint(_SNAPSHOT + name, {"since": since[name], "done": True}) for name in pending]
+    unfinished = [name for name in tables if not offsets[name].get("done")]
+    pending = [name for name in unfinished if initial or RECOPY in offsets[name]]
+    yield [
+        Checkpoint(SNAPSHOT + name, {"since": since[name], "done": True}) for name in unfinished if name not in pending
+    ]
+    if not pending:
         return since
     with begin(pending) as snapshot:
-        for name in pending:
-            log.info("Taking a snapshot of %s", name)
-            table, partition = snapshot.formats[name], _SNAPSHOT + name
-            # Rows of an interrupted snapshot may have been deleted since. With a key, the changes since the first
-            # attempt remove them. Without one, only a truncate can.
-            if not offsets[name] or not table.key:
-                since[name] = snapshot.position
-            if offsets[name] and not table.key:
-                yield [table.record({}, "truncate", partition)]
-            yield from commit(context, partition, {"since": since[name]})
-            with closing(snapshot.rows[name]) as rows:
-                while batch := list(islice(rows, BATCH)):
-                    yield [
-                        table.record(dict(zip(table.columns, row, strict=True)), "create", partition) for row in batch
-                    ]
-            yield [Checkpoint(partition, {"since": since[name], "done": True})]
+        # All truncates come before any row, and children before their parents: tables may share or refer to a target.
+        for name in reversed(pending):
+            table = snapshot.tables[name].format
+            if _needs_truncate(offsets[name], table.key):
+                offsets[name] = {"since": snapshot.position, "empty": True, **_recopy(offsets[name])}
+                yield [table.record({}, "truncate", SNAPSHOT + name, offsets[name])]
+                yield from commit(context, SNAPSHOT + name, offsets[name])
+        context.done = sum(offsets[name].get("rows", 0) for name in pending)
+        try:
+            for index, name in enumerate(pending):
+                is_new = "since" not in offsets[name] or "empty" in offsets[name]
+                since[name] = snapshot.position if is_new else offsets[name]["since"]
+                later = sum(snapshot.tables[each].estimate for each in pending[index + 1 :])
+                yield from _copy(context, name, snapshot.tables[name], {**offsets[name], "since": since[name]}, later)
+        finally:
+            context.total, context.done = None, 0  # changes have no end
     return since
+
+
+def _needs_truncate(offset: Mapping[str, Any], key: Sequence[str]) -> bool:
+    """Whether the copy may have rows that neither the rest of the snapshot nor a later change makes right."""
+    if "since" not in offset:
+        return RECOPY in offset
+    return "empty" not in offset and (not key or offset.get("key", list(key)) != list(key))
+
+
+def _recopy(offset: Mapping[str, Any]) -> dict[str, Any]:
+    return {RECOPY: True} if RECOPY in offset else {}
+
+
+def _copy(context: Context, name: str, table: TableReader, offset: Mapping[str, Any], later: int) -> Iterator[Batch]:
+    """Yield the rows of a table that earlier attempts have not read. The tables after it have about `later` rows.
+
+    Each attempt sees the table at another time, so a row whose key crosses the mark is read twice or never, and rows
+    before the mark grow stale. All of those have changed since the first attempt, from where the log is then read.
+    """
+    form, partition = table.format, SNAPSHOT + name
+    # With other columns, the rows before the mark would lack what ALTER TABLE has given them.
+    shape = zlib.crc32(msgspec.json.encode([table.order, {each: schema for each, (schema, _) in form.columns.items()}]))
+    state = {"since": offset["since"], "key": list(form.key), "shape": shape, **_recopy(offset)}
+    after = offset.get("after") if offset.get("shape") == shape else None
+    count = offset.get("rows", 0) if after else 0
+    context.done -= offset.get("rows", 0) - count
+    if after:
+        log.info("Going on with the snapshot of %s after %d rows", name, count)
+    else:
+        log.info("Taking a snapshot of %s", name)
+        yield from commit(context, partition, state)
+    with closing(table.read(after)) as batches:
+        for rows in batches:
+            batch: Batch = [
+                form.record(dict(zip(form.columns, row, strict=False)), "create", partition) for row in rows
+            ]
+            count += len(rows)
+            context.done += len(rows)
+            context.total = context.done + max(table.estimate - count, 0) + later
+            if mark := table.mark(rows[-1]):
+                batch.append(Checkpoint(partition, {**state, "after": mark, "rows": count}))
+            yield batch
+    yield [Checkpoint(partition, {"since": offset["since"], "done": True})]
 
 
 def change_records(table: RowFormat, old: Row | None, new: Row | None, offset: Any, timestamp: int) -> Batch:

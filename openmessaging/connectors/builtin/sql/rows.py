@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Literal
-
-import sqlalchemy as sa
 
 from openmessaging.connectors.builtin.sql.types import struct
 from openmessaging.connectors.builtin.sql.values import Convert, convert_row
@@ -15,7 +13,8 @@ from openmessaging.connectors.record import Record, Schema
 
 Batch = list[Record | BadRecord | Checkpoint]
 BATCH = 500
-"""The number of rows that a source holds at a time."""
+BATCH_BYTES = 1 << 20
+"""A source's batch ends with the row that reaches either of these limits."""
 
 
 class RowFormat:
@@ -57,19 +56,3 @@ class RowFormat:
             schema=self._schema,
             key_schema=self._key_schema if key else None,
         )
-
-
-def fetch(connection: sa.Connection, statement: sa.Executable) -> Generator[Sequence[Any]]:
-    """Yield the rows of a query from a server-side cursor."""
-    try:
-        with connection.execute(statement, execution_options={"yield_per": BATCH}) as rows:
-            cursor: Any = rows.cursor
-            try:
-                yield from rows
-            finally:
-                # To close an unfinished cursor, PyMySQL would read all of the remaining rows.
-                if getattr(getattr(cursor, "_result", None), "unbuffered_active", False):
-                    cursor._result.unbuffered_active = False
-                    connection.invalidate()
-    except ValueError as cause:
-        raise ConnectException(f"The driver cannot read a value: {cause}. Cast its column to text in a query") from None

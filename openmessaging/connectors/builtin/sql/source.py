@@ -6,26 +6,24 @@ import logging
 import time
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing
-from datetime import UTC, date, datetime, timedelta
-from decimal import Decimal
+from datetime import UTC, datetime, timedelta
 from itertools import chain, pairwise
 from typing import Annotated, Any
-from uuid import UUID
 
 import msgspec
 import sqlalchemy as sa
+from sqlalchemy.dialects import mysql
 
 from openmessaging.connectors.builtin.sql.columns import describe
 from openmessaging.connectors.builtin.sql.database import Database, reflect, split_name, wrong_settings
-from openmessaging.connectors.builtin.sql.rows import BATCH, Batch, RowFormat, fetch
-from openmessaging.connectors.builtin.sql.values import conversion
+from openmessaging.connectors.builtin.sql.order import column_named, later_than, parameter, to_json
+from openmessaging.connectors.builtin.sql.reader import fetch
+from openmessaging.connectors.builtin.sql.rows import Batch, RowFormat
 from openmessaging.connectors.interface import Checkpoint, ConnectException, Context, Secret
-from openmessaging.connectors.record import FieldType, Schema
+from openmessaging.connectors.recopy import RECOPY
+from openmessaging.connectors.record import FieldType
 
 log = logging.getLogger(__name__)
-
-_TYPES = {kind.__name__: kind for kind in (datetime, date, Decimal, UUID, bytes)}
-"""Types that JSON lacks. An offset holds such a value as `[type, text]`."""
 
 
 def query(
@@ -67,14 +65,17 @@ def query(
     offset = context.offsets.get(partition) or {}
     tracked = [name for name in (timestamp, incrementing) if name]
     if offset.get("done") and not tracked and interval is None:
-        log.info("%s has been read already. Reset the pipeline's offsets to read it again", partition)
+        log.info("%s has been read already. `oms connect recopy NAME --all` copies it again", partition)
         return
     after = offset.get("after", {})
     lag = lag if tracked and not context.dry_run else 0
     try:
         while True:
             with database.errors(), database.engine.connect() as connection:
-                poll = _Poll(connection, _source(connection, table, query), key, tracked, partition)
+                poll = _Poll(connection, find_source(connection, table, query), key, tracked, partition)
+                if offset.get(RECOPY):
+                    offset = {}
+                    yield [poll.format.record({}, "truncate", partition, offset)]
                 newest = poll.newest() if tracked else None
                 # Transactions that took a smaller value and have not committed yet get `lag` seconds to do so.
                 connection.rollback()
@@ -107,7 +108,8 @@ def _wait(seconds: float) -> Iterator[Batch]:
         yield []
 
 
-def _source(connection: sa.Connection, table: str | None, query: str | None) -> sa.FromClause:
+def find_source(connection: sa.Connection, table: str | None, query: str | None) -> sa.FromClause:
+    """The table or else the query of the settings."""
     if not table:
         # A colon would start a parameter, and a comment on the last line would hide the closing parenthesis.
         return sa.text(str(query).strip().rstrip(";").replace(":", r"\:") + "\n").columns().subquery("oms_query")
@@ -129,19 +131,20 @@ class _Poll:
         if missing := [column for column in tracked if column not in columns]:
             raise ConnectException(f"{name} has no column {missing[0]!r}. Its columns are: {', '.join(columns)}")
         key = [str(column.name) for column in source.primary_key] if key is None else key
-        self._format = RowFormat(columns, key, *(split_name(name) if isinstance(source, sa.Table) else (None, None)))
+        self.format = RowFormat(columns, key, *(split_name(name) if isinstance(source, sa.Table) else (None, None)))
         # These types do not compare with a stored value in the way that they sort.
-        inexact = {column.name for column in source.c if isinstance(column.type, sa.Enum | sa.Float)}
+        kinds = sa.Enum | sa.Float | mysql.SET | mysql.BIT
+        inexact = {column.name for column in source.c if isinstance(column.type, kinds)}
         self._order = list(dict.fromkeys([*tracked, *(column for column in key if column not in inexact)]))
 
     def newest(self) -> Any:
         """The greatest value of the first tracked column; None if there are no rows."""
-        column: sa.ColumnClause[Any] = sa.column(self._tracked[0])
+        column = column_named(self._tracked[0])
         values = sa.select(column).select_from(self._source).limit(1)
         if self._connection.execute(values.where(column.is_(None))).first():
             raise self._null_in(column.name)
         # One row from the future would move the offset past all changes until then.
-        match self._format.columns[column.name][0].field_type:
+        match self.format.columns[column.name][0].field_type:
             case FieldType.TIMESTAMP:
                 values = values.where(column <= sa.literal_column("CURRENT_TIMESTAMP(6)"))
             case FieldType.DATETIME:
@@ -155,65 +158,45 @@ class _Poll:
 
     def read(self, after: dict[str, Any], newest: Any) -> Generator[Batch, None, dict[str, Any]]:
         """Yield the rows after a position and up to `newest`, and return the position of the last."""
-        order: list[sa.ColumnClause[Any]] = [sa.column(name) for name in self._order]
-        statement = sa.select(*self._expressions, *order).select_from(self._source).order_by(*order)
+        order = [column_named(name) for name in self._order]
+        labelled = [column.label(f"oms_key_{number}") for number, column in enumerate(order)]
+        statement = sa.select(*self._expressions, *labelled).select_from(self._source).order_by(*order)
         if newest is not None:
-            statement = statement.where(order[0] <= _parameter(newest))
+            statement = statement.where(order[0] <= parameter(newest))
         if after:
             statement = statement.where(self._later_than(after))
-        names, width = self._format.columns, len(self._expressions)
-        batch: Batch = []
-        with closing(fetch(self._connection, statement)) as rows:
-            for row, following in pairwise(chain(rows, [()])):
-                offset = None
-                # Of rows that tie, only the last has an offset: their order may differ the next time.
-                if row[width:] != following[width:]:
-                    after = self._position(row[width:])
-                    offset = {"after": after}
-                batch.append(self._format.record(dict(zip(names, row, strict=False)), None, self._name, offset))
-                if len(batch) == BATCH or not following:
-                    yield batch
-                    batch = []
+        names, width = self.format.columns, len(self._expressions)
+        with closing(fetch(self._connection, statement)) as batches:
+            for rows, later in pairwise(chain(batches, [[()]])):
+                batch: Batch = []
+                for row, following in pairwise(chain(rows, later[:1])):
+                    offset = None
+                    # Of rows that tie, only the last has an offset: their order may differ the next time.
+                    if row[width:] != following[width:]:
+                        after = self._position(row[width:])
+                        offset = {"after": after}
+                    batch.append(self.format.record(dict(zip(names, row, strict=False)), None, self._name, offset))
+                yield batch
         return after
 
     def _position(self, values: Sequence[Any]) -> dict[str, Any]:
         if None in values:
             raise self._null_in(self._order[values.index(None)])
-        return dict(zip(self._order, map(_to_json, values), strict=True))
+        return dict(zip(self._order, map(to_json, values), strict=True))
 
     def _later_than(self, position: dict[str, Any]) -> sa.ColumnElement[bool]:
         names = self._order[: len(position)]
         if set(names) != set(position):
             raise ConnectException(
                 f"The offset of {self._name} is by {', '.join(position)}, but the rows are now sorted by "
-                f"{', '.join(self._order) or 'nothing'}. Restore the settings, or reset the pipeline's offsets"
+                f"{', '.join(self._order) or 'nothing'}. Restore the settings, "
+                "or copy it again with `oms connect recopy NAME --all`"
             )
-        later = None
-        for name in reversed(names):
-            column: sa.ColumnClause[Any] = sa.column(name)
-            value = _parameter(_from_json(position[name]))
-            later = column > value if later is None else (column >= value) & ((column > value) | later)
-        assert later is not None
-        return later
+        columns = [column_named(name) for name in names]
+        return later_than(self._connection.dialect.name, columns, [position[name] for name in names])
 
     def _null_in(self, column: str) -> ConnectException:
         return ConnectException(
             f"{self._name} has NULL in {column!r}, and such rows would be missed. "
             "Fill the column, or use a query that replaces NULL with COALESCE"
         )
-
-
-def _parameter(value: Any) -> sa.ColumnElement[Any]:
-    """A value that goes to the driver as it came from it."""
-    return sa.type_coerce(value, sa.types.TypeEngine())
-
-
-def _to_json(value: Any) -> Any:
-    if isinstance(value, int | float | str):
-        return value
-    kind = "bytes" if isinstance(value, memoryview) else type(value).__name__
-    return [kind, msgspec.to_builtins(value)] if kind in _TYPES else conversion(Schema(FieldType.STRING))(value)
-
-
-def _from_json(value: Any) -> Any:
-    return msgspec.convert(value[1], _TYPES[value[0]]) if isinstance(value, list) else value
