@@ -210,6 +210,8 @@ export interface Task {
   dropped: number;
   deadLetters: number;
   retries: number;
+  skipped: Record<string, number>;
+  behindMs: number | null;
 }
 
 export interface Pipeline {
@@ -217,6 +219,8 @@ export interface Pipeline {
   state: TaskState;
   tasks: Task[];
   lag: Record<string, number | null>;
+  behindBytes: number | null;
+  retainedBytes: number | null;
 }
 
 export interface ConnectWorker {

@@ -5,13 +5,14 @@ Each is a plain function or class. Its keyword-only parameters are its settings,
 - A **source** is a generator function `(context, *, settings)`, async or plain. It yields a `Record` (or just its
   data), a `BadRecord`, a `Checkpoint`, or a list of these, and ends when its input does. A plain generator runs in a
   thread of its own; while it waits, it yields `[]` at least once a second, so that it can be stopped. The
-  worker reads ahead: a record is stored when its offset is in `context.offsets`, not when `yield` returns. A source that
-  reads a log may have the attribute `backlog`: a plain function with the same parameters, which returns a `Backlog`.
+  worker reads ahead: a record is stored when its offset is in `context.offsets`, not when `yield` returns.
+  One that reads a log may have the attribute `backlog`, a plain function of the same parameters for its `Backlog`.
 - A **transform** is a function `(record, *, settings)`, or a class whose instances are called with the record. It
   returns the record, which it may change in place, a list of records, or None to drop it.
 - A **sink** is a function `(records, *, settings)`, or a class with `put(records)` and optionally `start(context)` and
   `stop()`. Each may be async or plain; plain ones share one thread. Records are acknowledged when the call returns.
-  After an outage of its target, a sink is stopped and started again.
+  After an outage of its target, a sink is stopped and started again. One that overwrites rows by key may have
+  `row_of(record)`, which returns the table and the key, or None, so that a replay does not undo a later record.
 
 Constructors do no I/O, and raise ValueError for settings that cannot work.
 """
@@ -111,6 +112,9 @@ class ConnectException(Exception):
 
     Any other exception of a transform or sink counts as the fault of a record.
     """
+
+    put_index = 0
+    """The number of records at the start of the batch that a sink has written. They do not come again."""
 
 
 class RetriableException(ConnectException):

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from openmessaging.cli import main, root
-from openmessaging.connectors import ConnectException, Pipeline, Record, Secret, plugins
+from openmessaging.connectors import Backlog, ConnectException, Pipeline, Record, Secret, plugins
 from openmessaging.connectors.pipeline.document import to_yaml
 from openmessaging.connectors.worker import run
 from tests.cli.conftest import ROOT, Oms, Terminal
@@ -328,3 +328,20 @@ something.else=1
     oms_cli("connect", "lint", "p.yaml")
     assert "something.else" in oms_cli.json("connect", "translate", "-", input=config)["not_carried"]
     oms_cli("connect", "translate", "-", input="a=b", code=1)
+
+
+def log_reader(context, *, log: int):
+    context.skip("empty rows", 2)
+    yield Record({"n": 1}, partition="log", offset=1_024)
+
+
+log_reader.backlog = lambda context, *, log: Backlog(log - context.offsets["log"], 3 << 30)
+
+
+def test_the_summary_counts_skipped_input_and_the_status_asks_for_the_backlog(oms_cli: Oms):
+    file = write(source={"type": f"{__name__}:log_reader", "log": 3_072})
+    assert "skipped empty rows: 2" in oms_cli("connect", "run", file).stderr
+    shown = " ".join(oms_cli("connect", "status", file).stdout.split())
+    assert "source behind 2.0 KiB of log log kept for it 3.0 GiB skipped empty rows: 2" in shown
+    assert oms_cli.json("connect", "status", file)["retained_bytes"] == 3 << 30
+    assert oms_cli.json("connect", "status", "p")["retained_bytes"] is None

@@ -8,7 +8,7 @@ from tests.dashboard.conftest import PICTURES
 from tests.dashboard.test_access import PHONE, settle, violations
 from tests.dashboard.test_pages import expect
 from tests.server.http.clients import client_of
-from tests.server.http.connect.helpers import NUMBERS, PIPELINES, failing, until_answer, working
+from tests.server.http.connect.helpers import BEHIND, PIPELINES, failing, until_answer, working
 from tests.servers import memory, serving
 
 pytestmark = [pytest.mark.system("chromium"), pytest.mark.usefixtures("broker")]
@@ -42,13 +42,19 @@ def test_a_failed_pipeline_is_found_restarted_and_paused(visit, broker, client, 
     page = visit("#/pipelines")
     expect(page.get_by_text("oms connect apply")).to_be_visible()
     check_layout(page, "no-pipelines")
-    client.put(f"{PIPELINES}/flights", json=NUMBERS).raise_for_status()
+    client.put(f"{PIPELINES}/flights", json=BEHIND).raise_for_status()
     client.put(f"{PIPELINES}/orders", json=failing(tmp_path / "password")).raise_for_status()
     with working(broker.url):
         reaches("FAILED")
         expect(page.get_by_role("table", name="Pipelines").get_by_role("row").nth(1)).to_contain_text("ordersfailed")
         expect(page.get_by_role("table", name="Workers")).to_contain_text("worker-1")
         check_layout(page, "pipelines")
+        page.get_by_role("link", name="flights").click()
+        expect(page.locator(".tile", has_text="Source behind")).to_contain_text("1 min 30 s")
+        expect(page.locator(".tile", has_text="Log kept for it")).to_contain_text("5.0 MB")
+        expect(page.get_by_text("source-0 skipped empty rows: 3")).to_be_visible()
+        check_layout(page, "pipeline-behind")
+        page.go_back()
         page.get_by_role("link", name="orders").click()
         expect(page.get_by_role("alert")).to_contain_text("the <b>warehouse</b> refused the password ***")
         check_layout(page, "pipeline")

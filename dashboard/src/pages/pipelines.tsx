@@ -1,6 +1,6 @@
 // Pipelines with their tasks, and the workers that run them.
 import { change, path, query } from "../api";
-import { brief, count, several, time } from "../format";
+import { brief, bytes, count, several, span, time } from "../format";
 import { Failure, Page, Tile, Waiting } from "../parts/page";
 import { type Column, Table } from "../parts/table";
 import { to } from "../router";
@@ -116,6 +116,18 @@ function Actions({ pipeline, changed }: { pipeline: Pipeline; changed: () => voi
   );
 }
 
+/** How far the source is behind its database, as far as it tells. */
+function Behind({ pipeline }: { pipeline: Pipeline }) {
+  const ages = pipeline.tasks.flatMap((task) => task.behindMs ?? []);
+  return (
+    <>
+      {ages.length > 0 && <Tile name="Source behind" value={span(Math.max(...ages))} />}
+      {pipeline.behindBytes !== null && <Tile name="Log not read" value={bytes(pipeline.behindBytes)} />}
+      {pipeline.retainedBytes !== null && <Tile name="Log kept for it" value={bytes(pipeline.retainedBytes)} />}
+    </>
+  );
+}
+
 export function PipelinePage({ name }: { name: string }) {
   const { data, failure, reload } = useData<Pipeline>(path("connect", "pipelines", name, "status"), 2);
   const above = <a href={to("pipelines")}>Pipelines</a>;
@@ -128,10 +140,12 @@ export function PipelinePage({ name }: { name: string }) {
         {totals.map((total) => (
           <Tile key={total.name} name={total.name} value={String(total.show(data))} />
         ))}
+        <Behind pipeline={data} />
       </dl>
       <div class="card">
         <h2>Tasks</h2>
         <Table caption="Tasks" columns={taskColumns} rows={data.tasks} id={(task) => task.id} empty="There is no task." />
+        {data.tasks.flatMap((task) => Object.entries(task.skipped).map(([reason, many]) => <p key={task.id + reason}>{`${task.id} skipped ${reason}: ${count(many)}`}</p>))}
         <p class="hint">Counts start at 0 whenever a task starts.</p>
       </div>
       {data.state === "UNASSIGNED" && <Workers />}

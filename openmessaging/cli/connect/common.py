@@ -7,10 +7,11 @@ import inspect
 import logging
 import os
 import sys
-from collections.abc import AsyncIterator, Iterator
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from importlib.util import find_spec
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 import msgspec
@@ -24,6 +25,9 @@ from openmessaging.connectors.secrets import redact
 from openmessaging.connectors.validation import InvalidPipeline
 from openmessaging.model.errors import CODES, Code, OMSRuntimeException, error
 from openmessaging.runtime.aio.access_point import AccessPoint, connect
+
+if TYPE_CHECKING:
+    from openmessaging.connectors.worker import TaskStatus
 
 file_argument = click.argument("file", type=click.Path())
 files_argument = click.argument("files", metavar="FILE...", type=click.Path(), nargs=-1, required=True)
@@ -132,3 +136,9 @@ def note(text: str) -> None:
 def counted(count: int, noun: str) -> str:
     """A number with its noun."""
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
+def skipped(tasks: Iterable[TaskStatus]) -> list[str]:
+    """What tasks have skipped, each kind as `empty rows: 3`."""
+    counts = sum((Counter(task.skipped) for task in tasks), Counter[str]())
+    return [f"{escape_controls(reason)}: {count:,}" for reason, count in counts.most_common()]

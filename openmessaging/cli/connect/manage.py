@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import difflib
 import os
 import re
@@ -12,7 +13,7 @@ from typing import Any, BinaryIO
 import click
 import msgspec
 
-from openmessaging.cli.connect.common import Command, counted, files_argument, note, system_options, systems
+from openmessaging.cli.connect.common import Command, counted, files_argument, note, skipped, system_options, systems
 from openmessaging.cli.failure import FAILED, NOTHING
 from openmessaging.cli.options import confirm, yes_option
 from openmessaging.cli.output import escape_controls, print_fields, print_json, print_table
@@ -20,7 +21,8 @@ from openmessaging.connectors.lint import checked
 from openmessaging.connectors.pipeline import NAME, Pipeline
 from openmessaging.connectors.pipeline.document import to_yaml
 from openmessaging.connectors.validation import Fault, InvalidPipeline
-from openmessaging.connectors.worker import Connect, Offsets, State
+from openmessaging.connectors.worker import Connect, Offsets, PipelineStatus, State, backlog
+from openmessaging.connectors.worker.errors import describe
 from openmessaging.model.errors import OMSDestinationException
 from openmessaging.system.text import decoded
 
@@ -131,30 +133,72 @@ async def list_pipelines(url: str | None, state: str | None, as_json: bool) -> N
 @pipeline_argument
 @system_options
 async def status(pipeline: str, url: str | None, state: str | None, as_json: bool) -> int:
-    """Show the tasks of an applied pipeline. The exit code is 1 if one has failed."""
+    """Show the tasks of a pipeline, and how far it is behind. The exit code is 1 if a task has failed.
+
+    If no process runs the pipeline, this asks the source's database for its backlog. For one that is not applied, that
+    needs its FILE.
+    """
     async with _control(url, state) as control:
         found = await control.status(_name(pipeline))
+        if found.behind_bytes is None and found.retained_bytes is None:
+            await _add_backlog(control, _given(pipeline), found)
         if as_json:
             print_json(found)
         else:
-            lags = {f"lag of {sink}": count for sink, count in found.lag.items() if count is not None}
-            print_fields({"pipeline": found.name, "state": found.state, **lags})
-            print()
-            print_table(
-                ("task", "state", "worker", "read", "written", "dropped", "dead letters", "retries"),
-                [
-                    (t.id, t.state, t.worker, t.read, t.written, t.dropped, t.dead_letters, t.retries)
-                    for t in found.tasks
-                ],
-            )
-            for task in found.tasks:
-                if task.error:
-                    print(f"\n{task.id}: {escape_controls(task.error)}")
-            if found.state == State.FAILED:
-                print(f"Remove the cause, then run `oms connect restart {found.name} --only-failed`.")
-            elif found.state == State.UNASSIGNED:
+            _print_status(found)
+            if found.state == State.UNASSIGNED:
                 await _warn_without_workers(control)
     return FAILED if found.state == State.FAILED else 0
+
+
+async def _add_backlog(control: Connect, given: str | Pipeline, found: PipelineStatus) -> None:
+    if isinstance(given, str):
+        source = None
+        with suppress(OMSDestinationException):
+            source = (await control.get(given)).source
+        if source is None or not source.settings:  # of a pipeline that `run` has run, only the outline is stored
+            return
+    try:
+        async with asyncio.timeout(backlog.TIMEOUT):
+            measured = await control.backlog(given)
+    except Exception as failure:
+        cause = "the database does not answer" if isinstance(failure, TimeoutError) else describe(failure)
+        note(f"The source's backlog is not known: {cause}")
+    else:
+        if measured is not None:
+            found.behind_bytes, found.retained_bytes = measured.behind_bytes, measured.retained_bytes
+
+
+def _print_status(found: PipelineStatus) -> None:
+    behind_ms = max((task.behind_ms for task in found.tasks if task.behind_ms is not None), default=None)
+    behind = [] if behind_ms is None else [f"{behind_ms / 1000:,.1f} s"]
+    behind += [] if found.behind_bytes is None else [f"{_size(found.behind_bytes)} of log"]
+    fields = {
+        "pipeline": found.name,
+        "state": found.state,
+        "source behind": ", ".join(behind) or None,
+        "log kept for it": None if found.retained_bytes is None else _size(found.retained_bytes),
+        "skipped": ", ".join(skipped(found.tasks)) or None,
+        **{f"lag of {sink}": count for sink, count in found.lag.items()},
+    }
+    print_fields({name: value for name, value in fields.items() if value is not None})
+    print()
+    print_table(
+        ("task", "state", "worker", "read", "written", "dropped", "dead letters", "retries"),
+        [(t.id, t.state, t.worker, t.read, t.written, t.dropped, t.dead_letters, t.retries) for t in found.tasks],
+    )
+    for task in found.tasks:
+        if task.error:
+            print(f"\n{task.id}: {escape_controls(task.error)}")
+    if found.state == State.FAILED:
+        print(f"Remove the cause, then run `oms connect restart {found.name} --only-failed`.")
+
+
+def _size(size: int) -> str:
+    for unit, name in ((1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")):
+        if size >= unit:
+            return f"{size / unit:,.1f} {name}"
+    return counted(size, "byte")
 
 
 @click.command("pause", cls=Command)
@@ -273,19 +317,28 @@ def _print_offsets(found: Offsets) -> None:
 
 @click.command("replay", cls=Command)
 @pipeline_argument
+@click.option("--force", is_flag=True, help="Also replay changes of rows that may have changed again since.")
 @system_options
-async def replay(pipeline: str, url: str | None, state: str | None, as_json: bool) -> int:
+async def replay(pipeline: str, force: bool, url: str | None, state: str | None, as_json: bool) -> int:
     """Process the dead letters of a pipeline again, in this process.
 
+    A change of a row that has changed again is dropped, since it would undo the later one.
     Those that fail again stay, and the exit code is then 1. It is 3 if there are none.
     """
     given = _given(pipeline)
     if isinstance(given, Pipeline):
         checked(pipeline)
     async with _control(url, state) as control:
-        replayed, left = await control.replay(given)
-    _print_result(as_json, f"{counted(replayed, 'dead letter')} replayed, {left:,} left", replayed=replayed, left=left)
-    return FAILED if left else 0 if replayed else NOTHING
+        replayed, left = result = await control.replay(given, force=force)
+    dropped = f", {result.outdated:,} dropped because their rows have changed again" if result.outdated else ""
+    text = f"{counted(replayed, 'dead letter')} replayed{dropped}, {left:,} left"
+    _print_result(as_json, text, replayed=replayed, left=left, outdated=result.outdated, unknown=result.unknown)
+    if result.unknown and not as_json:
+        note(
+            f"{result.unknown:,} of those left might undo a later change of their rows. Copy their tables again with "
+            "`oms connect recopy`, and purge the dead-letter queue; or replay them with --force."
+        )
+    return FAILED if left else 0 if replayed or result.outdated else NOTHING
 
 
 COMMANDS = (apply, list_pipelines, status, pause, resume, restart, delete, offsets, replay)

@@ -17,7 +17,7 @@ from time import monotonic
 import click
 
 from openmessaging.app.signals import StopSignals
-from openmessaging.cli.connect.common import Command, counted, file_argument, note, system_options, systems
+from openmessaging.cli.connect.common import Command, counted, file_argument, note, skipped, system_options, systems
 from openmessaging.cli.connect.target import copies_files, prepare_target, require_empty_input
 from openmessaging.cli.output import print_json
 from openmessaging.cli.root import INTERRUPTED
@@ -139,7 +139,8 @@ def _by_connector(status: PipelineStatus) -> dict[str, TaskStatus]:
 
 def _summary(status: PipelineStatus, file: str, seconds: float, resumed: bool, stopped: bool) -> Iterator[str]:
     connectors = _by_connector(status)
-    if not stopped and not any(each.read or each.dead_letters for each in connectors.values()):
+    left_out = skipped(status.tasks)
+    if not stopped and not left_out and not any(each.read or each.dead_letters for each in connectors.values()):
         if resumed:
             yield f"{status.name}: nothing new, so nothing was written. An earlier run has already read this input."
             yield "To copy it again, add --from-start."
@@ -159,6 +160,8 @@ def _summary(status: PipelineStatus, file: str, seconds: float, resumed: bool, s
         if source and each is not source and each.read > source.written and not any(t.retries for t in status.tasks):
             parts.append(f"{each.read - source.written:,} were already in the queue")
         yield f"  {name}: {', '.join(parts)}"
+        if each is source:
+            yield from (f"    skipped {kind}" for kind in left_out)
     if any(each.dead_letters for each in connectors.values()):
         yield f"Once their cause is removed, `oms connect replay {file}` processes the dead letters again."
     if stopped:

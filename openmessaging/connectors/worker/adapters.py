@@ -11,16 +11,23 @@ from concurrent.futures import Future
 from contextlib import suppress
 from queue import SimpleQueue
 from time import monotonic
-from typing import Any, Self
+from typing import Any, Self, TypeVar
+
+import msgspec
 
 from openmessaging.connectors.interface import BadRecord, Checkpoint, ConnectException, Context
 from openmessaging.connectors.record import Record
 
+T = TypeVar("T")
 Item = Record | BadRecord | Checkpoint
 STOP_TIMEOUT = 10.0
 """Seconds that a source or sink gets to stop."""
 TIME_SLICE = 0.02
 """Seconds for which a user's code that never waits may keep the event loop."""
+READ_AHEAD_BYTES = 4 << 20
+"""About how much of a source's data waits for the next commit, however many items that is."""
+_SAMPLE = 8
+"""Of single records, one in so many is weighed."""
 
 
 class Source:
@@ -40,7 +47,7 @@ class Source:
         self._function = function
         self._context = context
         self._lists: deque[list[Any]] = deque()
-        self._added = 0
+        self._added = self._weight = 0
         self._filled = asyncio.Event()
         self._emptied = asyncio.Event()
         self._awaited = False
@@ -133,12 +140,16 @@ class Source:
         if self._stopping:
             return True
         if items := item.copy() if isinstance(item, list) else [item]:
+            if len(items) > 1:  # a source that limits its lists by size ends one with its widest record
+                self._weight += len(items) * max(_weight(items[0]), _weight(items[-1]))
+            elif self._added % _SAMPLE == 0:
+                self._weight += _SAMPLE * _weight(items[0])
             self._lists.append(items)
             self._added += len(items)
             if self._awaited:
                 self._awaited = False
                 self._loop.call_soon_threadsafe(self._filled.set)
-        return self._added >= self.limit or self._interrupted
+        return self._added >= self.limit or self._weight >= READ_AHEAD_BYTES or self._interrupted
 
     async def _wait_for_room(self) -> None:
         if self._stopping:  # the source has swallowed its cancellation
@@ -146,7 +157,22 @@ class Source:
         if self._lists or self._interrupted:
             self._emptied.clear()
             await self._emptied.wait()
-        self._added = 0
+        self._added = self._weight = 0
+
+
+def _weight(value: Any, depth: int = 3) -> int:
+    """About the bytes of the text in an item, as far as a quick look finds it."""
+    if isinstance(value, str | bytes | msgspec.Raw):
+        return len(value)
+    if not depth:
+        return 0
+    if isinstance(value, Record):
+        return _weight(value.data, depth)
+    if isinstance(value, dict):
+        return sum([_weight(each, depth - 1) + 8 for each in value.values()])
+    if isinstance(value, list) and value:
+        return len(value) * (_weight(value[0], depth - 1) + 8)
+    return len(value.body) if isinstance(value, BadRecord) else 0
 
 
 class Sink:
@@ -205,6 +231,16 @@ class Sink:
             raise ConnectException("the sink is a generator, so it would write nothing. Remove its `yield`")
 
 
+async def in_thread(function: Callable[[], T]) -> T:
+    """Call a function of a connector in a thread that a cancellation, or the end of the process, does not wait for."""
+    thread = _Thread()
+    try:
+        result: T = await thread.call(function)
+        return result
+    finally:
+        thread.end()
+
+
 class _Thread:
     """One thread for all calls of a connector, as SQLite needs. Unlike an executor's, it cannot delay process exit."""
 
@@ -219,9 +255,12 @@ class _Thread:
         self._calls.put((future, lambda: function(*arguments)))
         return asyncio.wrap_future(future)
 
+    def end(self) -> None:
+        self._calls.put(None)
+
     async def finish(self, last: Callable[[], Any] | None) -> None:
         done = self.call(last or (lambda: None))
-        self._calls.put(None)
+        self.end()
         await done
         self._thread.join()
 

@@ -12,12 +12,13 @@ from uuid import uuid4
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.connectors.interface import ConnectException
+from openmessaging.connectors.interface import Backlog, ConnectException
 from openmessaging.connectors.pipeline import Pipeline
 from openmessaging.connectors.validation import InvalidPipeline, unknown
 from openmessaging.connectors.worker import member, queues
+from openmessaging.connectors.worker.backlog import measure
 from openmessaging.connectors.worker.intervals import DEFAULT_INTERVALS, Intervals
-from openmessaging.connectors.worker.replay import Replay
+from openmessaging.connectors.worker.replay import Replay, Replayed
 from openmessaging.connectors.worker.status import Offsets, PipelineStatus, State, TaskStatus, WorkerStatus
 from openmessaging.connectors.worker.store import (
     Config,
@@ -94,6 +95,17 @@ class Connect:
         """The status of a pipeline, also of one that `run` has run. Its counters are up to a second old."""
         await self._refresh(self._store)
         return await self._status(_find(self._store.pipelines(), name), self._owners(self._store))
+
+    async def backlog(self, pipeline: str | Pipeline) -> Backlog | None:
+        """Ask the database of a pipeline's source for its backlog, from this process and so without a worker.
+
+        Returns None if the source has no way to tell. Raises what the source raises.
+        """
+        if isinstance(pipeline, str):
+            pipeline = Pipeline.from_dict((await self._applied(pipeline)).definition)
+        async with self._open(pipeline, create=False) as (store, _):
+            await store.offsets.refresh()
+            return await measure(pipeline, store.source_offsets(pipeline.name))
 
     async def workers(self) -> list[WorkerStatus]:
         """The running workers, by id."""
@@ -180,15 +192,16 @@ class Connect:
                     to = "latest" if rereads else "earliest"
                     await self._mq.resource_manager().seek_group(queue, queues.group_of(found, sink), to)
 
-    async def replay(self, pipeline: str | Pipeline) -> tuple[int, int]:
+    async def replay(self, pipeline: str | Pipeline, *, force: bool = False) -> Replayed:
         """Process a pipeline's dead letters again, and return how many went through and how many stay.
 
+        A change of a row that has changed again is dropped. One of which that is not known stays, unless `force`.
         This runs the pipeline's transforms and sinks in this process. Raises ConnectException if a target is down.
         """
         if isinstance(pipeline, str):
             pipeline = Pipeline.from_dict((await self._applied(pipeline)).definition)
         async with self._open(pipeline, create=False) as (store, _):
-            return await Replay(self._mq, store, pipeline, self._intervals).run()
+            return await Replay(self._mq, store, pipeline, self._intervals, force=force).run()
 
     async def _refresh(self, store: Store) -> None:
         await self._mq.startup()
@@ -231,12 +244,15 @@ class Connect:
             status = report.status if report else TaskStatus(task, "source" if queues.is_source(task) else "sink")
             is_final = status.state is State.FINISHED or (status.state is State.FAILED and not config.paused)
             if not is_final and (status.worker is None or status.worker != owners.get(key)):
-                status.worker, status.error = owners.get(key), None
+                status.worker, status.error, status.behind_ms = owners.get(key), None, None
                 is_paused = (config.paused or config.standalone) and status.worker is None
                 status.state = State.PAUSED if is_paused else State.UNASSIGNED
             if report is None or not report.unused:
                 tasks.append(status)
         result = PipelineStatus.of(pipeline.name, tasks)
+        for heartbeat in self._alive(self._store).values():
+            if backlog := heartbeat.backlogs.get(pipeline.name):
+                result.behind_bytes, result.retained_bytes = backlog.behind_bytes, backlog.retained_bytes
         for sink in pipeline.sinks:
             try:
                 result.lag[sink] = await queues.lag_of(self._mq, pipeline.queues, queues.group_of(pipeline, sink))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
 from openmessaging.connectors.pipeline import Pipeline
 from openmessaging.connectors.validation import InvalidPipeline
@@ -87,6 +88,20 @@ class Worker:
                 del member.tasks[key]
         new = [self._create(key, config) for key, config in mine.items() if key not in member.tasks]
         await member.beat([task] for task in new if task)
+        member.backlogs.watch(self._measured())
+
+    def _measured(self) -> dict[str, Pipeline]:
+        """The pipelines whose source runs here, and for the first of the workers those that are paused."""
+        member, pipelines = self._member, {}
+        is_first = all(self.id < name for name, other in member.others.items() if other.assignable)
+        for name, config in self._store.pipelines().items():
+            key = f"{name}/{queues.SOURCE}-0"
+            if key in member.tasks:
+                pipelines[name] = member.tasks[key].pipeline
+            elif is_first and config.paused:
+                with suppress(InvalidPipeline):
+                    pipelines[name] = Pipeline.from_dict(config.definition)
+        return pipelines
 
     def _wanted(self) -> dict[str, Config]:
         """The tasks that should run, each with its pipeline."""

@@ -21,6 +21,8 @@ class Intervals:
     """Idle seconds after which a sink writes its last batch, although more messages may come."""
     renewal: float = LEASE / 10
     """Between extensions of the leases that a sink holds."""
+    backlog: float = 5.0
+    """Between measurements of a source's backlog."""
     backoff: Backoff = field(default_factory=lambda: Backoff(initial=0.3, maximum=30.0, jitter=0.3))
     """The waits after failures."""
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from uuid import uuid4
 
 from openmessaging.connectors.worker.assignment import conflicts
+from openmessaging.connectors.worker.backlog import Backlogs
 from openmessaging.connectors.worker.intervals import Intervals
 from openmessaging.connectors.worker.store import Heartbeat, Report, Store, encode_entry
 from openmessaging.model.errors import OMSRuntimeException
@@ -46,6 +47,7 @@ class Member:
         self.intervals = intervals
         self.tasks: dict[str, Task] = {}
         self.others: dict[str, Heartbeat] = {}
+        self.backlogs = Backlogs(store, intervals.backlog)
         self.changed = asyncio.Event()
         """Set when a task has ended."""
         self.preparing = asyncio.Lock()
@@ -74,7 +76,8 @@ class Member:
             if not any(self.rival(task) or conflicts(task.key, task.pipeline.tasks, claims) for task in tasks)
         ]
         claims |= {task.key: task.pipeline.tasks for tasks in new for task in tasks}
-        heartbeat = Heartbeat(time.time_ns() // 1_000_000, claims, _MACHINE, os.getpid(), self.assignable)
+        now_ms = time.time_ns() // 1_000_000
+        heartbeat = Heartbeat(now_ms, claims, _MACHINE, os.getpid(), self.assignable, self.backlogs.latest)
         await self._write({**evictions, f"worker/{self.id}": encode_entry(heartbeat)})
         self.others = {name: other for name, other in self.store.heartbeats().items() if name != self.id}
         if self._has_lapsed():
@@ -108,6 +111,7 @@ class Member:
 
     async def leave(self) -> None:
         """Cancel the tasks that still run, and give up all claims."""
+        await self.backlogs.close()
         for task in self.tasks.values():
             task.cancel()
         for task in self.tasks.values():

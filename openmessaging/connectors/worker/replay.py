@@ -18,6 +18,7 @@ from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.pipeline import Errors, Pipeline
 from openmessaging.connectors.worker import queues
 from openmessaging.connectors.worker.dead_letters import INCOMPLETE, PREFIX, STAGES, queue_of
+from openmessaging.connectors.worker.dead_rows import ROW, DeadRows, Verdict, is_change
 from openmessaging.connectors.worker.distributed import create_task
 from openmessaging.connectors.worker.errors import Stopped, is_refusal
 from openmessaging.connectors.worker.intervals import Intervals
@@ -38,10 +39,20 @@ _PATIENCE = 30.0
 """Seconds to wait for letters that the group's lag promises."""
 
 
+class Replayed(tuple[int, int]):
+    """The number of letters that went through, and of those that stay."""
+
+    outdated = 0
+    """Letters that were dropped, because their row has changed again."""
+    unknown = 0
+    """Those of the staying letters that might undo a later change."""
+
+
 class Replay:
     """One pass over the dead letters of a pipeline."""
 
-    def __init__(self, mq: AccessPoint, store: Store, pipeline: Pipeline, intervals: Intervals) -> None:
+    def __init__(self, mq: AccessPoint, store: Store, pipeline: Pipeline, intervals: Intervals, *, force: bool) -> None:
+        self._force = force
         self._member = Member(mq, store, None, assignable=False, intervals=intervals)
         self._mq = mq
         self._queues = {queue_of(pipeline, stage) for stage in STAGES}
@@ -53,17 +64,17 @@ class Replay:
         self._resources = AsyncExitStack()
         self._tasks: dict[str, Task] = {}
         self._held: dict[str | None, ReceivedMessage] = {}
-        self._replayed = 0
+        self._replayed = self._outdated = self._unknown = 0
 
-    async def run(self) -> tuple[int, int]:
-        """Return the number of letters that went through, and of those that stay. Raises ConnectException."""
+    async def run(self) -> Replayed:
+        """Process the letters that are there now. Raises ConnectException."""
         for queue in list(self._queues):
             try:
                 await self._mq.resource_manager().describe_queue(queue)
             except OMSDestinationException:
                 self._queues.remove(queue)
         if not self._queues:
-            return 0, 0
+            return Replayed((0, 0))
         await self._consumer.bind_queue(self._queues)
         async with self._consumer, self._sender.producer, self._resources:
             try:
@@ -72,7 +83,9 @@ class Replay:
                 for letter in self._held.values():
                     with suppress(OMSRuntimeException):
                         await letter.nack(0)
-        return self._replayed, sum(map(self._is_ours, self._held.values()))
+        result = Replayed((self._replayed, sum(map(self._is_ours, self._held.values()))))
+        result.outdated, result.unknown = self._outdated, self._unknown
+        return result
 
     async def _read(self) -> None:
         began_ms, active_at = time_ns() // 1_000_000, monotonic()
@@ -82,7 +95,7 @@ class Replay:
             self._held.update((letter.message_id, letter) for letter in received)
             for owner, its in groupby(sorted(letters, key=self._owner), self._owner):
                 if owner:
-                    await self._process(owner, list(its))
+                    await self._check_and_process(owner, list(its))
             # A running pipeline may add letters for ever.
             if any(letter.get_header("bornTimestamp") <= began_ms for letter in letters):
                 active_at = monotonic()
@@ -104,6 +117,27 @@ class Replay:
         name = str(facts.get(f"{PREFIX}task.id")).rpartition("-")[0]
         return name if name in self._pipeline.sinks or (name == queues.SOURCE and self._pipeline.source) else ""
 
+    async def _check_and_process(self, owner: str, letters: list[ReceivedMessage]) -> None:
+        """Process the letters that undo no later change, and drop those that would."""
+        if not any(map(is_change, letters)):
+            await self._process(owner, letters)
+            return
+        rows = DeadRows(self._member.store, self._pipeline.name, owner)
+        async with rows.replaying():
+            verdicts = [(letter, rows.verdict(letter)) for letter in letters]
+            if outdated := [letter for letter, verdict in verdicts if verdict is Verdict.OUTDATED]:
+                await self._settle(outdated, [])
+                self._outdated += len(outdated)
+            wanted = {Verdict.CURRENT, Verdict.UNKNOWN} if self._force else {Verdict.CURRENT}
+            chosen = [letter for letter, verdict in verdicts if verdict in wanted]
+            self._unknown += len(letters) - len(outdated) - len(chosen)
+            try:
+                await self._process(owner, chosen)
+            finally:
+                staying = {letter.properties.get(ROW) for letter in self._held.values()}
+                current = [letter for letter, verdict in verdicts if verdict is Verdict.CURRENT]
+                await rows.forget(letter for letter in current if letter.properties.get(ROW) not in staying)
+
     async def _process(self, owner: str, letters: list[ReceivedMessage]) -> None:
         task = self._tasks.get(owner)
         if task is None:
@@ -123,7 +157,9 @@ class Replay:
 
     async def _to_sink(self, task: SinkTask, letters: list[ReceivedMessage]) -> None:
         async def acknowledge(messages: Sequence[Message], failed: dict[int, Message]) -> None:
-            await self._settle([self._held[each.message_id] for each in messages if id(each) not in failed], [])
+            written = [self._held[each.message_id] for each in messages if id(each) not in failed]
+            await self._settle(written, [])
+            self._replayed += len(written)
 
         originals = [_original(letter) for letter in letters]
         for message, letter in zip(originals, letters, strict=True):
@@ -147,13 +183,13 @@ class Replay:
         if not any(map(self._is_ours, messages)):
             try:
                 await self._settle([letter], messages)
+                self._replayed += 1
             except OMSRuntimeException as failure:
                 if not is_refusal(failure):
                     raise
 
     async def _settle(self, letters: list[ReceivedMessage], messages: list[Message]) -> None:
         await self._sender.settle(self._consumer, letters, messages)
-        self._replayed += len(letters)
         for letter in letters:
             del self._held[letter.message_id]
 

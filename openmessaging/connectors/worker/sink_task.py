@@ -74,6 +74,8 @@ class SinkTask(Task):
 
         production, batcher, intervals = self.production, self.batcher(), self.member.intervals
         keeps = Capability.KEEP in self.mq.capabilities
+        # Kafka moves partitions between running tasks, and with them the rows that have dead letters.
+        shares_rows = queues.assigns_partitions(self.mq) and self.context.tasks > 1
         try:
             await reader.open()
             self.errors.recovered()
@@ -85,6 +87,8 @@ class SinkTask(Task):
                 poll = _MQTT_POLL if batcher and not keeps else intervals.poll if production is None else _SHORT_POLL
                 messages = await reader.receive(min(batcher.room, _FETCH), min(batcher.due_in(monotonic()), poll))
                 batcher.add(messages, monotonic())
+                if messages and shares_rows and self.dead_rows is not None:
+                    await self.dead_rows.load()
                 if not messages and (ended or (not keeps and self._expected(len(batcher)) > 0)):
                     complete = await self._has_all(reader, len(batcher), monotonic() - active_at) and ended
                 else:

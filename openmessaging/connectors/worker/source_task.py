@@ -8,12 +8,14 @@ from collections import Counter
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
+from uuid import uuid4
 
 from openmessaging.connectors.converters import JsonConverter
 from openmessaging.connectors.interface import BadRecord, ConnectException
 from openmessaging.connectors.record import Record
 from openmessaging.connectors.worker.adapters import Item, Source
 from openmessaging.connectors.worker.dead_letters import INCOMPLETE, STAGES, Original, queue_of
+from openmessaging.connectors.worker.dead_rows import Change, Outcome
 from openmessaging.connectors.worker.errors import (
     RecordError,
     Stopped,
@@ -114,12 +116,16 @@ class SourceTask(Task):
     async def _process(self, items: list[Item]) -> int:
         """Commit items, and return the size of their messages."""
         entries: list[Entry] = []
-        complete = 0
+        outcomes: list[Outcome] = []
+        complete, follows_rows = 0, bool(self.dead_rows or self._dead_letter_queues)
         try:
             for item in items:
                 if isinstance(item, Record):
                     self.status.read += 1
-                    await self.encode(item, entries)
+                    if follows_rows and (change := Change.of_record(item)):
+                        outcomes += await self._encode_change(item, change, entries)
+                    else:
+                        await self.encode(item, entries)
                 elif isinstance(item, BadRecord):
                     self.status.read += 1
                     original = Original(item.body, None, None, self.pipeline.queue, item.partition, item.offset)
@@ -128,9 +134,20 @@ class SourceTask(Task):
                     entries.append((item.partition, item.offset))
                     complete = len(entries)
         except ConnectException:
+            await self.note_changes(outcomes)
             await self._commit(entries[:complete])  # the next start reads the rest again
             raise
+        await self.note_changes(outcomes)
         return await self._commit(entries)
+
+    async def _encode_change(self, record: Record, change: Change, entries: list[Entry]) -> list[Outcome]:
+        """Append what the change of a row becomes, and return its outcome."""
+        first = len(entries)
+        await self.encode(record, entries)
+        made = [entry for entry in entries[first:] if isinstance(entry, Message)]
+        letters = [each for each in made if each.destination in self._dead_letter_queues]
+        token = uuid4().hex if letters else ""
+        return [Outcome(change, token, letter) for letter in letters] or [Outcome(change, token)]
 
     async def encode(self, record: Record, entries: list[Entry], *, transform: bool = True) -> None:
         """Append the messages or dead letters that a record becomes."""
@@ -178,7 +195,12 @@ class SourceTask(Task):
         if queue not in self._full_names:
             self._full_names[queue] = self.mq.full(queue)
         if len(body) > self._max_body:
-            raise body_too_large(len(body), self._max_body)
+            too_large = body_too_large(len(body), self._max_body)
+            too_large.next_step = (
+                "A record must fit one message. Drop its large field with a transform, or for bytes, which grow by a "
+                "third in JSON, use `converter: avro`"
+            )
+            raise too_large
         message = Message(StoredRecord(body), queue)
         if key is not None:
             message.message_key = key

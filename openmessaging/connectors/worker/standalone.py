@@ -60,6 +60,7 @@ async def run(
         try:
             if await _claim(member, tasks, stop):
                 await _describe(store, pipeline, {task.status.id: revision for task in tasks})
+                member.backlogs.watch({pipeline.name: pipeline})
                 await _supervise(member, production, stop, report)
         finally:
             await member.leave()

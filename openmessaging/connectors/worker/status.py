@@ -43,6 +43,10 @@ class TaskStatus(msgspec.Struct):
     done: int = 0
     total: int | None = None
     """The size of a source's input in the unit of `done`, if it is known."""
+    skipped: dict[str, int] = {}
+    """Input that a source has left out on purpose, by reason."""
+    behind_ms: int | None = None
+    """The age of the last change that a running source has read; 0 once it has read all."""
 
 
 class PipelineStatus(msgspec.Struct):
@@ -53,6 +57,10 @@ class PipelineStatus(msgspec.Struct):
     tasks: list[TaskStatus]
     lag: dict[str, int | None] = {}
     """The messages that each sink has not acknowledged; None where the system does not tell."""
+    behind_bytes: int | None = None
+    """The log of the source's database that comes after the committed offset."""
+    retained_bytes: int | None = None
+    """The log that this database keeps for the pipeline, such as the WAL of a replication slot."""
 
     @classmethod
     def of(cls, name: str, tasks: list[TaskStatus]) -> PipelineStatus:

@@ -13,7 +13,7 @@ from uuid import uuid4
 
 import msgspec
 
-from openmessaging.connectors.interface import ConnectException
+from openmessaging.connectors.interface import Backlog, ConnectException
 from openmessaging.connectors.worker.errors import logger
 from openmessaging.connectors.worker.status import TaskStatus
 from openmessaging.connectors.worker.table import Table
@@ -43,6 +43,8 @@ class Heartbeat(msgspec.Struct, frozen=True):
     pid: int
     assignable: bool
     """Whether it takes tasks of applied pipelines."""
+    backlogs: dict[str, Backlog] = {}
+    """Those of the pipelines that it measures, by name."""
 
 
 class Report(msgspec.Struct, frozen=True):

@@ -8,6 +8,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -18,7 +19,8 @@ from openmessaging.connectors.interface import Context
 from openmessaging.connectors.pipeline import Kind, Pipeline, Step
 from openmessaging.connectors.worker import queues
 from openmessaging.connectors.worker.dead_letters import DeadLetters
-from openmessaging.connectors.worker.errors import ErrorHandler, Stopped, describe, logger
+from openmessaging.connectors.worker.dead_rows import DeadRows, Outcome
+from openmessaging.connectors.worker.errors import ErrorHandler, Stopped, describe, logger, storable
 from openmessaging.connectors.worker.member import Member
 from openmessaging.connectors.worker.status import State, TaskStatus
 from openmessaging.connectors.worker.transforms import Condition, Transforms
@@ -67,6 +69,8 @@ class Task(ABC):
         assert step is not None
         self.step = step
         self.dead_letters = DeadLetters(self.mq, pipeline, task, step.type)
+        self.dead_rows: DeadRows | None = None
+        """None in a replay, whose changes are older than all others."""
         self.resources = AsyncExitStack()
         """What is closed when the task ends."""
         self.failure: BaseException | None = None
@@ -111,8 +115,21 @@ class Task(ABC):
 
     def current_status(self) -> TaskStatus:
         """A copy of the status."""
-        total = self.context.total
-        return replace(self.status, done=int(self.context.done), total=None if total is None else int(total))
+        context = self.context
+        behind_ms = context.behind_ms if self.status.state is State.RUNNING else None
+        return replace(
+            self.status,
+            done=int(context.done),
+            total=None if context.total is None else int(context.total),
+            skipped={storable(str(reason)): int(count) for reason, count in dict(context.skipped).items()},
+            behind_ms=None if behind_ms is None else max(int(behind_ms), 0),
+        )
+
+    async def note_changes(self, outcomes: list[Outcome]) -> None:
+        """Store which rows have a dead letter as their last change, before the changes or letters are passed on."""
+        if outcomes and self.dead_rows is not None:
+            await self.member.confirm()
+            await self.errors.persist(partial(self.dead_rows.note, outcomes))
 
     async def bind(self, kind: Kind, step: Step) -> Any:
         """The plugin of a step with its settings."""
@@ -143,6 +160,8 @@ class Task(ABC):
             async with self.resources:
                 await self.open()
                 await self.errors.persist(self.prepare_queues)
+                self.dead_rows = DeadRows(self.member.store, self.pipeline.name, self.name)
+                await self.errors.persist(self.dead_rows.load)
                 await self.work()
             state = State.FINISHED
         except Stopped:

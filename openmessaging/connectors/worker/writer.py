@@ -7,7 +7,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from functools import partial
-from itertools import chain
+from itertools import chain, takewhile
+from operator import not_
 from typing import Any
 
 from openmessaging.connectors import pipeline
@@ -15,6 +16,7 @@ from openmessaging.connectors.interface import ConnectException, Context
 from openmessaging.connectors.record import Record
 from openmessaging.connectors.worker.adapters import Sink
 from openmessaging.connectors.worker.dead_letters import Original
+from openmessaging.connectors.worker.dead_rows import Change, Outcome, mark_unknown
 from openmessaging.connectors.worker.errors import RecordError, describe, is_fatal, is_outage, logger
 from openmessaging.connectors.worker.task import Task
 from openmessaging.connectors.worker.transforms import Transforms
@@ -29,6 +31,7 @@ class Target:
 
     def __init__(self, plugin: Any, transforms: Transforms, context: Context) -> None:
         self.transforms = transforms
+        self.row_of: Callable[[Record], tuple[object, object] | None] | None = getattr(plugin, "row_of", None)
         self._sink = Sink(plugin, context)
         self._started = False
 
@@ -44,14 +47,12 @@ class Target:
             raise ConnectException(f"the sink cannot start: {describe(failure)}") from failure
 
     async def put(self, records: list[Record]) -> Exception | None:
-        """Write records, and return the exception of an outage or a bad record. Raises a fault of the connector."""
+        """Write records, and return the exception if that fails."""
         try:
             if records:
                 await self.start()
                 await self._sink.put(records)
         except Exception as failure:
-            if is_fatal(failure):
-                raise
             if is_outage(failure):
                 with suppress(Exception):
                     await self.stop()
@@ -141,6 +142,10 @@ class Writer:
     async def _deliver(self, messages: list[Message], made: list[list[Record]], acknowledge: Acknowledge) -> None:
         """Put and acknowledge the records that were made of each message. A bad record is found by halving."""
         divisible = len(messages) > 1 and (self._errors.tolerates("put") or len(self._targets) > 1)
+        # `_put` removes from `made` what it has written.
+        records = [list(its) for its in made] if self._targets[0].row_of else made
+        if self._task.dead_rows:
+            await self._task.note_changes(self._outcomes(messages, records, {}))
         try:
             await self._put(messages, made, divisible)
         except RecordError as failure:
@@ -150,12 +155,39 @@ class Writer:
                 await self._deliver(messages[middle:], made[middle:], acknowledge)
                 return
             self._reject(failure, messages)
+        except ConnectException as fault:
+            if fault.put_index and (count := len(list(takewhile(not_, made)))):
+                await self._finish(messages[:count], records[:count], acknowledge)
+            raise
         self._errors.recovered()
+        await self._finish(messages, records, acknowledge)
+
+    async def _finish(self, messages: list[Message], records: list[list[Record]], acknowledge: Acknowledge) -> None:
+        """Acknowledge messages that are written or have a dead letter."""
         letters = (
             {key: self._letters[key] for key in map(id, messages) if key in self._letters} if self._letters else {}
         )
+        if letters:
+            await self._task.note_changes(self._outcomes(messages, records, letters))
         await acknowledge(messages, letters)
         self._status.dead_letters += len(letters)
+
+    def _outcomes(
+        self, messages: list[Message], made: list[list[Record]], letters: dict[int, Message]
+    ) -> list[Outcome]:
+        """The rows that messages overwrite, as their source or else the sink says."""
+        outcomes, row_of = [], self._targets[0].row_of
+        for message, records in zip(messages, made, strict=True):
+            letter, changes = letters.get(id(message)), []
+            if change := Change.of_message(message):
+                changes = [change]
+            elif row_of is not None:
+                changes = [Change.of(row[0], None, row[1]) for row in map(row_of, records) if row is not None]
+            if letter is not None and len(changes) > 1:  # a later change may replace only some of them
+                mark_unknown(letter)
+                letter = None
+            outcomes += [Outcome(change, message.message_id or "", letter) for change in changes]
+        return outcomes
 
     async def _put(self, messages: list[Message], made: list[list[Record]], divisible: bool) -> None:
         """Put records into the sink, or else a fallback. Raises RecordError only if none of these is down."""
@@ -191,7 +223,10 @@ class Writer:
         ]
 
     async def _attempt(self, target: Target, messages: list[Message], made: list[list[Record]]) -> Exception | None:
-        """Call `put` once. If it fails, the records that it has written all the same are removed from `made`."""
+        """Call `put` once. If it fails, the records that it has written all the same are removed from `made`.
+
+        Returns the exception of an outage or a bad record. Raises a fault of the connector.
+        """
         await self._task.member.confirm()
         self._reported.clear()
         records = list(chain.from_iterable(made))
@@ -209,6 +244,8 @@ class Writer:
                         self._reject(RecordError("put", cause), [message])
             if reported and failure is None:
                 raise ConnectException("the sink has reported a record that is not in its batch. Report no copies")
+        if failure is not None and is_fatal(failure):
+            raise failure
         return failure
 
     def _reject(self, failure: RecordError, messages: list[Message]) -> None:

@@ -18,7 +18,7 @@ from openmessaging.testing.servers import SYSTEMS
 from tests.waiting import until_async
 
 QUICK = Intervals(
-    heartbeat=0.1, session=200.0, poll=0.05, quiet=200.0, backoff=oms.Backoff(initial=0.001, maximum=0.05)
+    heartbeat=0.1, session=200.0, poll=0.05, quiet=200.0, backlog=0.1, backoff=oms.Backoff(initial=0.001, maximum=0.05)
 )
 """Short waits, and limits that no busy machine reaches."""
 run = partial(worker.run, _intervals=QUICK)

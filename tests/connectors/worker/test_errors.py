@@ -399,3 +399,23 @@ async def test_a_transform_whose_service_is_down_is_waited_for():
     async with in_memory() as mq:
         status = await run(mq, pipeline(source=numbers(2), transforms=[enrich], sink=(sink := Collected()), errors=ALL))
     assert (sink.data, status.tasks[0].retries, status.tasks[0].dead_letters) == ([0, 1], 2, 0)
+
+
+async def test_what_a_sink_has_written_before_its_fault_does_not_come_again():
+    written, limit = [], [3]
+
+    async def sink(records):
+        for index, record in enumerate(records):
+            if record.data >= limit[0]:
+                fault = ConnectException("alter the table")
+                fault.put_index = index
+                raise fault
+            written.append(record.data)
+
+    given = pipeline(source=numbers(6), sink=sink)
+    async with in_memory() as mq:
+        with pytest.raises(ConnectException, match="alter the table"):
+            await run(mq, given)
+        limit[0] = 6
+        await run(mq, given)
+    assert written == list(range(6))

@@ -45,7 +45,20 @@ def _families(pipelines: list[PipelineView]) -> list[Family]:
     states = Family("oms_connect_task_state", "gauge", "1 for the state that a task is in")
     lags = Family("oms_connect_sink_lag", "gauge", "Messages that a sink has not acknowledged")
     counters = {name: Family(f"oms_connect_task_{name}_total", "counter", about) for name, about in _COUNTERS.items()}
+    skipped = Family("oms_connect_task_skipped_total", "counter", "Input that a source left out on purpose")
+    seconds = Family("oms_connect_source_behind_seconds", "gauge", "The age of the last change that a source read")
+    behind = Family("oms_connect_source_behind_bytes", "gauge", "The database's log after the committed offset")
+    retained = Family("oms_connect_source_retained_bytes", "gauge", "The log that the database keeps for a pipeline")
     for pipeline in pipelines:
+        ages = [task.behind_ms / 1000 for task in pipeline.tasks if task.behind_ms is not None]
+        backlog = (
+            (seconds, max(ages, default=None)),
+            (behind, pipeline.behind_bytes),
+            (retained, pipeline.retained_bytes),
+        )
+        for family, value in backlog:
+            if value is not None:
+                family.add(value, {"pipeline": pipeline.name})
         for sink, lag in pipeline.lag.items():
             if lag is not None:
                 lags.add(lag, {"pipeline": pipeline.name, "sink": sink})
@@ -55,7 +68,9 @@ def _families(pipelines: list[PipelineView]) -> list[Family]:
                 states.add(task.state == state, {**labels, "state": state})
             for name, family in counters.items():
                 family.add(getattr(task, name), labels)
-    return [states, lags, *counters.values()]
+            for reason, count in task.skipped.items():
+                skipped.add(count, {**labels, "reason": reason})
+    return [states, lags, seconds, behind, retained, *counters.values(), skipped]
 
 
 ROUTES: list[Route] = tagged(

@@ -24,15 +24,19 @@ class TaskView(msgspec.Struct, rename="camel"):
     dropped: int
     dead_letters: int
     retries: int
+    skipped: Annotated[dict[str, int], Meta(description="Input that a source has left out on purpose, by reason.")]
+    behind_ms: Annotated[int | None, Meta(description="The age of the last change that a source has read.")]
 
 
-class PipelineView(msgspec.Struct):
+class PipelineView(msgspec.Struct, rename="camel"):
     """The status of a pipeline. `lag` has the messages that each sink has not acknowledged, or null if unknown."""
 
     name: str
     state: StateName
     tasks: list[TaskView]
     lag: dict[str, int | None]
+    behind_bytes: Annotated[int | None, Meta(description="The source database's log after the committed offset.")]
+    retained_bytes: Annotated[int | None, Meta(description="The log that this database keeps for the pipeline.")]
 
 
 class PipelineList(msgspec.Struct):

@@ -5,19 +5,30 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 
 import openmessaging as oms
-from openmessaging.connectors.interface import ConnectException
+from openmessaging.connectors.interface import Backlog, ConnectException
 from openmessaging.connectors.record import Record
 from openmessaging.connectors.worker import Worker
 from tests.waiting import until
 
 PIPELINES = "/v1/connect/pipelines"
 NUMBERS = {"source": {"type": f"{__name__}:numbers"}, "sink": {"type": "null"}}
+BEHIND = {"source": {"type": f"{__name__}:changes", "log": 3_000}, "sink": {"type": "null"}}
 IDLE = {"sink": {"type": "null"}}
 
 
 async def numbers(context, *, count: int = 10):
     yield [Record(each, partition="n", offset=each + 1) for each in range(context.offsets.get("n", 0), count)]
     await asyncio.Event().wait()
+
+
+async def changes(context, *, log: int):
+    context.behind_ms = 90_000
+    context.skip("empty rows", 3)
+    yield Record(1, partition="log", offset=1_000)
+    await asyncio.Event().wait()
+
+
+changes.backlog = lambda context, *, log: Backlog(log - context.offsets.get("log", 0), 5_000_000)
 
 
 async def refuse(records, *, password: str):

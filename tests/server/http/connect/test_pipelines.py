@@ -2,7 +2,7 @@
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.server.http.connect.helpers import IDLE, NUMBERS, PIPELINES, failing, until_answer, working
+from tests.server.http.connect.helpers import BEHIND, IDLE, NUMBERS, PIPELINES, failing, until_answer, working
 
 ONE = f"{PIPELINES}/one"
 
@@ -70,3 +70,19 @@ def test_a_failed_task_shows_everywhere_but_its_secret_nowhere(node, client, tmp
         assert (restarted.status_code, restarted.json()) == (202, {"tasks": ["sink-0"]})
         until_answer(client, f"{ONE}/status", lambda status: written(status)[1] == 10)
         assert client.get("/ready").status_code == 200
+
+
+def test_a_source_that_is_behind_shows_in_the_metrics(node, client):
+    def is_measured(status):
+        return status["retainedBytes"] and status["tasks"][0]["behindMs"]
+
+    client.put(ONE, json=BEHIND).raise_for_status()
+    with working(node.url):
+        assert until_answer(client, f"{ONE}/status", is_measured)["tasks"][0]["skipped"] == {"empty rows": 3}
+        families = text_string_to_metric_families(client.get("/v1/connect/metrics").text)
+    samples = {each.name: each for one in families for each in one.samples}
+    assert samples["oms_connect_source_behind_seconds"].value == 90
+    assert samples["oms_connect_source_behind_bytes"].value in (2_000, 3_000)
+    assert samples["oms_connect_source_retained_bytes"].value == 5_000_000
+    skipped = samples["oms_connect_task_skipped_total"]
+    assert (skipped.value, skipped.labels["reason"]) == (3, "empty rows")
