@@ -37,7 +37,7 @@ export function SubjectPage({ name }: { name: string }) {
   const [version, setVersion] = useState("latest");
   const base = path("confluent", "subjects", name, "versions");
   const versions = useData<number[]>(base).data ?? [];
-  const config = useData<{ compatibilityLevel: string }>(path("confluent", "config", name)).data;
+  const config = useData<{ compatibilityLevel: string }>(`${path("confluent", "config", name)}?defaultToGlobal=true`).data;
   const { data, failure } = useData<SchemaVersion>(`${base}/${version}`);
   const options = ["latest", ...versions.map(String).reverse()].map((each): [string, string] => [each, each]);
   const choice = <div><Choice label="Version" value={version} set={setVersion} options={options} /></div>;
