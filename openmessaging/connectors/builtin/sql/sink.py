@@ -54,10 +54,10 @@ class SqlSink:
     ) -> None:
         if not all(table.split(".")) or set(_PLACEHOLDER.findall(table)) - {"table", "schema", "queue"}:
             raise ValueError(f"table is {table!r}. Give a name, which may contain {{table}}, {{schema}} and {{queue}}")
-        self._database = Database(url, password)
-        if self._database.dialect == "sqlite" and self._database.engine.url.database in (None, "", ":memory:"):
+        self.database = Database(url, password)
+        if self.database.dialect == "sqlite" and self.database.engine.url.database in (None, "", ":memory:"):
             raise ValueError("url names no file, so the rows would be lost. Write sqlite:///file.db")
-        self._table, self._mode, self._key = split_name(table), mode, key
+        self._table, self.mode, self.key = split_name(table), mode, key
         self._auto_create, self._auto_evolve = auto_create, auto_evolve
         self._context = Context()
         self._targets: dict[TableName, Target] = {}
@@ -69,15 +69,15 @@ class SqlSink:
     def start(self, context: Context) -> None:
         """Check that the database can be reached."""
         self._context = context
-        if not (context.dry_run and self._database.is_missing_file()):
-            with self._database.errors():
-                self._database.engine.connect().close()
+        if not (context.dry_run and self.database.is_missing_file()):
+            with self.database.errors():
+                self.database.engine.connect().close()
 
     def put(self, records: Sequence[Record]) -> None:
         """Write all of the records or none."""
         if self._context.dry_run:
             return
-        rows = [(self._table_of(record), _as_row(record)) for record in records]
+        rows = [(self.table_of(record), _as_row(record)) for record in records]
         if time.monotonic() - self._reflected_at >= self._reflect_interval:
             self._targets.clear()
             self._reflected_at = time.monotonic()
@@ -93,18 +93,21 @@ class SqlSink:
 
     def stop(self) -> None:
         """Close the connection."""
-        self._database.engine.dispose()
+        self.database.engine.dispose()
 
     def _write(self, rows: list[tuple[TableName, Record]]) -> None:
         tables = defaultdict(list)
         for name, record in rows:
             tables[name].append(record)
-        with self._database.errors(rows=True), self._database.engine.connect() as connection:
+        with (
+            self.database.errors(rows=True),
+            self.database.engine.connect().execution_options(writes=True) as connection,
+        ):
             # Definitions come first, because MySQL commits the open transaction on each.
             for name, records in tables.items():
                 _define(connection, partial(self._prepare, connection, name, records))
                 self._prepare_offsets(connection, name, records)
-            if self._database.dialect == "sqlite":
+            if self.database.dialect == "sqlite":
                 connection.exec_driver_sql("BEGIN IMMEDIATE")
             repeated: set[int] = set()
             for name, records in tables.items() if self._has_offsets else ():
@@ -125,10 +128,11 @@ class SqlSink:
 
     def _statement(self, name: TableName, record: Record) -> tuple[TableName, str, Sequence[str], object]:
         """What consecutive records must share to be written by one statement."""
-        action = record.operation if record.operation in ("delete", "truncate") else self._mode
+        action = record.operation if record.operation in ("delete", "truncate") else self.mode
         return name, action, self._key_of(name, record), record.data.keys()
 
-    def _table_of(self, record: Record) -> TableName:
+    def table_of(self, record: Record) -> TableName:
+        """The schema, or None, and the name of the table that a record goes to."""
         queue = record.queue or self._context.pipeline
         names = {"table": queue, "schema": "", **(record.extensions or {}), "queue": queue}
         schema, table = self._table
@@ -145,9 +149,9 @@ class SqlSink:
     def _key_of(self, name: TableName, record: Record) -> Sequence[str]:
         if record.operation == "truncate":
             return ()
-        if self._key is None and not isinstance(record.key, dict):
+        if self.key is None and not isinstance(record.key, dict):
             return self._targets[name].primary_key_of(record.data) if name in self._targets else ()
-        key = tuple(record.key if self._key is None else self._key)
+        key = tuple(record.key if self.key is None else self.key)
         for field in key:
             if record.data.get(field) is None:
                 raise ValueError(f"The key {field!r} is missing or null. The fields are: {', '.join(record.data)}")
@@ -157,7 +161,7 @@ class SqlSink:
         if record.operation == "truncate":
             return True
         # A repeated change may break a constraint, if a later one gave its unique value away or deleted its parent.
-        return self._mode == "upsert" and not self._targets[name].is_constrained and bool(self._key_of(name, record))
+        return self.mode == "upsert" and not self._targets[name].is_constrained and bool(self._key_of(name, record))
 
     def _prepare(self, connection: sa.Connection, name: TableName, records: list[Record]) -> None:
         """Create the table or add columns, as far as the records need it."""
@@ -190,7 +194,7 @@ class SqlSink:
         if not self._auto_create:
             raise ConnectException(f"There is no table {_text(name)}. Create it, or set auto_create: true")
         first = next(record for record in records if record.data)
-        key = self._key_of(name, first) if self._mode == "upsert" or self._key else ()
+        key = self._key_of(name, first) if self.mode == "upsert" or self.key else ()
         if not (columns := new_columns(fields, records, key, connection.dialect)):
             raise ValueError(f"Cannot create {_text(name)} from fields that are all null. Create it yourself")
         offsets.forget(connection, _text(name), *name)
@@ -201,7 +205,7 @@ class SqlSink:
         if self._has_offsets:
             return
         if any(isinstance(record.offset, int) and not self._is_idempotent(name, record) for record in records):
-            with self._database.errors(offsets.HOW_TO_CREATE):
+            with self.database.errors(offsets.HOW_TO_CREATE):
                 _define(connection, partial(offsets.TABLE.create, connection, checkfirst=True))
             self._has_offsets = True
         elif any(record.operation == "truncate" for record in records):
