@@ -2,68 +2,95 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy.dialects import mysql
 
+from openmessaging.connectors.builtin.sql import pgtext
 from openmessaging.connectors.builtin.sql.database import MYSQL
-from openmessaging.connectors.builtin.sql.types import schema_of_column, schema_of_oid, schema_of_values
-from openmessaging.connectors.builtin.sql.values import Convert, conversion
+from openmessaging.connectors.builtin.sql.losses import Losses
+from openmessaging.connectors.builtin.sql.types import (
+    ColumnType,
+    Vector,
+    schema_of_column,
+    schema_of_oid,
+    schema_of_values,
+)
+from openmessaging.connectors.builtin.sql.values import Convert, as_text, conversion, floats
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.record import FieldType, Schema
 
+_Expression = sa.ColumnElement[Any]
 _SAMPLE = 500
 """The number of values that decide the type of a column that declares none."""
+_DRIVER_READS = {
+    FieldType.BOOLEAN,
+    FieldType.BYTES,
+    FieldType.DECIMAL,
+    FieldType.FLOAT32,
+    FieldType.FLOAT64,
+    FieldType.INT16,
+    FieldType.INT32,
+    FieldType.INT64,
+}
+"""The types whose every value PostgreSQL's drivers read exactly. The others are selected as text, as CDC has them."""
 
 
 def describe(
     connection: sa.Connection, source: sa.FromClause
-) -> tuple[dict[str, tuple[Schema, Convert]], list[sa.ColumnElement[Any]]]:
+) -> tuple[dict[str, tuple[Schema, Convert]], list[_Expression]]:
     """Find the schema and conversion of each column of a table or subquery, and the expressions that select them."""
-    dialect = connection.dialect.name
     with connection.execute(sa.select(sa.text("*")).select_from(source).where(sa.false())) as result:
         described: list[tuple[str, Any]] = list(zip(result.keys(), result.cursor.description, strict=True))
-    # MySQL leaves invisible columns out of `*`.
-    described += [(name, None) for name in source.c.keys() if name not in dict(described)]  # noqa: SIM118
+    if connection.dialect.name in MYSQL and isinstance(source, sa.Table):
+        described = [(column.name, None) for column in source.c]  # `*` leaves out invisible columns
     columns: dict[str, tuple[Schema, Convert]] = {}
-    expressions: list[sa.ColumnElement[Any]] = []
+    expressions: list[_Expression] = []
     for name, description in described:
         if name in columns:
             raise ConnectException(f"The query has two columns named {name!r}. Rename one with AS")
-        declared = source.c[name].type if name in source.c else sa.types.NullType()
+        label = f"{source.fullname}.{name}" if isinstance(source, sa.Table) else f"The query's column {name}"
         # An expression without a type, so that a value that cannot be read fails its row instead of the fetch.
-        expression: sa.ColumnElement[Any] = sa.column(sa.quoted_name(name, quote=True))
-        if dialect == "postgresql":
+        column: _Expression = sa.column(sa.quoted_name(name, quote=True))
+        if connection.dialect.name == "postgresql":
             schema = schema_of_oid(description[1], description[4], description[5])
-            if schema.field_type is FieldType.STRING:
-                # concat gives the text that CDC has. A cast would add /32 to an address, and trim a char(n).
-                expression = sa.case((sa.func.num_nulls(expression) == 0, sa.func.concat(expression)))
-            elif schema.field_type is FieldType.TIMESTAMP:
-                # In the server's time zone, the end of 9999 may lie in a year that Python lacks.
-                expression = sa.func.timezone("UTC", expression)
+            expression, convert = _of_postgres(column, schema, label)
         else:
-            sample = sa.select(expression).select_from(source).where(expression.is_not(None)).limit(_SAMPLE)
-            found = schema_of_column(declared) or schema_of_values(connection.scalars(sample))
-            schema = found or Schema(FieldType.STRING)
-        convert = conversion(schema)
-        if dialect != "postgresql" and isinstance(declared, sa.JSON):
-            convert = _parse_json
-        elif isinstance(declared, mysql.BIT | mysql.FLOAT):
-            # As they are, MySQL sends bits as bytes and rounds a FLOAT to six digits.
-            expression = expression.op("+")(sa.literal_column("0"))
-        elif dialect in MYSQL and isinstance(declared, sa.Date | sa.DateTime):
-            convert = _zero_as_null(convert)
+            declared = source.c[name].type if name in source.c else sa.types.NullType()
+            schema = schema_of_column(declared) or _sampled(connection, source, column)
+            expression, convert = column, Losses(label).json if isinstance(declared, sa.JSON) else conversion(schema)
+            if connection.dialect.name in MYSQL and not isinstance(declared, sa.JSON):
+                expression, convert = _of_mysql(column, declared, schema, label)
         columns[str(name)] = schema, convert
         expressions.append(expression.label(f"oms_{len(expressions)}"))
     return columns, expressions
 
 
-def _parse_json(value: Any) -> Any:
-    return json.loads(value) if isinstance(value, str | bytes) else value
+def _sampled(connection: sa.Connection, source: sa.FromClause, column: _Expression) -> Schema:
+    sample = sa.select(column).select_from(source).where(column.is_not(None)).limit(_SAMPLE)
+    return schema_of_values(connection.scalars(sample)) or Schema(FieldType.STRING)
 
 
-def _zero_as_null(convert: Convert) -> Convert:
-    # The driver leaves a date such as 0000-00-00 as text.
-    return lambda value: None if isinstance(value, str) else convert(value)
+def _of_postgres(column: _Expression, schema: Schema, label: str) -> tuple[_Expression, Convert]:
+    if schema.field_type in _DRIVER_READS:
+        return column, conversion(schema)
+    # In the server's time zone, the end of 9999 may lie in a year that Python lacks.
+    value = sa.func.timezone("UTC", column) if schema.field_type is FieldType.TIMESTAMP else column
+    # concat gives the text that CDC has. A cast would add /32 to an address, and trim a char(n).
+    return sa.case((sa.func.num_nulls(column) == 0, sa.func.concat(value))), pgtext.parser(schema, label)
+
+
+def _of_mysql(column: _Expression, declared: ColumnType, schema: Schema, label: str) -> tuple[_Expression, Convert]:
+    convert = conversion(schema)
+    if isinstance(declared, mysql.BIT | mysql.FLOAT):
+        # As they are, MySQL sends bits as bytes and rounds a FLOAT to six digits.
+        return column.op("+")(sa.literal_column("0")), convert
+    if isinstance(declared, Vector):
+        return column, floats
+    if isinstance(declared, sa.CHAR):
+        return column, lambda value: as_text(value).rstrip(" ")  # the mode PAD_CHAR_TO_FULL_LENGTH adds spaces
+    if schema.field_type in (FieldType.DATE, FieldType.DATETIME, FieldType.TIMESTAMP):
+        losses = Losses(label)
+        return column, lambda value: losses.date(value) and convert(value)
+    return column, convert

@@ -88,7 +88,18 @@ class Address(sa.String):
     """MariaDB's INET4 and INET6."""
 
 
-MYSQL_TYPES: dict[str, type[ColumnType]] = {"vector": Vector, "inet4": Address, "inet6": Address}
+class Geometry(sa.types.UserDefinedType[bytes]):
+    """A spatial type of MySQL's, whose values are an SRID of four bytes and then WKB."""
+
+    cache_ok = True
+
+
+_SHAPES = "geometry", "point", "linestring", "polygon", "multipoint", "multilinestring", "multipolygon"
+MYSQL_TYPES: dict[str, type[ColumnType]] = {
+    "vector": Vector,
+    **dict.fromkeys(("inet4", "inet6"), Address),
+    **dict.fromkeys((*_SHAPES, "geometrycollection", "geomcollection"), Geometry),
+}
 """The types of MySQL and MariaDB that SQLAlchemy lacks, by name."""
 
 
@@ -118,6 +129,8 @@ def schema_of_column(column: ColumnType) -> Schema | None:
             return schema_of_column(column.data_type)
         case Vector():
             return Schema(FieldType.ARRAY, value_schema=Schema(FieldType.FLOAT32))
+        case Geometry():
+            return Schema(FieldType.BYTES)
         case sa.JSON() | sa.ARRAY():
             return Schema(FieldType.JSON)
         case sa.Float():

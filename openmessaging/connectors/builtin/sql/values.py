@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable, Mapping
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -49,9 +50,23 @@ def _same(value: Any) -> Any:
 
 def _integer(value: Any) -> int:
     number = int(value)
-    if number != value and not isinstance(value, str):
+    if value != (str(number) if isinstance(value, str) else number):
         raise ValueError("not an integer")
     return number
+
+
+def _float(value: Any) -> float:
+    number = float(value)
+    if isinstance(value, int) and number != value:
+        raise ValueError("it has more digits than a float")
+    return number
+
+
+def floats(value: bytes) -> list[float]:
+    """The items of a VECTOR."""
+    if len(value) % 4:
+        raise ValueError("not a vector")
+    return list(struct.unpack(f"<{len(value) // 4}f", value))
 
 
 def _boolean(value: Any) -> bool:
@@ -83,6 +98,8 @@ def _datetime(value: Any) -> datetime:
 
 
 def _date(value: Any) -> date:
+    if type(value) is date:
+        return value
     moment = _datetime(value)
     if moment.time() != time():
         raise ValueError("it has a time of day")
@@ -91,7 +108,7 @@ def _date(value: Any) -> date:
 
 _CONVERSIONS: dict[FieldType, Convert] = {
     FieldType.INT64: _integer,
-    FieldType.FLOAT64: float,
+    FieldType.FLOAT64: _float,
     FieldType.BOOLEAN: _boolean,
     FieldType.STRING: as_text,
     FieldType.BYTES: _bytes,

@@ -1,0 +1,98 @@
+"""What the server must be asked before rows can be read from its log: character sets, and the tables' definitions."""
+
+from __future__ import annotations
+
+import re
+
+import sqlalchemy as sa
+
+from openmessaging.connectors.builtin.mysql import charsets
+from openmessaging.connectors.builtin.mysql.images import Definition, RowDecoder
+from openmessaging.connectors.builtin.mysql.tablemap import TableMap, Unreadable, parse, table_of
+from openmessaging.connectors.builtin.sql.database import Database, reflect
+from openmessaging.connectors.interface import ConnectException
+
+_ROW_END = re.compile(r'^  ([`"])(.+)\1 (\w+)\S*(?: unsigned)? GENERATED ALWAYS AS ROW END', re.MULTILINE)
+_PERIOD_KEY = re.compile(r"^  PRIMARY KEY \(.* WITHOUT OVERLAPS\)", re.MULTILINE)
+
+
+class Catalog:
+    """The decoders of a server's tables. It asks the server whenever the log describes a table in a new way."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+        self._decoders: dict[tuple[str, str], tuple[bytes, tuple[TableMap, str], RowDecoder]] = {}
+        self._definitions: dict[str, Definition] = {}
+        self._collations: dict[int, str] = {}
+        self._charsets: dict[str, charsets.Decode | None] = {"binary": None, **charsets.UNICODE}
+
+    def decoder(self, body: bytes) -> RowDecoder:
+        """The decoder for the rows after a TABLE_MAP event, given without header and checksum. Raises Unreadable."""
+        name = table_of(body)[1:]
+        known = self._decoders.get(name)
+        # The table's id is in the body. It changes with each ALTER TABLE, and also when the server closes the table.
+        if known and known[0] == body:
+            return known[2]
+        with self._database.engine.connect() as connection:
+            table = parse(body, getattr(connection.dialect, "is_mariadb", False))
+            if (reflected := reflect(connection, table.database, table.name)) is not None:
+                self._definitions[table.label] = _definition(connection, reflected)
+            today = self._definitions.get(table.label, Definition())
+            collations = {column.collation for column in table.columns if column.collation}
+            decoders = {each: self._charset(connection, each, table.label) for each in collations}
+        basis = table, repr(today)
+        decoder = known[2] if known and known[1] == basis else RowDecoder(table, today, decoders)
+        self._decoders[name] = body, basis, decoder
+        return decoder
+
+    def _charset(self, connection: sa.Connection, collation: int, table: str) -> charsets.Decode | None:
+        if not self._collations:
+            self._collations = _collations(connection)
+        if (name := self._collations.get(collation)) is None:
+            raise Unreadable(f"a change to {table} in the collation {collation}, which the server does not list")
+        if name not in self._charsets:
+            lengths = sa.text("SELECT maxlen FROM information_schema.character_sets WHERE character_set_name = :name")
+            query = charsets.table_query(name, connection.execute(lengths, {"name": name}).scalar_one())
+            rows = connection.exec_driver_sql(query)
+            self._charsets[name] = charsets.decoder(
+                {bytes.fromhex(code): bytes.fromhex(text).decode() for code, text in rows}
+            )
+        return self._charsets[name]
+
+
+def check_table(connection: sa.Connection, table: sa.Table) -> None:
+    """Raise ConnectException for a table whose changes cannot be followed in the log."""
+    statement = _create_statement(connection, table)
+    if (row_end := _ROW_END.search(statement)) and row_end[3] != "timestamp":
+        raise ConnectException(
+            f"{table.fullname} is system-versioned by transaction ids, so MariaDB logs its changes as statements. "
+            "Version it by timestamps, or read it with the sql source"
+        )
+    if _PERIOD_KEY.search(statement):
+        raise ConnectException(
+            f"The primary key of {table.fullname} has a period WITHOUT OVERLAPS, which mysql_cdc does not support. "
+            "Make that a unique key, and the period's start a part of the primary key"
+        )
+
+
+def _create_statement(connection: sa.Connection, table: sa.Table) -> str:
+    name = connection.dialect.identifier_preparer.format_table(table)
+    return str(connection.exec_driver_sql(f"SHOW CREATE TABLE {name}").one()[1])
+
+
+def _definition(connection: sa.Connection, table: sa.Table) -> Definition:
+    found = _ROW_END.search(_create_statement(connection, table))
+    return Definition(
+        {str(column.name): column.type for column in table.columns},
+        tuple(str(column.name) for column in table.primary_key),
+        found[2].replace(found[1] * 2, found[1]) if found else None,
+    )
+
+
+def _collations(connection: sa.Connection) -> dict[int, str]:
+    """The character set of each collation."""
+    # Since MariaDB 10.10 a collation can serve several sets, with an id for each.
+    is_shared = getattr(connection.dialect, "is_mariadb", False) and connection.dialect.server_version_info >= (10, 10)  # type: ignore[operator]
+    view = "collation_character_set_applicability" if is_shared else "collations"
+    query = f"SELECT id, character_set_name FROM information_schema.{view} LIMIT 1000000"  # noqa: S608 - constants
+    return {row[0]: row[1] for row in connection.exec_driver_sql(query)}
