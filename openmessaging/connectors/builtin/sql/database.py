@@ -34,6 +34,13 @@ _TIMEOUTS = {
     },
     "pymysql": {"connect_timeout": CONNECT_TIMEOUT, "read_timeout": 300, "write_timeout": 300},
 }
+_POSTGRES_READ = {
+    "statement_timeout": "0",
+    "idle_in_transaction_session_timeout": "0",
+    "extra_float_digits": "3",
+    "intervalstyle": "postgres",
+    "bytea_output": "hex",
+}
 
 # SQLSTATE prefixes: connection, rollback, resources, shutdown, I/O, lock, object in use, read-only during a failover.
 _POSTGRES_DOWN = ("08", "40", "53", "57", "58030", "55P03", "55006", "25006")
@@ -209,13 +216,13 @@ def configure_mysql(connection: Any) -> None:
 
 
 def _configure_postgres_read(connection: sa.Connection) -> None:
-    """Lift the limits that would cut a read, and the setting that would round its floats."""
+    """Lift the limits that would cut a read, and the settings that would round or garble its values."""
     # A writer keeps them: they are what frees the locks of one that is frozen.
     if connection.get_execution_options().get("writes"):
         return
-    settings = {"statement_timeout": 0, "idle_in_transaction_session_timeout": 0, "extra_float_digits": 3}
+    settings = dict(_POSTGRES_READ)
     if (connection.dialect.server_version_info or ()) >= (17,):
-        settings["transaction_timeout"] = 0
+        settings["transaction_timeout"] = "0"
     chosen = str(connection.engine.url.query.get("options", ""))
     # LOCAL, since behind a pooler the session is shared with other clients.
     if statement := ";".join(f"SET LOCAL {name} = {value}" for name, value in settings.items() if name not in chosen):

@@ -75,6 +75,12 @@ def forget(connection: sa.Connection, target: str, schema: str | None, table: st
                 connection.execute(TABLE.delete().where(TABLE.c.id == row.id, TABLE.c.ranges == row.ranges))
 
 
+def are_kept(connection: sa.Connection, context: Context, target: str) -> bool:
+    """Whether a pipeline has stored any offsets for a table."""
+    stored = sa.select(TABLE.c.id).where(TABLE.c.pipeline == context.pipeline, TABLE.c.target == target)
+    return connection.scalar(stored.limit(1)) is not None
+
+
 def claim(
     connection: sa.Connection,
     context: Context,

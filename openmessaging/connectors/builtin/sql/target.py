@@ -1,11 +1,10 @@
-"""A table that the sink writes: its creation, its new columns and its statements."""
+"""The statements that write records to an existing table."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
-from decimal import Decimal
-from functools import partial
+from collections.abc import Iterator, Sequence
+from itertools import groupby
 from typing import Any
 
 import msgspec
@@ -13,213 +12,336 @@ import sqlalchemy as sa
 from sqlalchemy.dialects import mysql, postgresql, sqlite
 
 from openmessaging.connectors.builtin.sql.database import MYSQL
-from openmessaging.connectors.builtin.sql.types import column_type, schema_of_column, schema_of_values
-from openmessaging.connectors.builtin.sql.values import Convert, Row, conversion, convert_row
-from openmessaging.connectors.record import Record, Schema
+from openmessaging.connectors.builtin.sql.definition import EXACT_COLLATIONS, KNOWN, Definition
+from openmessaging.connectors.builtin.sql.faults import Faults, is_table_row, refusal
+from openmessaging.connectors.builtin.sql.fit import REFUSALS, fit, type_name
+from openmessaging.connectors.builtin.sql.types import schema_of_column
+from openmessaging.connectors.builtin.sql.values import Convert, Row, conversion
+from openmessaging.connectors.record import Record
 
 log = logging.getLogger(__name__)
 
-_UNREFLECTED = {
-    "postgresql": """SELECT 1 FROM pg_constraint
-        WHERE confrelid = to_regclass(concat_ws('.', quote_ident(:schema), quote_ident(:name)))""",
-    "mysql": """SELECT 1 FROM information_schema.referential_constraints
-        WHERE constraint_schema = COALESCE(:schema, DATABASE()) AND referenced_table_name = :name""",
-    "sqlite": """SELECT 1 FROM pragma_index_list(:name) WHERE "unique" AND origin <> 'pk'""",
-}
-"""Queries for constraints that reflection misses: foreign keys to a table and, in SQLite, some unique ones."""
+STATEMENT_BYTES = 4 << 20
+"""The most that the values of one statement take, unless it has a single row."""
+_VALUE_BYTES = 80
+"""The most that a value other than text or bytes takes in a statement."""
+_KEYS_PER_QUERY = 500
+_UNTYPED = sa.types.NullType()
+_COMPARED_AS_TEXT = {"xml", "point", "line", "lseg", "box", "path", "polygon", "circle", "interval", "json", "jsonpath"}
+"""PostgreSQL's types that have no `=`, or one that holds for different values."""
 
-
-def new_columns(
-    names: Sequence[str], records: Sequence[Record], key: Sequence[str], dialect: sa.Dialect
-) -> list[sa.Column[Any]]:
-    """Columns for some fields of records. A field with neither a schema nor a value gets none yet."""
-    schemas = {id(schema): schema for record in records for schema in (record.key_schema, record.schema) if schema}
-    declared: dict[str, Schema] = {field.name: field.schema for each in schemas.values() for field in each.fields}
-    columns = []
-    for name in names:
-        if schema := declared.get(name) or schema_of_values(record.data.get(name) for record in records):
-            check_name(name, dialect)
-            kind = column_type(schema, dialect, len(key) if name in key else 0)
-            columns.append(sa.Column(name, kind, autoincrement=False, quote=True))
-    return columns
-
-
-def check_name(name: str, dialect: sa.Dialect) -> None:
-    """Raise ValueError for a name that the database would refuse or shorten."""
-    longest = 64 if dialect.name in MYSQL else dialect.max_identifier_length
-    if not 0 < len(name.encode()) <= longest or "\0" in name:
-        raise ValueError(f"{name!r} cannot name a table or column (1 to {longest} bytes). Rename it with a transform")
-
-
-def _array_text(value: Any) -> str:
-    """A list as PostgreSQL's text for an array, which fits items of any type. Text stays as it is."""
-    if isinstance(value, str):
-        return value
-    if not isinstance(value, list | tuple):
-        raise TypeError("not a list")
-    items = (
-        "NULL" if item is None else _array_text(item) if isinstance(item, list) else _quoted(item) for item in value
-    )
-    return "{" + ",".join(items) + "}"
-
-
-def _quoted(item: Any) -> str:
-    text = "\\x" + item.hex() if isinstance(item, bytes) else str(item)
-    return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
-
-
-def _unrounded(scale: int, value: Any) -> Decimal:
-    """A number for a column with `scale` places. Only a float, which is inexact anyway, may have more."""
-    number = Decimal(str(value))
-    _, digits, exponent = number.as_tuple()
-    excess = -exponent - scale if isinstance(exponent, int) else 0
-    if excess > 0 and any(digits[-excess:]) and not isinstance(value, float):
-        raise ValueError(f"it would be rounded to {scale} places. Widen the column, or cast the field to a float")
-    return number
-
-
-def _is_constrained(connection: sa.Connection, dialect: str, table: sa.Table) -> bool:
-    kinds = sa.UniqueConstraint | sa.ForeignKeyConstraint
-    if any(index.unique for index in table.indexes) or any(isinstance(each, kinds) for each in table.constraints):
-        return True
-    names = {"schema": table.schema, "name": str(table.name)}
-    return dialect in _UNREFLECTED and bool(connection.scalar(sa.text(_UNREFLECTED[dialect]), names))
+Chunk = tuple[Sequence[Record], list[Row]]
+"""Records, and their values as the parameters of a statement."""
 
 
 class Target:
-    """An existing table. Fields match its columns exactly or, failing that, regardless of case."""
+    """An existing table. Fields match its columns exactly or, failing that, regardless of case.
 
-    def __init__(self, connection: sa.Connection, reflected: sa.Table) -> None:
-        dialect = connection.dialect
-        self._dialect = "mysql" if dialect.name in MYSQL else dialect.name
-        self._has_json = dialect.name != "sqlite" and not getattr(dialect, "is_mariadb", False)
-        self._conversions: dict[str, Convert] = {}
+    The records of one call have the same fields. A method raises ValueError for a bad record, or TableFault.
+    """
+
+    def __init__(self, connection: sa.Connection, definition: Definition) -> None:
+        self.definition, self.faults = definition, Faults(definition)
+        self._system = definition.system
+        self._fits: dict[str, Convert] = {}
         columns: list[sa.Column[Any]] = []
-        for number, column in enumerate(reflected.columns):
-            kind, convert = column.type, conversion(schema_of_column(column.type))
-            if isinstance(kind, sa.JSON):
-                kind, convert = type(kind)(none_as_null=True), msgspec.to_builtins
-            elif isinstance(kind, sa.Enum | mysql.SET | postgresql.HSTORE):
-                kind = sa.types.NullType()  # the database parses the text
-            elif isinstance(kind, sa.ARRAY) and not isinstance(kind.item_type, sa.JSON):
-                kind, convert = sa.types.NullType(), _array_text
-            elif isinstance(kind, sa.NUMERIC | sa.DECIMAL) and kind.scale is not None and dialect.name != "sqlite":
-                convert = partial(_unrounded, kind.scale)
-            self._conversions[column.name] = convert
+        for number, (name, column) in enumerate(definition.columns.items()):
+            kind = column.reflected.type
+            if self._system in KNOWN:
+                kind, self._fits[name] = _UNTYPED, fit(column.declared, self._system)
+            elif isinstance(kind, sa.JSON):
+                kind, self._fits[name] = type(kind)(none_as_null=True), msgspec.to_builtins
+            else:
+                self._fits[name] = conversion(schema_of_column(kind))
             # Keys name the parameters of statements, where not every character is allowed.
-            columns.append(sa.Column(column.name, kind, key=f"c{number}", quote=True))
-        self._table = sa.Table(reflected.name, sa.MetaData(), *columns, schema=reflected.schema, quote=True)
+            columns.append(sa.Column(name, kind, key=f"c{number}", quote=True))
+        table = definition.table
+        self._table = sa.Table(table.name, sa.MetaData(), *columns, schema=table.schema, quote=True)
         self._columns = {each.name.lower(): each for each in columns} | {each.name: each for each in columns}
-        self._generated = {self._columns[each.name].key for each in reflected.columns if each.computed is not None}
-        self._primary_key = tuple(column.name for column in reflected.primary_key)
+        # An upsert needs these even for a row that exists.
         self._required = {
-            self._columns[each.name].key for each in reflected.columns if not each.nullable and not each.server_default
+            self._columns[each.name].key for each in table.columns if not each.nullable and not each.server_default
         }
-        self.is_constrained = _is_constrained(connection, self._dialect, reflected)
-        """Whether it has a unique constraint besides its primary key, or is at either end of a foreign key."""
-        # MySQL's upsert would overwrite another row that has the same value in any unique index, and PyMySQL
-        # garbles a % in it.
-        unsafe = any(index.unique for index in reflected.indexes) or "%" in "".join(self._columns)
-        self._has_upsert = self._dialect in ("postgresql", "sqlite") or (self._dialect == "mysql" and not unsafe)
+        is_mysql = self._system in MYSQL
+        # PyMySQL garbles a % in an upsert.
+        self._has_upsert = definition.has_upsert and not (is_mysql and "%" in "".join(self._columns))
+        self._packet: int | None = connection.scalar(sa.text("SELECT @@max_allowed_packet")) if is_mysql else None
+        self._frame = 200 + sum(4 * len(each.name.encode()) + 30 for each in columns)
+        """The most bytes of a statement besides its values."""
 
-    def has(self, field: str) -> bool:
-        """Whether a field has a column."""
-        if field not in self._conversions and field.lower() in self._columns:
-            self._columns[field] = self._columns[field.lower()]
-            self._conversions[field] = self._conversions[self._columns[field].name]
-        return field in self._conversions
+    def column_of(self, field: str) -> str | None:
+        """The name of a field's column."""
+        column = self._columns.get(field)
+        if column is None and (column := self._columns.get(field.lower())) is None:
+            return None
+        self._columns[field] = column
+        return str(column.name)
 
     def primary_key_of(self, row: Row) -> Sequence[str]:
         """The fields that hold a row's primary key; none if one of them is missing or null."""
-        key = self._primary_key
+        key = self.definition.primary_key
         if not all(name in row for name in key):
-            fields = {self._columns[field].name: field for field in row if self.has(field)}
+            fields = {self.column_of(field): field for field in row}
             key = tuple(fields.get(name, name) for name in key)
         return key if all(row.get(field) is not None for field in key) else ()
 
-    def add(self, connection: sa.Connection, column: sa.Column[Any]) -> None:
-        """Add a column to the table in the database. This object does not learn of it."""
-        names = connection.dialect.identifier_preparer
-        definition = f"{names.format_column(column)} {column.type.compile(connection.dialect)}"
-        connection.exec_driver_sql(f"ALTER TABLE {names.format_table(self._table)} ADD {definition}")
+    def has_rows(self, connection: sa.Connection, with_value_in: str | None = None) -> bool:
+        """Whether there is any row, or one in which the column of a field is not null."""
+        query = sa.select(sa.literal_column("1")).select_from(self._table).limit(1)
+        if with_value_in is not None:
+            query = query.where(self._columns[with_value_in].is_not(None))
+        return connection.scalar(query) is not None
 
-    def insert(self, connection: sa.Connection, rows: Sequence[Row]) -> None:
-        """Insert rows that have the same fields."""
-        connection.execute(self._table.insert(), self._parameters(rows))
+    def insert(self, connection: sa.Connection, records: Sequence[Record]) -> None:
+        """Insert rows."""
+        for chunk, rows in self._chunks(records):
+            self._insert(connection, chunk[0], rows)
 
-    def upsert(self, connection: sa.Connection, rows: Sequence[Row], key: Sequence[str]) -> None:
-        """Insert or update rows that have the same fields. Other columns keep their values."""
-        values, keys = self._parameters(rows), [self._columns[name].key for name in key]
-        by_primary_key = {self._columns[name].name for name in key} == set(self._primary_key)
-        if not (self._has_upsert and by_primary_key and self._required <= values[0].keys()):
-            for row in values:
-                update = self._table.update().where(*(self._table.c[name] == row[name] for name in keys))
-                if not connection.execute(update, row).rowcount:
-                    connection.execute(self._table.insert(), row)
-            return
-        changed = [name for name in values[0] if name not in keys] or keys
-        statement: Any
-        if self._dialect == "mysql":
-            statement = mysql.insert(self._table)
-            statement = statement.on_duplicate_key_update({name: statement.inserted[name] for name in changed})
-        else:
-            statement = (postgresql.insert if self._dialect == "postgresql" else sqlite.insert)(self._table)
-            statement = statement.on_conflict_do_update(
-                index_elements=[self._table.c[name] for name in keys],
-                set_={name: statement.excluded[name] for name in changed},
-            )
-        if self._dialect == "postgresql":
-            # Without RETURNING, SQLAlchemy makes a round trip for each row.
-            statement = statement.returning(sa.literal_column("1"))
-        # PostgreSQL changes a row at most once per statement.
-        distinct: dict[str, Row] = {}
-        for row in values:
-            if (identity := repr([row[name] for name in keys])) in distinct:
-                connection.execute(statement, list(distinct.values()))
-                distinct.clear()
-            distinct[identity] = row
-        connection.execute(statement, list(distinct.values()))
+    def upsert(self, connection: sa.Connection, records: Sequence[Record], key: Sequence[str]) -> None:
+        """Insert or update rows. Columns for which they have no field keep their values."""
+        columns = [self._columns[field] for field in key]
+        is_native = self._has_upsert and {each.name for each in columns} == set(self.definition.primary_key)
+        for chunk, rows in self._chunks(records):
+            if is_native and self._required <= rows[0].keys():
+                self._upsert(connection, rows, columns)
+                self._check_keys(connection, chunk, rows, columns)
+            else:
+                self._update_or_insert(connection, chunk, rows, columns)
 
-    def delete(self, connection: sa.Connection, rows: Sequence[Row], key: Sequence[str]) -> None:
+    def delete(self, connection: sa.Connection, records: Sequence[Record], key: Sequence[str]) -> None:
         """Delete rows by their key or, without a key, one equal row for each."""
         if key:
-            values = self._parameters([{name: row[name] for name in key} for row in rows])
-            matches = [self._table.c[name] == sa.bindparam(name) for name in values[0]]
-            connection.execute(self._table.delete().where(*matches), values)
+            self._delete(connection, records, key)
             return
-        for row in self._parameters(rows):
+        for row in (row for _, rows in self._chunks(records) for row in rows):
             if not row:
                 raise ValueError("A delete has neither a key nor fields. Set `key`")
             equal = [self._equals(self._table.c[name], value) for name, value in row.items()]
-            statement = self._table.delete().where(*equal)
-            if self._dialect == "mysql":
-                statement = statement.with_dialect_options(mysql_limit=1, mariadb_limit=1)
+            if self._system in MYSQL:
+                statement = self._table.delete().where(*equal).with_dialect_options(mysql_limit=1, mariadb_limit=1)
             else:
-                place: sa.ColumnClause[Any] = sa.column("ctid" if self._dialect == "postgresql" else "rowid")
-                first = sa.select(place).where(*equal).limit(1).correlate(None)
-                statement = statement.where(place == first.scalar_subquery())
+                # A ctid is unique only within a partition.
+                names = ("tableoid", "ctid") if self._system == "postgresql" else ("rowid",)
+                place: list[sa.ColumnClause[Any]] = [sa.column(name) for name in names]
+                first = sa.select(*place).select_from(self._table).where(*equal).limit(1).correlate(None)
+                statement = self._table.delete().where(sa.tuple_(*place).op("=")(first.scalar_subquery()))
             if not connection.execute(statement).rowcount:
                 log.warning("%s has no row equal to one that was deleted at the source", self._table.name)
+
+    def change(self, connection: sa.Connection, records: Sequence[Record], key: Sequence[str], overwrite: bool) -> None:
+        """Apply creates and deletes of a source without a key, to a table in which `key` is unique.
+
+        At the source, two rows may share that key for a moment, as during `SET place = place + 1`. So creates wait
+        until the deletes are done. One that still meets a row is a TableFault, unless it is to `overwrite` it.
+        """
+        waiting: dict[str, list[Record]] = {}
+        deletes = []
+        for record in records:
+            same = waiting.setdefault(repr([record.data[field] for field in key]), [])
+            if record.operation != "delete":
+                same.append(record)
+            elif not same:
+                deletes.append(record)
+            elif equal := next((each for each in same if each.data == record.data), None):
+                same.remove(equal)
+                deletes += [record] if overwrite else []  # an earlier attempt may have written the create
+            else:
+                self._delete(connection, deletes, key)
+                deletes.clear()
+                if not self._delete(connection, [record], key):
+                    del same[0]
+        self._delete(connection, deletes, key)
+        creates = (record for same in waiting.values() for record in same)
+        for _, run in groupby(creates, lambda record: record.data.keys()):
+            if overwrite:
+                self.upsert(connection, list(run), key)
+                continue
+            try:
+                # A fault names the first record, since what waited cannot be written in part.
+                for _, rows in self._chunks(list(run)):
+                    self._insert(connection, records[0], rows)
+            except sa.exc.IntegrityError as refused:
+                self.faults.check_duplicate(records[0], (), refused.orig)
+                raise
 
     def truncate(self, connection: sa.Connection) -> None:
         """Delete all rows. TRUNCATE would end MySQL's transaction."""
         connection.execute(self._table.delete())
 
-    def _equals(self, column: sa.ColumnElement[Any], value: Any) -> sa.ColumnElement[bool]:
+    def _insert(self, connection: sa.Connection, first: Record, rows: list[Row]) -> None:
+        try:
+            connection.execute(self._table.insert(), rows)
+        except sa.exc.DBAPIError as refused:
+            self.faults.check_insert(first, [self._table.c[name].name for name in rows[0]], refused.orig)
+            raise
+
+    def _upsert(self, connection: sa.Connection, rows: list[Row], key: list[sa.Column[Any]]) -> None:
+        names = [column.key for column in key]
+        statement: Any = {"postgresql": postgresql, "sqlite": sqlite}.get(self._system, mysql).insert(self._table)
+        new = statement.inserted if self._system in MYSQL else statement.excluded
+        changes = {name: new[name] for name in rows[0] if name not in names} or {names[0]: key[0]}
+        if self._system in MYSQL:
+            connection.execute(statement.on_duplicate_key_update(changes), rows)
+            return
+        statement = statement.on_conflict_do_update(index_elements=key, set_=changes)
+        if self._system == "sqlite":
+            connection.execute(statement, rows)
+            return
+        # Without RETURNING, SQLAlchemy makes a round trip for each row.
+        statement = statement.returning(sa.literal_column("1"))
+        # PostgreSQL changes a row at most once per statement.
+        folds = any(self._folds(column) for column in key)
+        distinct: dict[Any, Row] = {}
+        for row in rows:
+            values = tuple([row[name] for name in names])
+            if (identity := repr(values).casefold() if folds else values) in distinct:
+                connection.execute(statement, list(distinct.values()))
+                distinct.clear()
+            distinct[identity] = row
+        connection.execute(statement, list(distinct.values()))
+
+    def _update_or_insert(
+        self, connection: sa.Connection, records: Sequence[Record], rows: list[Row], key: list[sa.Column[Any]]
+    ) -> None:
+        names = [column.key for column in key]
+        changes = {name: self._parameter(self._table.c[name]) for name in rows[0] if name not in names}
+        update = self._table.update().where(*self._matches(key)).values(changes or {names[0]: key[0]})
+        for record, row in zip(records, rows, strict=True):
+            if connection.execute(update, _renamed(row)).rowcount:
+                continue
+            if {column.name for column in key} == set(self.definition.primary_key):
+                self._check_key(connection, record, row, key)
+            try:
+                self._insert(connection, record, [row])
+            except sa.exc.IntegrityError as refused:
+                own = record.key if is_table_row(record) and isinstance(record.key, dict) else ()
+                if {self.column_of(field) for field in own} == {column.name for column in key}:
+                    self.faults.check_duplicate(record, [column.name for column in key], refused.orig)
+                raise
+
+    def _delete(self, connection: sa.Connection, records: Sequence[Record], key: Sequence[str]) -> int:
+        statement = self._table.delete().where(*self._matches([self._columns[field] for field in key]))
+        chunks = self._chunks(records, key) if records else ()
+        return sum(connection.execute(statement, list(map(_renamed, rows))).rowcount for _, rows in chunks)
+
+    def _check_keys(
+        self, connection: sa.Connection, records: Sequence[Record], rows: list[Row], key: list[sa.Column[Any]]
+    ) -> None:
+        """Raise if an upsert has gone to a row whose key only the collation takes for the same."""
+        if not any(self._folds(column) for column in key):
+            return
+        step = 1 if self._packet and self._packet < STATEMENT_BYTES else _KEYS_PER_QUERY
+        exact = sa.tuple_(*(self._exact(column) for column in key))
+        for start in range(0, len(rows), step):
+            keys = list({tuple(row[column.key] for column in key) for row in rows[start : start + step]})
+            found = sa.select(sa.func.count()).where(sa.tuple_(*key).in_(keys), exact.in_(keys))
+            if connection.scalar(found) != len(keys):
+                for record, row in zip(records[start : start + step], rows[start:], strict=False):
+                    self._check_key(connection, record, row, key)
+
+    def _check_key(self, connection: sa.Connection, record: Record, row: Row, key: list[sa.Column[Any]]) -> None:
+        if not (folding := [column for column in key if self._folds(column)]):
+            return
+        query = sa.select(*folding).where(*(column == self._parameter(column) for column in key))
+        for column, stored in zip(folding, connection.execute(query, _renamed(row)).first() or (), strict=False):
+            if stored != row[column.key]:
+                raise self.faults.collision(record, column.name, stored, row[column.key])
+
+    def _folds(self, column: sa.Column[Any]) -> bool:
+        return self.definition.columns[column.name].folds
+
+    def _exact(self, column: sa.Column[Any]) -> sa.ColumnElement[Any]:
+        """A column in a form that equals only the same text."""
+        if not self._folds(column):
+            return column
+        text = mysql.CHAR(charset="utf8mb4") if self._system in MYSQL else sa.Text()
+        return sa.cast(column, text).collate(EXACT_COLLATIONS[self._system])
+
+    def _parameter(self, column: sa.Column[Any]) -> sa.BindParameter[Any]:
+        return sa.bindparam(f"new_{column.key}", type_=column.type)
+
+    def _matches(self, key: list[sa.Column[Any]]) -> list[sa.ColumnElement[bool]]:
+        """The conditions for the row with a key. The first of each column can use its index."""
+        exact = [self._exact(column) == self._parameter(column) for column in key if self._folds(column)]
+        return [*(column == self._parameter(column) for column in key), *exact]
+
+    def _equals(self, column: sa.Column[Any], value: Any) -> sa.ColumnElement[bool]:
         if value is None:
             return column.is_(None)
-        literal = sa.literal(value, column.type)
-        if self._has_json and isinstance(column.type, sa.JSON):
-            comparable = sa.JSON().with_variant(postgresql.JSONB(), "postgresql")
-            return sa.cast(column, comparable) == sa.cast(literal, comparable)
-        if self._dialect == "mysql" and isinstance(column.type, sa.String):
-            return column == literal.collate("utf8mb4_bin")
-        return column == (sa.cast(literal, sa.REAL) if isinstance(column.type, sa.REAL) else literal)
+        literal = sa.bindparam(None, value, type_=column.type)
+        declared = self.definition.columns[column.name].declared
+        if self._system == "mysql" and declared == "json":
+            return column == sa.cast(sa.literal(value), sa.JSON)
+        if self._system == "postgresql" and declared == "json":
+            left, right = (sa.func.replace(sa.cast(each, sa.Text), "\\u0000", "\\u2400") for each in (column, literal))
+            return sa.cast(left, postgresql.JSONB) == sa.cast(right, postgresql.JSONB)
+        if self._system == "postgresql" and type_name(declared) in _COMPARED_AS_TEXT:
+            # COALESCE gives the literal the column's type.
+            return sa.func.concat(column) == sa.func.concat(sa.func.coalesce(literal, column))
+        return sa.and_(column == literal, self._exact(column) == literal) if self._folds(column) else column == literal
 
-    def _parameters(self, rows: Sequence[Row]) -> list[Row]:
-        keys = {field: self._columns[field].key for field in rows[0] if self.has(field)}
-        if len(set(keys.values())) < len(keys):
-            raise ValueError(f"Two of the fields {', '.join(keys)} differ only in case. Rename one with a transform")
-        written = [(field, key) for field, key in keys.items() if key not in self._generated]
-        converted = (convert_row(row, self._conversions) for row in rows)
-        return [{key: row[field] for field, key in written} for row in converted]
+    def _chunks(self, records: Sequence[Record], fields: Sequence[str] | None = None) -> Iterator[Chunk]:
+        """The values of some fields, by default all, in parts that each fit a statement."""
+        plan, never_null = self._plan(records[0], fields or list(records[0].data))
+        most = min(STATEMENT_BYTES, self._packet or STATEMENT_BYTES) - self._frame
+        least = _VALUE_BYTES * len(plan)
+        start, total = 0, 0
+        rows: list[Row] = []
+        for record in records:
+            data, row, size = record.data, {}, least
+            for field, name, convert in plan:
+                if (value := data[field]) is not None:
+                    try:
+                        value = convert(value)
+                    except REFUSALS as cause:
+                        raise self.faults.misfit(record, field, self._table.c[name].name, cause) from None
+                    if type(value) is str or type(value) is bytes:
+                        size += 4 * len(value)
+                elif name in never_null:
+                    raise ValueError(f"column {field!r} of {self._table.name} would take the current time for NULL")
+                row[name] = value
+            total += size
+            if total > most:
+                if size > most:
+                    self._check_size(row)
+                if rows:
+                    yield records[start : start + len(rows)], rows
+                start, total, rows = start + len(rows), size, []
+            rows.append(row)
+        yield records[start:], rows
+
+    def _plan(self, record: Record, fields: Sequence[str]) -> tuple[list[tuple[str, str, Convert]], set[str]]:
+        """The field, parameter and conversion of each column to write, and those that would replace a NULL."""
+        plan, never_null = [], set()
+        taken: dict[str, str] = {}
+        for field in fields:
+            if (name := self.column_of(field)) is None:
+                continue  # it has had only nulls
+            if taken.setdefault(name, field) != field:
+                reason = f"The fields {taken[name]!r} and {field!r} differ only in case, and would share a column"
+                raise refusal(record, f"{reason} of {self._table.name}. Rename one with a transform")
+            column, parameter = self.definition.columns[name], self._columns[name].key
+            if column.reflected.computed is None:
+                plan.append((field, parameter, self._fits[name]))
+            if self._system in MYSQL and type_name(column.declared) == "timestamp" and not column.reflected.nullable:
+                never_null.add(parameter)
+        return plan, never_null
+
+    def _check_size(self, row: Row) -> None:
+        """Refuse a row that MySQL would answer by closing the connection, which looks like an outage."""
+        if self._packet and (size := self._frame + sum(map(_literal_size, row.values()))) > self._packet:
+            raise ValueError(
+                f"A row of {self._table.name} needs a statement of {size:,} bytes, but max_allowed_packet is "
+                f"{self._packet:,}. To keep such rows, run: SET GLOBAL max_allowed_packet = {1 << size.bit_length()}"
+            )
+
+
+def _renamed(row: Row) -> Row:
+    """A row's values under the names of `Target._parameter`. SQLAlchemy reserves those of the columns."""
+    return {f"new_{name}": value for name, value in row.items()}
+
+
+def _literal_size(value: Any) -> int:
+    if isinstance(value, str):
+        return len(value.encode()) + sum(map(value.count, "\0\\\n\r\032\"'")) + 4
+    return 2 * len(value) + 12 if isinstance(value, bytes) else _VALUE_BYTES

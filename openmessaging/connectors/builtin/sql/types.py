@@ -1,4 +1,4 @@
-"""The schema of a column's type, and the column type for a schema."""
+"""The schema of a column's type."""
 
 from __future__ import annotations
 
@@ -49,29 +49,6 @@ _OF_CLASS = {
     UUID: FieldType.UUID,
     dict: FieldType.JSON,
     list: FieldType.JSON,
-}
-_COLUMNS: dict[FieldType, ColumnType] = {
-    FieldType.INT8: sa.SmallInteger(),
-    FieldType.INT16: sa.SmallInteger(),
-    FieldType.INT32: sa.Integer(),
-    FieldType.INT64: sa.BigInteger(),
-    FieldType.FLOAT32: sa.Double().with_variant(sa.REAL(), "postgresql"),
-    FieldType.FLOAT64: sa.Double(),
-    FieldType.BOOLEAN: sa.Boolean(),
-    FieldType.STRING: sa.Text(),
-    FieldType.BYTES: sa.LargeBinary(),
-    FieldType.DATE: sa.Date(),
-    FieldType.TIME: sa.Time(),
-    FieldType.DATETIME: sa.DateTime(),
-    FieldType.TIMESTAMP: sa.DateTime(timezone=True),
-    FieldType.UUID: sa.String(36).with_variant(sa.Uuid(), "postgresql"),
-}
-_MYSQL_COLUMNS: dict[FieldType, ColumnType] = {
-    FieldType.STRING: mysql.LONGTEXT(charset="utf8mb4"),
-    FieldType.BYTES: mysql.LONGBLOB(),
-    FieldType.TIME: mysql.TIME(fsp=6),
-    FieldType.DATETIME: mysql.DATETIME(fsp=6),
-    FieldType.TIMESTAMP: mysql.DATETIME(fsp=6),
 }
 
 
@@ -163,32 +140,3 @@ def schema_of_values(values: Iterable[Any]) -> Schema | None:
     if not kinds:
         return None
     return Schema((kinds.pop() if len(kinds) == 1 else None) or FieldType.STRING)
-
-
-def column_type(schema: Schema, dialect: sa.Dialect, key_columns: int = 0) -> ColumnType:
-    """The type of a new column. `key_columns` is the size of the primary key, if the column is part of it."""
-    kind, is_mysql = schema.field_type, isinstance(dialect, mysql.base.MySQLDialect)
-    if kind is FieldType.DECIMAL:
-        precision, scale = (int(schema.parameters.get(name, 0)) for name in ("precision", "scale"))
-        if dialect.name == "sqlite" and not 0 < precision <= 15:
-            return sa.Text()  # SQLite's numbers keep 15 digits
-        if precision:
-            return sa.Numeric(precision, scale)
-        return sa.Numeric() if dialect.name == "postgresql" else sa.Numeric(*((65, 30) if is_mysql else (38, 18)))
-    if is_mysql and key_columns:
-        # An index has at most 3,072 bytes, and the default collation takes "a", "A" and "a " for one key.
-        if kind is FieldType.STRING:
-            collation = "utf8mb4_nopad_bin" if getattr(dialect, "is_mariadb", False) else "utf8mb4_0900_bin"
-            return mysql.VARCHAR(768 // key_columns, charset="utf8mb4", collation=collation)
-        if kind is FieldType.BYTES:
-            return sa.VARBINARY(3072 // key_columns)
-    if is_mysql and kind in _MYSQL_COLUMNS:
-        return _MYSQL_COLUMNS[kind]
-    if kind in _COLUMNS:
-        return _COLUMNS[kind]
-    if dialect.name != "postgresql":
-        return sa.JSON()
-    items = schema.value_schema
-    if kind is FieldType.ARRAY and items and items.field_type in {*_COLUMNS, FieldType.DECIMAL}:
-        return postgresql.ARRAY(column_type(items, dialect))
-    return postgresql.JSON() if schema.parameters.get("text") else postgresql.JSONB()

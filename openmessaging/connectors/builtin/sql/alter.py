@@ -1,0 +1,129 @@
+"""The statements that change a target table. The sink runs only `add`; the others are for its messages."""
+# ruff: noqa: S608 - every name is quoted
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+import sqlalchemy as sa
+
+from openmessaging.connectors.builtin.sql.database import MYSQL
+from openmessaging.connectors.builtin.sql.definition import EXACT_COLLATIONS, Column, Definition
+from openmessaging.connectors.builtin.sql.fit import type_name
+
+
+class Alter:
+    """Statements for one table, as they are typed into the database's own client."""
+
+    def __init__(self, definition: Definition) -> None:
+        self._definition, self._system = definition, definition.system
+        table = definition.table
+        self._table = ".".join(self._quote(part) for part in (table.schema, table.name) if part)
+        self._start = f"ALTER TABLE {self._table}"
+
+    def add(self, column: sa.Column[Any]) -> str:
+        """Add a column."""
+        return f"{self._start} ADD {self._quote(column.name)} {column.type.compile(self._definition.dialect)}"
+
+    def drop(self, name: str) -> str:
+        """Drop a column."""
+        return f"{self._start} DROP COLUMN {self._quote(name)}"
+
+    def rename(self, old: str, new: str) -> str:
+        """Rename a column."""
+        return f"{self._start} RENAME COLUMN {self._quote(old)} TO {self._quote(new)}"
+
+    def move(self, old: str, new: str) -> str:
+        """Finish a rename after the new column was added."""
+        update = f"UPDATE {self._table} SET {self._quote(new)} = {self._quote(old)} WHERE {self._quote(new)} IS NULL"
+        return f"{update}; {self.drop(old)}"
+
+    def retype(self, name: str, kind: str) -> str:
+        """Give a column another type."""
+        if self._system == "sqlite":
+            return self._rebuild(self._definition.primary_key, types={name: kind})
+        if self._system in MYSQL:
+            column = self._definition.columns[name]
+            return f"{self._start} {self._modify(column, kind, bool(column.reflected.nullable))}"
+        value, old = self._quote(name), type_name(self._definition.columns[name].declared)
+        if type_name(kind).startswith("json") and not old.startswith("json"):
+            value = f"to_json({value})"
+        return f"{self._start} ALTER COLUMN {self._quote(name)} TYPE {kind} USING {value}::{kind}"
+
+    def unfold(self, name: str) -> str:
+        """Make a column of text tell all texts apart."""
+        declared = self._definition.columns[name].declared
+        if self._system in MYSQL:
+            return self.retype(name, f"{declared} CHARACTER SET utf8mb4 COLLATE {EXACT_COLLATIONS[self._system]}")
+        if self._system == "sqlite":
+            return self.retype(name, "TEXT")
+        return f'{self._start} ALTER COLUMN {self._quote(name)} TYPE text COLLATE "default"'
+
+    def loosen(self, key: Sequence[str], nullable: Collection[str] = ()) -> str:
+        """Give the table another primary key, or none, and let some columns be NULL."""
+        if self._system == "sqlite":
+            return self._rebuild(key, nullable=nullable)
+        changes, old = [], self._definition.primary_key
+        if set(key) != set(old):
+            constraint = self._quote(str(self._definition.table.primary_key.name))
+            changes += ["DROP PRIMARY KEY" if self._system in MYSQL else f"DROP CONSTRAINT {constraint}"] if old else []
+            changes += [f"ADD PRIMARY KEY ({self._list(key)})"] if key else []
+        for name, column in self._definition.columns.items():
+            if self._system not in MYSQL:
+                changes += [f"ALTER COLUMN {self._quote(name)} DROP NOT NULL"] if name in nullable else []
+            elif name in nullable:
+                changes.append(self._modify(column, column.declared, True))
+            elif column.reflected.autoincrement is True and name in old and name not in key[:1]:
+                changes.append(f"ADD INDEX ({self._quote(name)})")  # AUTO_INCREMENT needs one
+        return f"{self._start} {', '.join(changes)}"
+
+    def _modify(self, column: Column, kind: str, is_nullable: bool) -> str:
+        """MySQL's clause for a changed column, which forgets whatever it does not repeat."""
+        parts = ["MODIFY", self._quote(column.reflected.name), kind, "NULL" if is_nullable else "NOT NULL"]
+        if default := _default(column):
+            places = re.search(r"\(\d\)", kind)
+            now = f"CURRENT_TIMESTAMP{places[0] if places else ''}"
+            parts += ["DEFAULT", re.sub(r"current_timestamp(\(\d?\))?", now, default, flags=re.IGNORECASE)]
+        if column.reflected.autoincrement is True and type_name(kind).endswith(("int", "integer")):
+            parts.append("AUTO_INCREMENT")
+        return " ".join(parts)
+
+    def _rebuild(self, key: Sequence[str], types: Mapping[str, str] = {}, nullable: Collection[str] = ()) -> str:
+        """SQLite changes a column or a key only by copying the table."""
+        table, columns = self._definition.table, self._definition.columns
+        parts = []
+        for name, column in columns.items():
+            part = f"{self._quote(name)} {types.get(name, column.declared)}"
+            part += " NOT NULL" if not column.reflected.nullable and name not in nullable else ""
+            part += f" DEFAULT ({default})" if (default := _default(column)) else ""
+            parts.append(part + (f" AS ({computed.sqltext})" if (computed := column.reflected.computed) else ""))
+        parts += [f"PRIMARY KEY ({self._list(key)})"] if key else []
+        for constraint in table.constraints:
+            if isinstance(constraint, sa.UniqueConstraint):
+                parts.append(f"UNIQUE ({self._list(constraint.columns.keys())})")
+            elif isinstance(constraint, sa.CheckConstraint):
+                parts.append(f"CHECK ({constraint.sqltext})")
+        stored = self._list([name for name, column in columns.items() if column.reflected.computed is None])
+        new = self._quote(f"{table.name}_new")
+        steps = [
+            "BEGIN",
+            f"CREATE TABLE {new} ({', '.join(parts)})",
+            f"INSERT INTO {new} ({stored}) SELECT {stored} FROM {self._table}",
+            f"DROP TABLE {self._table}",
+            f"ALTER TABLE {new} RENAME TO {self._table}",
+        ]
+        return "; ".join([*steps, *self._definition.attached, "COMMIT"])
+
+    def _list(self, names: Sequence[str]) -> str:
+        return ", ".join(map(self._quote, names))
+
+    def _quote(self, name: str) -> str:
+        names = self._definition.dialect.identifier_preparer
+        return names.initial_quote + name.replace(names.final_quote, names.final_quote * 2) + names.final_quote
+
+
+def _default(column: Column) -> str:
+    default = column.reflected.server_default
+    return str(default.arg) if isinstance(default, sa.DefaultClause) else ""
