@@ -1,8 +1,110 @@
-"""Copying tables again: the offsets that ask a database source for it."""
+"""Copying tables again: the offsets that ask a database source for it, and when that would lose rows."""
 
 from __future__ import annotations
+
+import logging
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from openmessaging.connectors.pipeline import Pipeline, Step
+from openmessaging.connectors.pipeline.flow import QUEUE, Flow
+from openmessaging.connectors.record import Record
+from openmessaging.model.errors import error
+
+log = logging.getLogger(__name__)
 
 SNAPSHOT = "snapshot:"
 """The start of the partition that holds the state of a captured table's snapshot. The table's name follows."""
 RECOPY = "recopy"
 """The member of an offset that asks a source for a truncate, and then for all rows."""
+CDC = ("postgres_cdc", "mysql_cdc")
+_TABLE_SINKS = ("sql", "dlt")
+_BY_HAND = "Empty the target tables and run `oms connect offsets NAME --reset`"
+
+
+def plan(
+    pipeline: Pipeline, offsets: Mapping[str, Any], tables: Sequence[str] | None, *, ordered: bool, outline: bool
+) -> tuple[list[str], dict[str, Any]]:
+    """The full names of some tables, and the changes to a source's offsets after which it copies them again.
+
+    Args:
+        pipeline: whose source it is.
+        offsets: the source's offsets now.
+        tables: None for all, which also gives up the position in the log.
+        ordered: whether the sinks get all records in one order, which takes a single partition.
+        outline: whether the pipeline lacks its settings.
+    """
+    kind = pipeline.source.type if pipeline.source else None
+    if kind not in (*CDC, "sql"):
+        step = "To read any other input again, use `oms connect offsets NAME --reset`"
+        raise error(1418, f"{pipeline.name} has no sql, postgres_cdc or mysql_cdc source", next_step=step)
+    prefix = SNAPSHOT if kind in CDC else ""
+    known = [name.removeprefix(prefix) for name, offset in offsets.items() if name.startswith(prefix)]
+    if pipeline.source and kind == "sql" and not outline:
+        settings = pipeline.source.settings
+        current = str(settings.get("table") or "query")
+        known = known if "${" in current else [current]
+    if not known:
+        step = "Give the --url on which it ran. A first run copies every table anyway"
+        raise error(1406, f"{pipeline.name} has not copied a table yet", next_step=step)
+    chosen = known if tables is None else list(dict.fromkeys(_find(name, known) for name in tables))
+    if kind == "sql":
+        _check_polled(pipeline, ordered)
+    elif not outline:
+        _check_targets(pipeline, [name for name in known if offsets[prefix + name] or name in chosen], chosen, ordered)
+    elif len(known) > 1 and not (ordered and len(chosen) == len(known)):
+        step = "Name its file instead, which tells whether tables share a target"
+        raise error(1406, f"{pipeline.name} was started by `oms connect run`, which stores no settings", next_step=step)
+    changes: dict[str, Any] = dict.fromkeys(offsets if tables is None else ())
+    return chosen, changes | {prefix + name: {RECOPY: True} for name in chosen}
+
+
+def _find(name: str, known: Sequence[str]) -> str:
+    found = [name] if name in known else [each for each in known if each.partition(".")[2] == name]
+    if len(found) != 1:
+        reason = f"several tables are named {name!r}" if found else f"the pipeline has not copied a table {name!r}"
+        raise error(1404, reason, next_step=f"Name one of {', '.join(sorted(found or known))}")
+    return found[0]
+
+
+def _check_polled(pipeline: Pipeline, ordered: bool) -> None:
+    for name, sink in pipeline.sinks.items():
+        if sink.type not in _TABLE_SINKS:
+            step = "To write the rows once more, use `oms connect offsets NAME --reset`"
+            raise error(1418, f"the sink {name} is of the type {sink.type}, and has no table to empty", next_step=step)
+    if not ordered:
+        reason = "the rows of an sql source spread over the queue's partitions, and could overtake a truncate"
+        raise error(1418, reason, next_step=_BY_HAND)
+
+
+def _check_targets(pipeline: Pipeline, known: Sequence[str], chosen: Collection[str], ordered: bool) -> None:
+    """Refuse a truncate that would delete the rows of another table for good."""
+    origins: dict[str, set[str]] = defaultdict(set)
+    with Flow(replace(pipeline, converter=Step("none"))) as flow:
+        for label in known:
+            schema, _, table = label.partition(".")
+            arrived = flow.process(Record({}, extensions={"schema": schema, "table": table}, operation="truncate"))
+            if not arrived and label in chosen:
+                log.warning("A condition drops the truncate of %s, so rows that were deleted stay in its copy", label)
+            for name, records in arrived.items():
+                if name != QUEUE and pipeline.sinks[name].type in _TABLE_SINKS:
+                    for record in records:
+                        origins[f"{_target(pipeline.sinks[name], record)} of the sink {name}"].add(label)
+    for target, labels in origins.items():
+        if len(labels) > 1 and not labels.isdisjoint(chosen):
+            reason = f"{' and '.join(sorted(labels))} share the table {target}"
+            if not ordered:
+                raise error(1418, f"{reason}, and their records are in no order", next_step=_BY_HAND)
+            if not labels.issubset(chosen):
+                raise error(1418, f"{reason}, which would be emptied", next_step="Name all of them")
+
+
+def _target(sink: Step, record: Record) -> str:
+    # Not from the sink itself, whose references may resolve only where the workers run.
+    name = str(sink.settings.get("table") or "{table}")
+    for field, value in {"table": record.queue, **(record.extensions or {}), "queue": record.queue}.items():
+        name = name.replace(f"{{{field}}}", str(value))
+    return name

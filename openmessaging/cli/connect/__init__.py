@@ -2,12 +2,12 @@
 
 import click
 
-from openmessaging.cli.connect import author, check, manage, run
+from openmessaging.cli.connect import author, check, manage, run, verify
 
-__all__ = ["author", "check", "command", "manage", "run"]
+__all__ = ["author", "check", "command", "manage", "run", "verify"]
 
 
-@click.group("connect", commands=[*run.COMMANDS, *manage.COMMANDS, *check.COMMANDS, *author.COMMANDS])
+@click.group("connect", commands=[*run.COMMANDS, *manage.COMMANDS, *verify.COMMANDS, *check.COMMANDS, *author.COMMANDS])
 def command() -> None:
     """Move data between queues and files, databases or HTTP, with pipelines of connectors.
 

@@ -35,14 +35,14 @@ async def _control(url: str | None, state: str | None, *, create: bool = False) 
         yield Connect(mq, state=kept)
 
 
-def _given(text: str) -> str | Pipeline:
+def pipeline_or_name(text: str) -> str | Pipeline:
     """Load the pipeline if the argument is a file's path; otherwise it is a pipeline's name."""
     is_file = not re.fullmatch(NAME, text) and ("." in text or os.path.exists(text))
     return Pipeline.load(text) if is_file else text
 
 
 def _name(text: str) -> str:
-    given = _given(text)
+    given = pipeline_or_name(text)
     return given if isinstance(given, str) else given.name
 
 
@@ -141,7 +141,7 @@ async def status(pipeline: str, url: str | None, state: str | None, as_json: boo
     async with _control(url, state) as control:
         found = await control.status(_name(pipeline))
         if found.behind_bytes is None and found.retained_bytes is None:
-            await _add_backlog(control, _given(pipeline), found)
+            await _add_backlog(control, pipeline_or_name(pipeline), found)
         if as_json:
             print_json(found)
         else:
@@ -288,7 +288,7 @@ def offsets(
     """
     if (edited and reset) or (only and not reset):
         raise click.UsageError("Give either --set or --reset; --only goes with --reset.")
-    given = _given(pipeline)
+    given = pipeline_or_name(pipeline)
     try:
         wanted = msgspec.json.decode(decoded(edited.read(), "the file"), type=Offsets) if edited else None
     except msgspec.DecodeError as cause:
@@ -325,7 +325,7 @@ async def replay(pipeline: str, force: bool, url: str | None, state: str | None,
     A change of a row that has changed again is dropped, since it would undo the later one.
     Those that fail again stay, and the exit code is then 1. It is 3 if there are none.
     """
-    given = _given(pipeline)
+    given = pipeline_or_name(pipeline)
     if isinstance(given, Pipeline):
         checked(pipeline)
     async with _control(url, state) as control:

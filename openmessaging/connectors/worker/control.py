@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any
 from uuid import uuid4
 
 import msgspec
 from msgspec.structs import replace
 
+from openmessaging.connectors import recopy
 from openmessaging.connectors.interface import Backlog, ConnectException
 from openmessaging.connectors.pipeline import Pipeline
 from openmessaging.connectors.validation import InvalidPipeline, unknown
@@ -29,7 +31,13 @@ from openmessaging.connectors.worker.store import (
     standalone_store,
 )
 from openmessaging.connectors.worker.task import GRACE
-from openmessaging.model.errors import OMSDestinationException, OMSSecurityException, error, unsupported
+from openmessaging.model.errors import (
+    OMSDestinationException,
+    OMSSecurityException,
+    OMSUnsupportException,
+    error,
+    unsupported,
+)
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.aio.access_point import AccessPoint
 
@@ -84,6 +92,10 @@ class Connect:
         """An applied pipeline, with its references unresolved. Of one that `run` runs now, only the outline."""
         await self._refresh(self._store)
         return Pipeline.from_dict(_find(self._listed(), name).definition)
+
+    async def applied(self, name: str) -> Pipeline:
+        """An applied pipeline, with its references unresolved. Raises 1406 for one that only `run` has run."""
+        return Pipeline.from_dict((await self._applied(name)).definition)
 
     async def pipelines(self) -> list[PipelineStatus]:
         """The status of every pipeline that is applied or running, by name."""
@@ -192,6 +204,34 @@ class Connect:
                     to = "latest" if rereads else "earliest"
                     await self._mq.resource_manager().seek_group(queue, queues.group_of(found, sink), to)
 
+    async def recopy(self, pipeline: str | Pipeline, tables: Sequence[str] | None = None) -> list[str]:
+        """Have a database source empty the copies of some tables and copy them again, and return their full names.
+
+        None stands for all tables, and also gives up the position in the database's log. An applied pipeline is paused
+        for a moment. One that `run` runs must be stopped.
+        """
+        async with self._open(pipeline, create=False) as (store, found):
+            config = store.pipelines().get(found.name)
+            applied = config if config is not None and not config.standalone else None
+            found = Pipeline.from_dict(applied.definition) if applied else found
+            ordered, outline = await self._has_one_partition(found), not applied and isinstance(pipeline, str)
+            await store.offsets.refresh()
+            plan = partial(recopy.plan, found, tables=tables, ordered=ordered, outline=outline)
+            plan(store.source_offsets(found.name))  # what is refused pauses nothing
+            runs = applied is not None and not applied.paused
+            try:
+                if runs:
+                    await self.pause(found.name)
+                    await self._refresh(store)
+                await self._require_stopped(store, found.name)
+                await store.offsets.refresh()
+                chosen, changes = plan(store.source_offsets(found.name))
+                await self._move_source(store, found.name, changes)
+            finally:
+                if runs:
+                    await self.resume(found.name)
+        return chosen
+
     async def replay(self, pipeline: str | Pipeline, *, force: bool = False) -> Replayed:
         """Process a pipeline's dead letters again, and return how many went through and how many stay.
 
@@ -279,6 +319,15 @@ class Connect:
                 raise error(1406, f"{name} is running in {owners[0]}", next_step="Stop it first")
             await asyncio.sleep(self._intervals.heartbeat / 10)
             await store.statuses.refresh()
+
+    async def _has_one_partition(self, pipeline: Pipeline) -> bool:
+        count = 0
+        for queue in await queues.expand(self._mq, pipeline.queues):
+            try:
+                count += (await self._mq.resource_manager().describe_queue(queue)).partitions
+            except (OMSDestinationException, OMSUnsupportException):
+                count += pipeline.tasks
+        return count <= 1
 
     def _require_seek(self) -> None:
         if Capability.SEEK not in self._mq.capabilities:

@@ -64,7 +64,7 @@ def changes(
         database = Database(url, password)
     if database.engine.driver != "psycopg2":
         raise ConnectException(f"postgres_cdc cannot read {database.name}. Give a url that starts with postgresql://")
-    slot = slot or _slot_name(context.pipeline)
+    slot = slot or slot_name(context.pipeline)
     publication = publication or slot
     with database.errors(), connect(database) as cursor:
         setup.check_server(cursor)
@@ -101,7 +101,8 @@ def changes(
             yield from follow(context, replication, slot, publication, reader, _confirm_interval)
 
 
-def _slot_name(pipeline: str) -> str:
+def slot_name(pipeline: str) -> str:
+    """The default name of a pipeline's slot and publication."""
     name = re.sub("[^a-z0-9_]", "_", pipeline.lower())[:50]
     # The pipelines a-b and a_b must not share a slot.
     return f"oms_{name}" if name == pipeline else f"oms_{name}_{hashlib.sha256(pipeline.encode()).hexdigest()[:8]}"

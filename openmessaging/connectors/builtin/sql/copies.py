@@ -1,0 +1,148 @@
+"""A table that an `sql` sink writes, for comparing: what it should hold, and what it does."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
+from typing import Any
+from uuid import UUID
+
+from openmessaging.connectors.builtin.sql import canonical
+from openmessaging.connectors.builtin.sql.database import reflect
+from openmessaging.connectors.builtin.sql.exact import ExactTable
+from openmessaging.connectors.builtin.sql.ledger import SOURCE, Entry
+from openmessaging.connectors.builtin.sql.origins import Origin
+from openmessaging.connectors.builtin.sql.sink import SqlSink, TableName
+from openmessaging.connectors.builtin.sql.types import schema_of_values
+from openmessaging.connectors.builtin.sql.values import Row
+from openmessaging.connectors.record import FieldType, Record, Schema
+
+_UNINDEXED_LOOKUPS = 1_000
+"""The most keys to look up in a copy that has another primary key. For more, reading all of it is quicker."""
+
+
+class Copy:
+    """A table that a sink writes, and how the fields of records map to it."""
+
+    def __init__(
+        self, number: int, sink_name: str, sink: SqlSink, name: TableName, ignore: Collection[str], utc: bool
+    ) -> None:
+        self.number, self.sink_name, self.label = number, sink_name, ".".join(filter(None, name))
+        self._sink, self._name, self._ignore, self._utc = sink, name, ignore, utc
+        self.origins: list[Origin] = []
+        self.counts = [0, 0]
+        self.key: list[str] | None = None
+        """The fields that identify a row. The first record decides."""
+        self.has_lookups = True
+        """Whether every row so far can be found again by its key, on both sides."""
+        self._fields: dict[str, Schema | None] = {}
+        self._texts: dict[str, canonical.Text] = {}
+        self.table: ExactTable | None = None
+        self.open()
+
+    def open(self) -> None:
+        """Read the table's definition, which the sink may have changed."""
+        database = self._sink.database
+        if not database.is_missing_file():
+            with database.errors(), database.engine.connect() as connection:
+                found = reflect(connection, *self._name)
+            self.table = None if found is None else ExactTable(database, found, utc=self._utc)
+        names = list(self.table.schemas) if self.table else []
+        self._columns = {name.lower(): name for name in names} | {name: name for name in names}
+
+    def column_of(self, field: str) -> str | None:
+        """The column that the sink writes a field to."""
+        return self._columns.get(field) or self._columns.get(field.lower())
+
+    def absent(self) -> list[str]:
+        """The fields that have values but no column."""
+        return [name for name, schema in self._fields.items() if schema and not self.column_of(name)]
+
+    def expected(self, record: Record, row: Row, origin: Origin) -> Entry:
+        """What the copy should hold of a record that was made of a source's row."""
+        data = (record.key if isinstance(record.key, dict) else {}) | record.data
+        if self.key is None:
+            self.key = self._key_of(record, data)
+        if any(name not in row or row[name] != data.get(name) for name in self.key):
+            self.has_lookups = False
+        for name in self._ignore:
+            if name not in self.key:
+                data.pop(name, None)
+        for name in origin.generated:
+            if not self.column_of(name):
+                data.pop(name, None)
+        for name, value in data.items():
+            if self._fields.setdefault(name, None) is None and value is not None:
+                declared = {field.name: field.schema for field in record.schema.fields} if record.schema else {}
+                schema = self._fields[name] = declared.get(name) or schema_of_values([value])
+                self._texts[name] = canonical.text_of(schema or Schema(FieldType.STRING), self._schema_of(name))
+        return self._entry(data)
+
+    def read(self, keys: Sequence[list[Any]] | None) -> Iterator[list[Entry]]:
+        """Yield the rows of the table: all, or those with some keys."""
+        if self.table is None:
+            return
+        if self.key is None:  # its sources are empty
+            self.key = self._sink.key or self.table.key
+            self._fields = dict.fromkeys(self.key or self.table.schemas)
+        columns = {name: column for name in self._fields if (column := self.column_of(name))}
+        names = list(dict.fromkeys(columns.values()))
+        if keys is None:
+            batches = self.table.scan(names)
+        else:
+            batches = self.table.find(names, [columns[name] for name in self.key], keys)
+        as_json = [
+            name
+            for name in columns
+            if (schema := self._fields[name]) and canonical.is_structure(schema)
+            if (held := self._schema_of(name)) and not canonical.is_structure(held)
+        ]
+        for rows in batches:
+            entries = []
+            for row in rows:
+                data = {name: row[column] for name, column in columns.items()}
+                for name in as_json:
+                    with suppress(ValueError, TypeError):
+                        data[name] = canonical.parse_json(data[name])
+                entries.append(self._entry(data))
+            yield entries
+
+    def can_look_up(self, count: int) -> bool:
+        """Whether to find so many rows by their keys, rather than by reading everything."""
+        if not (self.has_lookups and self.key) or any(set(self.key) - each.schemas.keys() for each in self.origins):
+            return False
+        columns = {self.column_of(name) for name in self.key}
+        if self.table and (None in columns or not self._fields.keys() >= set(self.key)):
+            return False
+        tables = [*(each.table for each in self.origins), *filter(None, [self.table])]
+        indexed = all(set(each.key) in (columns, set(self.key)) for each in tables)
+        return count <= max(_UNINDEXED_LOOKUPS, self.counts[SOURCE] // 10 if indexed else 0)
+
+    def _key_of(self, record: Record, data: Row) -> list[str]:
+        if self._sink.key is not None or isinstance(record.key, dict):
+            return list(record.key if self._sink.key is None else self._sink.key)
+        fields = {self.column_of(name): name for name in data}
+        key = self.table.key if self.table else []
+        return [fields[column] for column in key] if fields.keys() >= set(key) else []
+
+    def _schema_of(self, field: str) -> Schema | None:
+        column = self.column_of(field)
+        return self.table.schemas[column] if self.table and column else None
+
+    def _entry(self, data: Row) -> Entry:
+        values = {
+            name: (self._texts.get(name) or self._own_text(name))(value)
+            for name, value in data.items()
+            if value is not None
+        }
+        if not self.key:
+            return Entry(None, values, None)
+        lookup = [str(value) if isinstance(value := data.get(name), UUID) else value for name in self.key]
+        # Other values might not be found in the form in which they were read, and would then pass for deleted.
+        self.has_lookups &= all(type(value) in (int, str) for value in lookup)
+        key = {name: values[name] for name in self.key if name in values}
+        return Entry(key, values, lookup if self.has_lookups else None)
+
+    def _own_text(self, field: str) -> canonical.Text:
+        """For a field of which the source has shown no value."""
+        return canonical.text_of(self._schema_of(field) or Schema(FieldType.STRING), None)
