@@ -16,7 +16,7 @@ def texts(*values):
     return ["'" + value.replace("'", "''") + "'" for value in values]
 
 
-_ODD_TEXT = texts("", " a ", "NULL", 'é😀,"{}\\\n\t\'')
+_ODD_TEXT = texts("", " a ", "NULL", "é😀,\"{}\\\n\t'")
 POSTGRES = {
     "bool": ["true", "false"],
     "int2": texts("-32768", "32767"),
@@ -170,7 +170,7 @@ MYSQL = {
 MYSQL_ONLY = {"json ": ["JSON_ARRAY(x'cafe', CAST(REPEAT('a', 100) AS BINARY))"]}
 MARIADB_ONLY = {
     "uuid": texts(UID, "00000000-0000-0000-0000-000000000000", "018f3c5e-7b2a-7c00-8000-0123456789ab"),
-    "inet4": texts("0.0.0.0", "10.0.0.0", "255.255.255.255"),  # noqa: S104 - a value
+    "inet4": texts("0.0.0.0", "10.0.0.0", "255.255.255.255"),
     "inet6": texts(
         *(":: ::1 1:: ::1.2.3.4 ::ffff:1.2.3.4 ::ffff:0:0 ::ffff:1 ::1:1:1 1:0:2:3:4:5:6:7 1:0:0:2:0:0:3:4".split()),  # noqa: SIM905
         "1:0:0:2:0:0:0:4",

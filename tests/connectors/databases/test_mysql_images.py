@@ -22,7 +22,7 @@ def oracle(mysql, mysql_server):
     return mysql
 
 
-def follow(url, create, *statements):
+def follow(url, create, *statements, left_out=()):
     """The changes by statements to a table with one row, after checking that they lead to the table's rows."""
     execute(url, *create, "INSERT INTO t (id, n) VALUES (1, 1)")
     task = Capture(url)
@@ -39,7 +39,8 @@ def follow(url, create, *statements):
             copy = [record.data if record.key.items() <= row.items() else row for row in copy]
         else:
             copy.append(record.data)
-    assert sorted(map(repr, copy)) == sorted(map(repr, rows(url)))
+    assert sorted(map(repr, copy)) == sorted(repr({name: row[name] for name in first.data}) for row in rows(url))
+    assert first.data.keys() | set(left_out) == rows(url)[0].keys()
     return records[:-1]
 
 
@@ -50,7 +51,6 @@ CHANGES = "UPDATE t SET n = 2", "INSERT INTO t (id, n) VALUES (2, 3)", "DELETE F
     "columns",
     [
         "id int, a int INVISIBLE DEFAULT 7, n int",
-        "id int, n int, v int AS (n + 1) VIRTUAL, s int AS (n + 2) STORED, t text AS (CONCAT(n, 'x')) VIRTUAL",
         "id int NOT NULL UNIQUE, n int",
         "id int, n int, a varchar(9) DEFAULT 'abc', PRIMARY KEY (a(2), id)",
         "id int, n int, my_row_id int, row_start timestamp(6) NULL, row_end timestamp(6) NULL, `é``%` int",
@@ -58,6 +58,13 @@ CHANGES = "UPDATE t SET n = 2", "INSERT INTO t (id, n) VALUES (2, 3)", "DELETE F
 )
 def test_the_log_has_the_columns_and_key_of_the_snapshot(mysql, columns):
     follow(mysql, [f"CREATE TABLE t ({columns})"], *CHANGES)
+
+
+@pytest.mark.parametrize("key", ["", ", PRIMARY KEY (n, id)"])
+def test_generated_columns_are_right_or_are_said_to_be_left_out(mysql, key, caplog):
+    generated = "v int AS (n + 1) VIRTUAL, s int AS (n + 2) STORED, t text AS (CONCAT(n, 'x')) VIRTUAL"
+    records = follow(mysql, [f"CREATE TABLE t (id int, n int, {generated}, z int {key})"], *CHANGES, left_out="vst")
+    assert ("v" in records[0].data) != ("(v, s, t) are not captured" in caplog.text)
 
 
 def test_the_column_behind_a_long_unique_index_is_left_out(mariadb):
@@ -70,7 +77,14 @@ def test_the_column_behind_a_long_unique_index_is_left_out(mariadb):
 )
 def test_the_history_of_a_versioned_table_is_left_out(mariadb, key, period):
     create = f"CREATE TABLE t (id int {key}, n int {period}) WITH SYSTEM VERSIONING"
-    follow(mariadb, [create], *CHANGES, "REPLACE INTO t (id, n) VALUES (2, 4)", "UPDATE t SET id = 5", "DELETE HISTORY FROM t")
+    follow(
+        mariadb,
+        [create],
+        *CHANGES,
+        "REPLACE INTO t (id, n) VALUES (2, 4)",
+        "UPDATE t SET id = 5",
+        "DELETE HISTORY FROM t",
+    )
 
 
 @pytest.mark.parametrize(
@@ -111,7 +125,13 @@ def test_partial_updates_of_json_are_applied(oracle):
     ]
     create = "CREATE TABLE t (id int, n int, before_it json, j json, k json)"
     changes = [f"UPDATE t SET j = {update}, k = JSON_SET(k, '$.c', {number})" for number, update in enumerate(updates)]
-    follow(oracle, [create], f"UPDATE t SET j = '{document}', k = j", "SET binlog_row_value_options = PARTIAL_JSON", *changes)
+    follow(
+        oracle,
+        [create],
+        f"UPDATE t SET j = '{document}', k = j",
+        "SET binlog_row_value_options = PARTIAL_JSON",
+        *changes,
+    )
     file = execute(oracle, "SHOW BINARY LOGS")[-1][0]
     assert "Update_rows_partial" in {event[2] for event in execute(oracle, f"SHOW BINLOG EVENTS IN '{file}'")}
 

@@ -37,7 +37,12 @@ class Table:
         logged = task.run(3 * count)
         assert [record for record in copied + logged if isinstance(record, BadRecord)] == []
         assert {record.schema == copied[0].schema for record in logged} == {True}
-        for records in (logged[:count], logged[count:-count], logged[-count:], Task(sql.query, self.url, table="t").run()):
+        for records in (
+            logged[:count],
+            logged[count:-count],
+            logged[-count:],
+            Task(sql.query, self.url, table="t").run(),
+        ):
             self.assert_same(*([record.data for record in each] for each in (copied, records)))
         return logged[-count:]
 
@@ -93,21 +98,27 @@ def test_every_type_of_mysql(mysql, mysql_server):
     written = [record.data for record in records]
     table.assert_same(written, rows(mysql, "same"))
     # A new column for a timestamp has no time zone, and one for a UUID is text.
-    table.assert_same(*([{name: _plain(row[name]) for name in row} for row in each] for each in (written, rows(mysql, "created"))))
+    table.assert_same(
+        *([{name: _plain(row[name]) for name in row} for row in each] for each in (written, rows(mysql, "created")))
+    )
     table.types = {name: kind for name, kind in table.types.items() if kind.strip() != "json"}
     table.assert_copied("same", "HEX(CAST({} AS BINARY))")
 
 
 def _plain(value):
-    return value.replace(tzinfo=None) if isinstance(value, datetime) else str(value) if isinstance(value, UUID) else value
+    return (
+        value.replace(tzinfo=None) if isinstance(value, datetime) else str(value) if isinstance(value, UUID) else value
+    )
 
 
-def test_every_character_of_every_character_set(mysql):
+def test_every_character_of_every_character_set(mysql, mysql_server):
     sets = execute(mysql, "SELECT character_set_name, maxlen FROM information_schema.character_sets")
     pairs = [bytes(each) for each in product(range(0x80, 0x100), range(0x30, 0x100))]
     triples = [bytes(each) for each in product([0x8F], range(0xA0, 0x100), range(0xA0, 0x100))]
     fours = [bytes(each) for each in product([0x81, 0x84, 0x85, 0x90, 0xE3, 0xFE], b"0129", b"\x81\x9a\xfe", b"056")]
-    codes = ", ".join(f"(x'{code.hex()}')" for code in [*(bytes([byte]) for byte in range(256)), *pairs, *triples, *fours])
+    codes = ", ".join(
+        f"(x'{code.hex()}')" for code in [*(bytes([byte]) for byte in range(256)), *pairs, *triples, *fours]
+    )
     execute(mysql, "CREATE TABLE codes (code varbinary(4) PRIMARY KEY)", f"INSERT INTO codes VALUES {codes}")
     unicode = "".join(map(chr, [*range(0xD800), *range(0xE000, 0x10100), 0x1F600, 0x10FFFF]))
     execute(mysql, "CREATE TABLE unicode (text longtext)", f"INSERT INTO unicode VALUES (x'{unicode.encode().hex()}')")
@@ -121,6 +132,8 @@ def test_every_character_of_every_character_set(mysql):
         types[f"mediumtext CHARSET {name}"] = [f"(SELECT CONVERT(text USING {name}) FROM unicode)"]
         if not name.startswith(("utf", "ucs")):
             accepted = f"SELECT GROUP_CONCAT(CONVERT(code USING {name})) FROM codes WHERE LENGTH(code) <= {longest}"
+            if name == "ascii" and not mysql_server.is_mariadb:
+                accepted += " AND code < x'80'"  # MySQL refuses the whole statement otherwise
             types[f"mediumtext CHARSET {name}"].append(f"({accepted})")
         types[f"char(4) CHARSET {name}"] = types[f"varchar(4) CHARSET {name}"] = texts(f"{word} ", "a\\\\", "")
         types[f"enum('a', '{word}') CHARSET {name}"] = ["1", "2"]
@@ -169,6 +182,11 @@ def test_the_python_types_of_mysql_values(mysql):
     table = Table(mysql, {kind: [text] for kind, (text, _) in expected.items()})
     row = table.capture("SET sql_mode = 'PAD_CHAR_TO_FULL_LENGTH'")[0].data
     assert repr([row[name] for name in table.types]) == repr([value for _, value in expected.values()])
+
+
+def test_a_query_of_mysql_does_not_round_a_float(mysql):
+    execute(mysql, "CREATE TABLE t (n float)", "INSERT INTO t VALUES (1234567.5)")
+    assert [record.data for record in Task(sql.query, mysql, query="SELECT n FROM t").run()] == [{"n": 1234567.5}]
 
 
 def test_what_mysql_has_and_a_record_lacks_is_reported(mysql, caplog):

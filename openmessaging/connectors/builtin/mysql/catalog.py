@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 
 import sqlalchemy as sa
@@ -12,6 +13,10 @@ from openmessaging.connectors.builtin.mysql.tablemap import TableMap, Unreadable
 from openmessaging.connectors.builtin.sql.database import Database, reflect
 from openmessaging.connectors.interface import ConnectException
 
+log = logging.getLogger(__name__)
+
+_GENERATED = """SELECT column_name FROM information_schema.columns WHERE table_schema = :schema AND table_name = :name
+    AND is_generated = 'ALWAYS' AND generation_expression NOT IN ('ROW START', 'ROW END')"""
 _ROW_END = re.compile(r'^  ([`"])(.+)\1 (\w+)\S*(?: unsigned)? GENERATED ALWAYS AS ROW END', re.MULTILINE)
 _PERIOD_KEY = re.compile(r"^  PRIMARY KEY \(.* WITHOUT OVERLAPS\)", re.MULTILINE)
 
@@ -34,7 +39,7 @@ class Catalog:
         if known and known[0] == body:
             return known[2]
         with self._database.engine.connect() as connection:
-            table = parse(body, getattr(connection.dialect, "is_mariadb", False))
+            table = parse(body, _is_mariadb(connection))
             if (reflected := reflect(connection, table.database, table.name)) is not None:
                 self._definitions[table.label] = _definition(connection, reflected)
             today = self._definitions.get(table.label, Definition())
@@ -55,13 +60,13 @@ class Catalog:
             query = charsets.table_query(name, connection.execute(lengths, {"name": name}).scalar_one())
             rows = connection.exec_driver_sql(query)
             self._charsets[name] = charsets.decoder(
-                {bytes.fromhex(code): bytes.fromhex(text).decode() for code, text in rows}
+                {bytes.fromhex(code): bytes.fromhex(text).decode() for code, text in rows if text}
             )
         return self._charsets[name]
 
 
-def check_table(connection: sa.Connection, table: sa.Table) -> None:
-    """Raise ConnectException for a table whose changes cannot be followed in the log."""
+def check_table(connection: sa.Connection, table: sa.Table) -> sa.Table:
+    """A table with the columns that its log has. Raises ConnectException if its changes cannot be followed."""
     statement = _create_statement(connection, table)
     if (row_end := _ROW_END.search(statement)) and row_end[3] != "timestamp":
         raise ConnectException(
@@ -73,6 +78,28 @@ def check_table(connection: sa.Connection, table: sa.Table) -> None:
             f"The primary key of {table.fullname} has a period WITHOUT OVERLAPS, which mysql_cdc does not support. "
             "Make that a unique key, and the period's start a part of the primary key"
         )
+    if not (unlogged := _unlogged(connection, table)):
+        return table
+    log.warning(
+        "The generated columns of %s (%s) are not captured, since this MariaDB does not log them in updates. "
+        "Define them as generated columns in the target too",
+        table.fullname,
+        ", ".join(unlogged),
+    )
+    columns = (sa.Column(column.name, column.type) for column in table.columns if column.name not in unlogged)
+    key = sa.PrimaryKeyConstraint(*(column.name for column in table.primary_key))
+    return sa.Table(table.name, sa.MetaData(), *columns, key, schema=table.schema)
+
+
+def _is_mariadb(connection: sa.Connection, since: tuple[int, ...] = ()) -> bool:
+    dialect = connection.dialect
+    return getattr(dialect, "is_mariadb", False) and (dialect.server_version_info or ()) >= since
+
+
+def _unlogged(connection: sa.Connection, table: sa.Table) -> tuple[str, ...]:
+    if not _is_mariadb(connection, (11, 4)):
+        return ()
+    return tuple(connection.scalars(sa.text(_GENERATED), {"schema": table.schema, "name": str(table.name)}))
 
 
 def _create_statement(connection: sa.Connection, table: sa.Table) -> str:
@@ -86,13 +113,13 @@ def _definition(connection: sa.Connection, table: sa.Table) -> Definition:
         {str(column.name): column.type for column in table.columns},
         tuple(str(column.name) for column in table.primary_key),
         found[2].replace(found[1] * 2, found[1]) if found else None,
+        _unlogged(connection, table),
     )
 
 
 def _collations(connection: sa.Connection) -> dict[int, str]:
     """The character set of each collation."""
     # Since MariaDB 10.10 a collation can serve several sets, with an id for each.
-    is_shared = getattr(connection.dialect, "is_mariadb", False) and connection.dialect.server_version_info >= (10, 10)  # type: ignore[operator]
-    view = "collation_character_set_applicability" if is_shared else "collations"
+    view = "collation_character_set_applicability" if _is_mariadb(connection, (10, 10)) else "collations"
     query = f"SELECT id, character_set_name FROM information_schema.{view} LIMIT 1000000"  # noqa: S608 - constants
     return {row[0]: row[1] for row in connection.exec_driver_sql(query)}

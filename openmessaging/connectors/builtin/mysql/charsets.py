@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import codecs
 import re
+from collections import defaultdict
 from collections.abc import Callable, Mapping
 from functools import partial
 
@@ -57,8 +58,17 @@ def decoder(table: Mapping[bytes, str]) -> Decode:
     if lengths == {1}:
         single = "".join(characters[bytes([byte])] for byte in range(256))
         return lambda text: codecs.charmap_decode(text, "strict", single)[0]  # type: ignore[arg-type]
-    leads = re.escape(bytes({code[0] for code in table if len(code) == 2}))
-    forms = [rb"[\x81-\xfe][0-9].."] * (4 in lengths) + [rb"\x8f.."] * (3 in lengths) + [b"[%b]." % leads, b"."]
+    trails: dict[int, set[int]] = defaultdict(set)
+    for code in table:
+        if len(code) == 2:
+            trails[code[0]].add(code[1])
+    leads: dict[bytes, bytes] = defaultdict(bytes)
+    for lead, following in trails.items():
+        leads[bytes(sorted(following))] += bytes([lead])
+    forms = [b"[%b][%b]" % (re.escape(first), re.escape(second)) for second, first in leads.items()]
+    forms += (
+        [rb"[\x81-\xfe][0-9][\x81-\xfe][0-9]"] * (4 in lengths) + [rb"\x8f[\xa1-\xfe]{2}"] * (3 in lengths) + [b"."]
+    )
     split = re.compile(b"|".join(forms), re.DOTALL).findall
     keeps_ascii = all(characters[bytes([byte])] == chr(byte) for byte in range(128))
 

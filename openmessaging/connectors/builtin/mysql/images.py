@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
 from openmessaging.connectors.builtin.mysql.charsets import Decode
-from openmessaging.connectors.builtin.mysql.fields import Unread, field_of
+from openmessaging.connectors.builtin.mysql.fields import Read, Unread, field_of
 from openmessaging.connectors.builtin.mysql.jsonb import Patched
 from openmessaging.connectors.builtin.mysql.packed import inflate
 from openmessaging.connectors.builtin.mysql.tablemap import Column, Cursor, TableMap, Type, Unreadable
@@ -41,6 +41,12 @@ class Definition(NamedTuple):
     key: tuple[str, ...] = ()
     row_end: str | None = None
     """In a system-versioned table that declares it, the column with the end of a row's time."""
+    unlogged: tuple[str, ...] = ()
+    """The generated columns, if the server leaves them out of some rows."""
+
+
+_Layout = list[tuple[str, int, int, Read]]
+"""For each column in a row: its name, its bit among the nulls, and its field's size and function."""
 
 
 class RowDecoder:
@@ -50,13 +56,14 @@ class RowDecoder:
         self._label = table.label
         undeclared = {column.name: column for column in table.columns if column.name not in today.types}
         self._hidden = [name for name in undeclared if _INDEX_COLUMN.fullmatch(name)]
+        self._hidden += today.unlogged
         self._row_end = today.row_end if any(column.name == today.row_end for column in table.columns) else None
         if all(_is_instant(undeclared.get(name)) for name in _IMPLICIT_PERIOD):
             self._hidden += _IMPLICIT_PERIOD
             self._row_end = _IMPLICIT_PERIOD[1]
         if table.key == ["my_row_id"] and "my_row_id" in undeclared and not today.key:
             self._hidden += table.key  # a key that MySQL generated, and is set not to show
-        fields = {
+        self._fields = fields = {
             column.name: field_of(
                 column,
                 today.types.get(column.name),
@@ -65,12 +72,13 @@ class RowDecoder:
             )
             for column in table.columns
         }
-        self._layout = [(name, 1 << number, each.size, each.read) for number, (name, each) in enumerate(fields.items())]
-        self._bitmap_bytes = (len(fields) + 7) // 8
+        self._layouts: dict[bytes, _Layout] = {}
         self._documents = [column.name for column in table.columns if column.type is Type.JSON]
         columns = {name: (each.schema, each.convert) for name, each in fields.items() if name not in self._hidden}
         # A unique index that stands in for a primary key is none to the snapshot.
         key = [name for name in table.key if name in columns] if today.key or not today.types else []
+        # A column that was dropped since may have been a generated one.
+        self._dispensable = {*self._hidden, *(undeclared if today.types else ())} - {*key, self._row_end}
         self.format = RowFormat(columns, key, table.database, table.name)
 
     def changes(self, event_type: int, body: bytes) -> list[tuple[Row | None, Row | None]]:
@@ -82,16 +90,16 @@ class RowDecoder:
         changes: list[tuple[Row | None, Row | None]] = []
         old = new = None
         try:
-            position = self._skip_header(event_type, body)
+            before, after, position = self._header(event_type, body)
             if event_type in _COMPRESSED:
                 body, position = inflate(body[position:]), 0
             while position < len(body):
                 if has_old:
-                    old, position = self._row(body, position)
+                    old, position = _row(before, body, position)
                 if old is not None and event_type == _PARTIAL:
-                    new, position = self._patched_row(body, position, old)
+                    new, position = self._patched_row(after, body, position, old)
                 elif has_new:
-                    new, position = self._row(body, position)
+                    new, position = _row(after, body, position)
                 changes.append((old, new))
             if position > len(body):
                 raise IndexError("it ends early")
@@ -101,46 +109,38 @@ class RowDecoder:
             return [(self._visible(old), self._visible(new)) for old, new in changes]
         return changes
 
-    def _skip_header(self, event_type: int, body: bytes) -> int:
+    def _header(self, event_type: int, body: bytes) -> tuple[_Layout, _Layout, int]:
+        """The layouts of the old and the new rows, and the position of the first."""
         cursor = Cursor(body, 8 + (int.from_bytes(body[8:10], "little") if event_type in _VERSION_2 else 0))
-        if cursor.integer() != len(self._layout):
+        if (count := cursor.integer()) != len(self._fields):
             raise ValueError("its columns are not those of its table")
-        for _ in range(2 if event_type in _UPDATES else 1):
-            present = int.from_bytes(cursor.take(self._bitmap_bytes), "little")
-            if lacking := ~present & (1 << len(self._layout)) - 1:
-                name = next(name for name, bit, _, _ in self._layout if bit & lacking)
-                raise Unreadable(f"a change to {self._label} without the column {name} (binlog_row_image was not FULL)")
-        return cursor.position
+        before = self._layout(cursor.take((count + 7) // 8))
+        after = self._layout(cursor.take((count + 7) // 8)) if event_type in _UPDATES else before
+        return before, after, cursor.position
 
-    def _row(self, body: bytes, start: int) -> tuple[Row, int]:
-        end = start + self._bitmap_bytes
-        nulls = int.from_bytes(body[start:end], "little")
-        row: Row = {}
-        for name, bit, size, read in self._layout:
-            if nulls & bit:
-                row[name] = None
-                continue
-            if size >= 0:
-                start, end = end, end + size
-            elif size == -1:
-                start, end = end + 1, end + 1 + body[end]
-            else:
-                start = end - size
-                end = start + int.from_bytes(body[end:start], "little")
-            try:
-                row[name] = read(body[start:end])
-            except ValueError as cause:
-                row[name] = Unread(body[start:end], cause)
-        return row, end
+    def _layout(self, present: bytes) -> _Layout:
+        if present not in self._layouts:
+            layout: _Layout = []
+            for number, (name, field) in enumerate(self._fields.items()):
+                if present[number // 8] >> number % 8 & 1:
+                    layout.append((name, 1 << len(layout), field.size, field.read))
+                elif name not in self._dispensable:
+                    raise Unreadable(
+                        f"a change to {self._label} without the column {name} (binlog_row_image was not FULL)"
+                    )
+            if not layout:
+                raise ValueError("it has no columns")
+            self._layouts[present] = layout
+        return self._layouts[present]
 
-    def _patched_row(self, body: bytes, position: int, old: Row) -> tuple[Row, int]:
+    def _patched_row(self, layout: _Layout, body: bytes, position: int, old: Row) -> tuple[Row, int]:
         """The row after an update that may give only the changes to its JSON documents."""
         cursor = Cursor(body, position)
         patched = int.from_bytes(cursor.take((len(self._documents) + 7) // 8), "little") if cursor.integer() & 1 else 0
-        row, position = self._row(body, cursor.position)
+        row, position = _row(layout, body, cursor.position)
         for number, name in enumerate(self._documents):
-            if patched >> number & 1 and row[name] is not None:
-                row[name] = Patched(old[name], row[name])
+            if patched >> number & 1 and row.get(name) is not None:
+                row[name] = Patched(old.get(name, b""), row[name])
         return row, position
 
     def _visible(self, row: Row | None) -> Row | None:
@@ -148,8 +148,30 @@ class RowDecoder:
         if row is None or (self._row_end and row[self._row_end] not in _NO_END):
             return None
         for name in self._hidden:
-            del row[name]
+            row.pop(name, None)
         return row
+
+
+def _row(layout: _Layout, body: bytes, start: int) -> tuple[Row, int]:
+    end = start + (len(layout) + 7) // 8
+    nulls = int.from_bytes(body[start:end], "little")
+    row: Row = {}
+    for name, bit, size, read in layout:
+        if nulls & bit:
+            row[name] = None
+            continue
+        if size >= 0:
+            start, end = end, end + size
+        elif size == -1:
+            start, end = end + 1, end + 1 + body[end]
+        else:
+            start = end - size
+            end = start + int.from_bytes(body[end:start], "little")
+        try:
+            row[name] = read(body[start:end])
+        except ValueError as cause:
+            row[name] = Unread(body[start:end], cause)
+    return row, end
 
 
 def _is_instant(column: Column | None) -> bool:

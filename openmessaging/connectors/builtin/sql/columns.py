@@ -24,6 +24,8 @@ from openmessaging.connectors.record import FieldType, Schema
 _Expression = sa.ColumnElement[Any]
 _SAMPLE = 500
 """The number of values that decide the type of a column that declares none."""
+_MYSQL_CODES: dict[int, ColumnType] = {4: mysql.FLOAT(), 242: Vector()}
+"""The types in a query's result that the driver would round or fail on, by their codes."""
 _DRIVER_READS = {
     FieldType.BOOLEAN,
     FieldType.BYTES,
@@ -58,6 +60,8 @@ def describe(
             expression, convert = _of_postgres(column, schema, label)
         else:
             declared = source.c[name].type if name in source.c else sa.types.NullType()
+            if connection.dialect.name in MYSQL and description:
+                declared = _MYSQL_CODES.get(description[1], declared)
             schema = schema_of_column(declared) or _sampled(connection, source, column)
             expression, convert = column, Losses(label).json if isinstance(declared, sa.JSON) else conversion(schema)
             if connection.dialect.name in MYSQL and not isinstance(declared, sa.JSON):
@@ -87,7 +91,7 @@ def _of_mysql(column: _Expression, declared: ColumnType, schema: Schema, label: 
         # As they are, MySQL sends bits as bytes and rounds a FLOAT to six digits.
         return column.op("+")(sa.literal_column("0")), convert
     if isinstance(declared, Vector):
-        return column, floats
+        return sa.cast(column, sa.BINARY), floats  # PyMySQL takes it for text
     if isinstance(declared, sa.CHAR):
         return column, lambda value: as_text(value).rstrip(" ")  # the mode PAD_CHAR_TO_FULL_LENGTH adds spaces
     if schema.field_type in (FieldType.DATE, FieldType.DATETIME, FieldType.TIMESTAMP):
