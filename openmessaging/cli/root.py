@@ -157,7 +157,7 @@ def main() -> None:
       1  it failed; standard error says why and what to do
       2  the command line is wrong
       3  nothing found: no message to receive, no such dead letter or delayed message
-      4  the queues differ (`diff`), or a schema is incompatible (`schema check`)
+      4  queues or tables differ (`diff`, `connect verify`), or a schema is incompatible (`schema check`)
 
     With --json, results are JSON on standard output and errors JSON on standard error. `send`, `receive`,
     `dead-letter list`, `transaction list`, `store dump`, `servers up`, `servers down` and changes of delayed messages

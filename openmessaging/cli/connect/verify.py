@@ -103,7 +103,7 @@ def _print(verdict: Verdict, pipeline: str) -> None:
     if wrong := [name for it in verdict.tables if it.missing or it.extra or it.changed for name in it.sources]:
         command = shlex.join(["oms", "connect", "recopy", pipeline, *dict.fromkeys(wrong)])
         note(f"The copy differs. If the pipeline is only behind, raise --wait. If not, run `{command}`.")
-    elif verdict.equal:
+    elif verdict.equal and verdict.tables:
         note("The copy equals the source.")
 
 

@@ -242,7 +242,7 @@ def test_transforms_are_applied(sqlite, copy):
     execute(sqlite, *TABLE, "INSERT INTO t VALUES (2, 2), (3, 3)")
     execute(copy, "CREATE TABLE t (id int PRIMARY KEY, m int, at int)", "INSERT INTO t VALUES (1, 1, 5), (3, 0, 5)")
     transforms = [
-        {"type": "filter", "drop": "data.n == `2`"},
+        {"type": "filter", "keep": "operation == 'truncate' || data.n != `2`"},
         {"type": "map", "expression": "{id: data.id, m: data.n}"},
         {"type": "insert_field", "expressions": {"at": "timestamp"}},
     ]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
+from itertools import chain
 from operator import length_hint
 from typing import Any, NamedTuple
 
@@ -73,7 +74,8 @@ def fetch(connection: sa.Connection, statement: sa.Select[Any]) -> Generator[Row
         with connection.execute(padded(statement) if is_padded else statement, execution_options=options) as rows:
             cursor: Any = rows.cursor
             try:
-                yield from without_padding(rows.partitions()) if is_padded else _batches(rows)
+                parts = rows.partitions()
+                yield from without_padding(parts) if is_padded else _batches(chain.from_iterable(parts))
             finally:
                 # To close an unfinished cursor, PyMySQL would read all of the remaining rows.
                 if getattr(getattr(cursor, "_result", None), "unbuffered_active", False):
@@ -89,8 +91,8 @@ def padded(statement: sa.Select[Any]) -> sa.Select[Any]:
     A cursor gives a number of rows, whatever their size, and the driver holds all of them at once.
     """
     rows = statement.subquery("oms_rows")
-    size = sa.literal_column(f"generate_series(0, octet_length(CAST(oms_rows.* AS text)) / {BATCH_BYTES // BATCH})")
-    numbered = sa.select(*rows.c, size.label("oms_padding")).subquery("oms_padded")
+    series = f"generate_series(0, octet_length(CAST(oms_rows.* AS text)) / {BATCH_BYTES // BATCH})"
+    numbered = sa.select(*rows.c, sa.literal_column(series).label("oms_padding")).subquery("oms_padded")
     *values, padding = numbered.c
     is_row = padding == sa.literal_column("0")
     return sa.select(*(sa.case((is_row, value)) for value in values), padding)

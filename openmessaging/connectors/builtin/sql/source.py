@@ -133,7 +133,7 @@ class _Poll:
         key = [str(column.name) for column in source.primary_key] if key is None else key
         self.format = RowFormat(columns, key, *(split_name(name) if isinstance(source, sa.Table) else (None, None)))
         # These types do not compare with a stored value in the way that they sort.
-        kinds = sa.Enum | sa.Float | mysql.SET | mysql.BIT
+        kinds = sa.Enum, sa.Float, mysql.SET, mysql.BIT
         inexact = {column.name for column in source.c if isinstance(column.type, kinds)}
         self._order = list(dict.fromkeys([*tracked, *(column for column in key if column not in inexact)]))
 

@@ -31,6 +31,7 @@ from openmessaging.connectors.record import Record
 Progress = Callable[[str, int, int], None]
 """Takes what is being read, its rows so far, and roughly how many there are, or 0."""
 _UNREPEATABLE = re.compile(r"(?<![\w.])(timestamp|offset|partition|operation)\b(?!\s*:)")
+_TRUNCATE_TEST = re.compile(r"\boperation\s*[=!]=\s*'truncate'")
 _LITERAL = re.compile(r"""'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|`[^`]*`""")
 
 
@@ -146,6 +147,8 @@ class _Comparer:
             self._read_origin(origin, origin.table.scan(list(origin.schemas)), None)
         for copy in self._copies.values():
             self._read_copy(copy, None)
+        reached = {origin for copy in self._copies.values() for origin in copy.origins}
+        self._notes += [f"{each.label} is not compared: it reaches no sink" for each in chosen if each not in reached]
         self._is_first_pass = False
         return self._ledger.end_pass(clock())
 
@@ -283,7 +286,8 @@ def _unrepeatable_fields(pipeline: Pipeline) -> list[str]:
         if step.type == "timestamp_router":
             raise _unrepeatable(kind, step, "timestamp")
         for text in (step.when, *(settings.get(name) for name in ("expression", "keep", "drop"))):
-            if part := _unrepeatable_part(text):
+            # Every row passes a test for a truncate in the same way.
+            if part := _unrepeatable_part(text and _TRUNCATE_TEST.sub("", text)):
                 raise _unrepeatable(kind, step, part)
         if step.type == "insert_field":
             fields += [name for name, text in (settings.get("expressions") or {}).items() if _unrepeatable_part(text)]
