@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 import shutil
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import dlt
@@ -12,11 +14,16 @@ from dlt.common.destination import Destination
 
 from openmessaging.connectors import plugins
 from openmessaging.connectors.builtin.dlt.errors import classify
+from openmessaging.connectors.builtin.dlt.table import START_ANEW, Table
+from openmessaging.connectors.builtin.sql.faults import TableFault, is_table_row, refusal
+from openmessaging.connectors.builtin.sql.naming import Origin, check_template, collision, fill
 from openmessaging.connectors.converters.typed_json import dumps
 from openmessaging.connectors.interface import Context
 from openmessaging.connectors.record import Record
 
 _DELETED = "_deleted"
+_ORIGIN = "x-oms-origin"
+"""The hint in which dlt's schema keeps the source table of a table, also over a restart."""
 
 
 class DltSink:
@@ -28,7 +35,8 @@ class DltSink:
         destination: its name in dlt, such as `duckdb`, `bigquery` or `snowflake`, or `module:function`.
         arguments: the keyword arguments of the destination, such as `credentials`.
         dataset: the schema or dataset that holds the tables; by default the pipeline's name with `_dataset`.
-        table: by default the record's extension `table`, or else its queue.
+        table: its name, which may contain `{queue}`, and the `{table}` and `{schema}` that a row came from. By default
+            `{table}`, which is the queue for records that came from no table.
         primary_key: the columns that identify a row; by default those of the record's key. `[]` appends all rows.
     """
 
@@ -43,8 +51,11 @@ class DltSink:
         table: str | None = None,
         primary_key: list[str] | None = None,
     ) -> None:
+        self._table = table or "{table}"
+        check_template(self._table)
         self._name, self._arguments = destination, arguments or {}
-        self._dataset, self._table, self._primary_key = dataset, table, primary_key
+        self._dataset, self._primary_key = dataset, primary_key
+        self._pipeline_name = ""
         self._pipeline: Any = None
         self._directory: tempfile.TemporaryDirectory[str] | None = None
 
@@ -61,58 +72,101 @@ class DltSink:
 
     def put(self, records: list[Record]) -> None:
         """Load a batch, and return when the destination has it."""
+        with self._errors():
+            self._open()
+            naming, capabilities = self._pipeline.naming, self._destination.capabilities()
+            known = self._pipeline.default_schema.tables if self._pipeline.default_schema_name else {}
         tables: dict[str, list[Record]] = {}
+        origins: dict[str, Origin] = {}
         for record in records:
-            name = self._table or (record.extensions or {}).get("table") or record.queue or self._pipeline_name
+            name = naming.normalize_tables_path(fill(self._table, record, self._pipeline_name))
+            if "{table}" in self._table:
+                origin = fill("{schema}", record, ""), fill("{table}", record, self._pipeline_name)
+                first = origins.setdefault(name, tuple(known.get(name, {}).get(_ORIGIN) or origin))
+                if first != origin:
+                    raise collision(name, first, origin)
             if record.operation == "truncate":
                 tables[name] = []
             tables.setdefault(name, []).append(record)
-        resources = [self._resource(name, part) for name, part in tables.items()]
-        try:
-            if self._pipeline is None:
-                # The destination keeps dlt's schema and the queue keeps the records, so nothing local has to last.
-                self._directory = tempfile.TemporaryDirectory(prefix="oms-dlt-")
-                self._pipeline = dlt.pipeline(
-                    self._pipeline_name,
-                    pipelines_dir=self._directory.name,
-                    destination=self._destination,
-                    dataset_name=self._dataset,
-                )
+        resources = [
+            self._resource(Table(name, known, naming, capabilities), part, origins.get(name))
+            for name, part in tables.items()
+        ]
+        with self._errors():
             self._pipeline.run(resources).raise_on_failed_jobs()
             for load in self._pipeline.list_completed_load_packages():  # each is a copy of its batch
                 shutil.rmtree(self._pipeline.get_load_package_info(load).package_path)
+
+    def row_of(self, record: Record) -> tuple[str, object] | None:
+        """The table and the key of the row that a record overwrites; None if it adds one."""
+        key, row = self._key_of([record]), _fields(record)
+        if not key or any(row.get(name) is None for name in key):
+            return None
+        return fill(self._table, record, self._pipeline_name), tuple(row[name] for name in key)
+
+    @contextmanager
+    def _errors(self) -> Iterator[None]:
+        try:
+            yield
         except Exception as error:
             self.stop()  # or dlt would load the failed batch in place of the next one
             raise classify(error, f"The dlt destination {self._name}", of_records=True) from error
 
-    def _resource(self, table: str, records: list[Record]) -> Any:
+    def _open(self) -> None:
+        if self._pipeline is not None:
+            return
+        # The destination keeps dlt's schema and the queue keeps the records, so nothing local has to last.
+        self._directory = tempfile.TemporaryDirectory(prefix="oms-dlt-")
+        self._pipeline = dlt.pipeline(
+            self._pipeline_name,
+            pipelines_dir=self._directory.name,
+            destination=self._destination,
+            dataset_name=self._dataset,
+        )
+        if self._pipeline.config.restore_from_destination:
+            self._pipeline.sync_destination()
+
+    def _key_of(self, records: list[Record]) -> list[str]:
+        if self._primary_key is not None:
+            return self._primary_key
+        return next((list(record.key) for record in records if isinstance(record.key, dict)), [])
+
+    def _resource(self, table: Table, records: list[Record], origin: Origin | None) -> Any:
         truncated = records[0].operation == "truncate"
         records = records[truncated:]
-        key = self._primary_key
-        if key is None:
-            key = next((list(record.key) for record in records if isinstance(record.key, dict)), [])
+        key = self._key_of(records)
+        primary_key = [table.column_name(name) for name in key]
+        deletes = any(record.operation == "delete" for record in records)
+        is_marked = deletes or table.existing.get(_DELETED, {}).get("hard_delete")
+        is_new_key = table.existing and not table.existing.keys() >= set(primary_key)
         rows: dict[Any, dict[str, Any]] = {}
         for number, record in enumerate(records):
-            row = dict(record.data) if isinstance(record.data, dict) else {"value": record.data}
-            if key and isinstance(record.key, dict):
-                row = record.key | row
+            row = _fields(record) if key else _data(record)
+            if self._primary_key is None and is_table_row(record) and (is_new_key or self._key_of([record]) != key):
+                raise TableFault(f"The source of {table.name} has another key than before. {START_ANEW}", record)
             if missing := [name for name in key if row.get(name) is None]:
-                raise ValueError(f"A row of {table} has no {missing[0]}. Check `primary_key`")
-            if record.operation == "delete":
-                if not key:
-                    raise ValueError(f"A row of {table} cannot be deleted without a key. Set `primary_key`")
-                row[_DELETED] = True
+                reason = f"A row of {table.name} has no {missing[0]}. Check `primary_key`"
+                raise ValueError(reason) if missing[0] in row else refusal(record, reason)
+            if is_marked and _DELETED in row:
+                raise refusal(record, f"The field {_DELETED} would delete its row of {table.name}. Rename it")
+            if record.operation != "delete":
+                row = table.row(record, row)
+            elif key:
+                row = table.row(record, {name: row[name] for name in key}) | {_DELETED: True}
+            else:
+                raise refusal(record, f"A row of {table.name} cannot be deleted without a key. Set `primary_key`")
             # Of several rows with one key, dlt would keep any.
             rows[dumps([row[name] for name in key]) if key else number] = row
-        kept = [row for row in rows.values() if not (truncated and row.get(_DELETED))]
-        deletes = any(record.operation == "delete" for record in records)
-        return dlt.resource(
-            [kept],
-            name=table,
+        columns: Any = table.new | ({_DELETED: {"data_type": "bool", "hard_delete": True}} if deletes else {})
+        resource = dlt.resource(
+            [[row for row in rows.values() if not (truncated and deletes and row.get(_DELETED))]],
+            name=table.name,
             write_disposition="replace" if truncated else "merge" if key else "append",
-            primary_key=key or None,
-            columns={_DELETED: {"data_type": "bool", "hard_delete": True}} if deletes else None,
+            primary_key=primary_key or None,
+            columns=columns or None,
+            file_format=table.file_format or "preferred",
         )
+        return resource.apply_hints(additional_table_hints={_ORIGIN: list(origin)}) if origin else resource
 
     def stop(self) -> None:
         """Remove dlt's working directory."""
@@ -121,3 +175,12 @@ class DltSink:
         if self._directory is not None:
             self._directory.cleanup()
         self._pipeline = self._directory = None
+
+
+def _data(record: Record) -> dict[str, Any]:
+    return record.data if isinstance(record.data, dict) else {"value": record.data}
+
+
+def _fields(record: Record) -> dict[str, Any]:
+    """The fields of a record's key and data."""
+    return record.key | _data(record) if isinstance(record.key, dict) else _data(record)

@@ -50,6 +50,8 @@ class Alter:
         value, old = self._quote(name), type_name(self._definition.columns[name].declared)
         if type_name(kind).startswith("json") and not old.startswith("json"):
             value = f"to_json({value})"
+        elif old == "boolean" and type_name(kind) != "text":
+            value += "::integer"  # the only number that it can be cast to
         return f"{self._start} ALTER COLUMN {self._quote(name)} TYPE {kind} USING {value}::{kind}"
 
     def unfold(self, name: str) -> str:

@@ -52,7 +52,7 @@ _POSTGRES_REFUSED = re.compile(
     "|certificate|does not support SSL|invalid "
 )
 # Disk full, too many connections, shutdown, locks, read-only during a failover, killed, connection lost.
-_MYSQL_DOWN = {0, 1021, 1114, 1040, 1203, 1053, 1205, 1213, 1290, 1317, 1927, 2002, 2003, 2006, 2013, 2055, 4031}
+_MYSQL_DOWN = {0, 1021, 1114, 1040, 1203, 1053, 1020, 1205, 1213, 1290, 1317, 1927, 2002, 2003, 2006, 2013, 2055, 4031}
 # Faults of a row that PyMySQL calls operational: size, bad value or characters, no default, no partition, trigger,
 # bad JSON or vector, check constraint.
 _MYSQL_ROW = {1118, 1153, 1267, 1270, 1292, 1300, 1364, 1416, 1526, 1644, 1690, 3140, 3157, 3819, 3988, 4025, 6138}
@@ -71,7 +71,7 @@ _NEXT_STEPS = {
 """What to do about an error that is not a missing right, by its text."""
 
 # Values of such a type, a geometry for example, pass as the driver gives them.
-warnings.filterwarnings("ignore", "Did not recognize type", sa.exc.SAWarning, __name__)
+warnings.filterwarnings("ignore", "Did not recognize type|Unknown schema content", sa.exc.SAWarning, __name__)
 
 
 class _Unknown(sa.types.NullType):

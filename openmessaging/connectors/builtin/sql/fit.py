@@ -9,7 +9,7 @@ import json
 import math
 import re
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from functools import partial
@@ -190,7 +190,7 @@ def _number(value: Any) -> Decimal:
     return Decimal(repr(value) if isinstance(value, float) else value)
 
 
-def _integer_of(bits: int, is_unsigned: bool = False) -> Convert:
+def _integer_of(bits: int, is_unsigned: bool = False) -> Callable[[Any], int]:
     lowest = 0 if is_unsigned else -(1 << bits - 1)
     highest = lowest + (1 << bits) - 1
 

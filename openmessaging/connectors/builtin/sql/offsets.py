@@ -81,6 +81,32 @@ def are_kept(connection: sa.Connection, context: Context, target: str) -> bool:
     return connection.scalar(stored.limit(1)) is not None
 
 
+def owner(connection: sa.Connection, context: Context, target: str) -> tuple[str, ...] | None:
+    """What `keep_owner` has stored for a table."""
+    try:
+        if not sa.inspect(connection).has_table(TABLE.name):
+            return None
+        stored = connection.scalar(sa.select(TABLE.c.ranges).where(TABLE.c.id == _owner_id(context, target)))
+    except sa.exc.DBAPIError as failure:
+        if failure.connection_invalidated:
+            raise
+        connection.rollback()  # a sink that needs no offsets needs no right to read them
+        return None
+    return tuple(msgspec.json.decode(stored)) if stored else None
+
+
+def keep_owner(connection: sa.Connection, context: Context, target: str, origin: tuple[str, ...]) -> None:
+    """Commit which source table a table belongs to, after a second one has claimed it."""
+    TABLE.create(connection, checkfirst=True)
+    row = {"id": _owner_id(context, target), "target": target, "ranges": msgspec.json.encode(origin).decode()}
+    connection.execute(TABLE.insert().values(row))
+    connection.commit()
+
+
+def _owner_id(context: Context, target: str) -> str:
+    return hashlib.sha256(msgspec.json.encode((context.pipeline, context.sink, target))).hexdigest()
+
+
 def claim(
     connection: sa.Connection,
     context: Context,

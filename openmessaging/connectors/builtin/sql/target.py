@@ -87,7 +87,7 @@ class Target:
 
     def has_rows(self, connection: sa.Connection, with_value_in: str | None = None) -> bool:
         """Whether there is any row, or one in which the column of a field is not null."""
-        query = sa.select(sa.literal_column("1")).select_from(self._table).limit(1)
+        query = sa.select(sa.literal(1)).select_from(self._table).limit(1)
         if with_value_in is not None:
             query = query.where(self._columns[with_value_in].is_not(None))
         return connection.scalar(query) is not None
@@ -121,7 +121,7 @@ class Target:
                 statement = self._table.delete().where(*equal).with_dialect_options(mysql_limit=1, mariadb_limit=1)
             else:
                 # A ctid is unique only within a partition.
-                names = ("tableoid", "ctid") if self._system == "postgresql" else ("rowid",)
+                names = ("tableoid", "ctid") if self._system == "postgresql" else ("_rowid_",)
                 place: list[sa.ColumnClause[Any]] = [sa.column(name) for name in names]
                 first = sa.select(*place).select_from(self._table).where(*equal).limit(1).correlate(None)
                 statement = self._table.delete().where(sa.tuple_(*place).op("=")(first.scalar_subquery()))
@@ -204,7 +204,7 @@ class Target:
         self, connection: sa.Connection, records: Sequence[Record], rows: list[Row], key: list[sa.Column[Any]]
     ) -> None:
         names = [column.key for column in key]
-        changes = {name: self._parameter(self._table.c[name]) for name in rows[0] if name not in names}
+        changes: Row = {name: self._parameter(self._table.c[name]) for name in rows[0] if name not in names}
         update = self._table.update().where(*self._matches(key)).values(changes or {names[0]: key[0]})
         for record, row in zip(records, rows, strict=True):
             if connection.execute(update, _renamed(row)).rowcount:
@@ -280,9 +280,9 @@ class Target:
             return sa.func.concat(column) == sa.func.concat(sa.func.coalesce(literal, column))
         return sa.and_(column == literal, self._exact(column) == literal) if self._folds(column) else column == literal
 
-    def _chunks(self, records: Sequence[Record], fields: Sequence[str] | None = None) -> Iterator[Chunk]:
-        """The values of some fields, by default all, in parts that each fit a statement."""
-        plan, never_null = self._plan(records[0], fields or list(records[0].data))
+    def _chunks(self, records: Sequence[Record], key: Sequence[str] | None = None) -> Iterator[Chunk]:
+        """The values of all fields, or of a key, in parts that each fit a statement."""
+        plan, never_null = self._plan(records[0], key)
         most = min(STATEMENT_BYTES, self._packet or STATEMENT_BYTES) - self._frame
         least = _VALUE_BYTES * len(plan)
         start, total = 0, 0
@@ -310,18 +310,18 @@ class Target:
             rows.append(row)
         yield records[start:], rows
 
-    def _plan(self, record: Record, fields: Sequence[str]) -> tuple[list[tuple[str, str, Convert]], set[str]]:
+    def _plan(self, record: Record, key: Sequence[str] | None) -> tuple[list[tuple[str, str, Convert]], set[str]]:
         """The field, parameter and conversion of each column to write, and those that would replace a NULL."""
         plan, never_null = [], set()
         taken: dict[str, str] = {}
-        for field in fields:
+        for field in key or record.data:
             if (name := self.column_of(field)) is None:
                 continue  # it has had only nulls
             if taken.setdefault(name, field) != field:
                 reason = f"The fields {taken[name]!r} and {field!r} differ only in case, and would share a column"
                 raise refusal(record, f"{reason} of {self._table.name}. Rename one with a transform")
             column, parameter = self.definition.columns[name], self._columns[name].key
-            if column.reflected.computed is None:
+            if key or column.reflected.computed is None:
                 plan.append((field, parameter, self._fits[name]))
             if self._system in MYSQL and type_name(column.declared) == "timestamp" and not column.reflected.nullable:
                 never_null.add(parameter)

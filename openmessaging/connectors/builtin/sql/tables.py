@@ -1,0 +1,157 @@
+"""The tables that a sink writes: finding, creating and extending them as its records need."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import takewhile
+from typing import Any
+
+import sqlalchemy as sa
+
+from openmessaging.connectors.builtin.sql import offsets
+from openmessaging.connectors.builtin.sql.alter import Alter
+from openmessaging.connectors.builtin.sql.database import MYSQL
+from openmessaging.connectors.builtin.sql.definition import Definition, new_columns
+from openmessaging.connectors.builtin.sql.faults import is_table_row, refusal
+from openmessaging.connectors.builtin.sql.naming import Origin, TableName, collision, label
+from openmessaging.connectors.builtin.sql.target import Target
+from openmessaging.connectors.interface import ConnectException, Context
+from openmessaging.connectors.record import Record
+
+
+class Tables:
+    """The target tables of one sink, with that sink's settings."""
+
+    def __init__(self, key: list[str] | None, *, upserts: bool, may_create: bool, may_add: bool) -> None:
+        self.targets: dict[TableName, Target] = {}
+        """The tables that are prepared. Once it is cleared, their definitions are read again."""
+        self._key, self._upserts, self._may_create, self._may_add = key, upserts, may_create, may_add
+        self._origins: dict[str, Origin] = {}
+
+    def check_origins(
+        self, connection: sa.Connection, context: Context, name: TableName, records: list[Record]
+    ) -> None:
+        """Raise ConnectException if a table would get the rows of two source tables."""
+        ignores_case = connection.dialect.name == "sqlite" or getattr(connection.dialect, "_casing", None)
+        target = label(name).lower() if ignores_case else label(name)
+        sources = (record.extensions for record in records if record.extensions and record.extensions.get("schema"))
+        for origin in {(each["schema"], each.get("table", "")): None for each in sources}:
+            if target not in self._origins:
+                exists = sa.inspect(connection).has_table(name[1], name[0])
+                self._origins[target] = (exists and offsets.owner(connection, context, target)) or origin
+            if self._origins[target] != origin:
+                # The first table's records may all be acknowledged, and a restarted task would see only the second's.
+                with suppress(sa.exc.DBAPIError):
+                    offsets.keep_owner(connection, context, target, self._origins[target])
+                raise collision(label(name), self._origins[target], origin)
+
+    def prepare(self, connection: sa.Connection, name: TableName, records: list[Record]) -> None:
+        """Create the table or add columns, as far as the records need it."""
+        fields = list({field: None for record in records for field in record.data})
+        if name in self.targets and not self._missing(connection, name, fields, records):
+            return
+        _check_name(connection, name[1], records[0])
+        if not self._reflect(connection, name):
+            if not fields:
+                return  # only truncates
+            self._create(connection, name, [record for record in records if record.data])
+            self._reflect(connection, name)
+        target, missing = self.targets[name], self._missing(connection, name, fields, records)
+        # The first record of each schema shows how the source's table has changed.
+        shapes = {id(record.schema): record for record in reversed(records) if record.data and is_table_row(record)}
+        for record in (record for record in records if shapes.get(id(record.schema)) is record):
+            self._check_key(connection, target, record)
+        if not missing:
+            return
+        first = next(record for record in records if missing[0].name in record.data)
+        target.faults.check_new(first, missing, _gone(target, first), self._may_add)
+        for column in missing:
+            statement = Alter(target.definition).add(column)
+            connection.exec_driver_sql(statement, execution_options={"no_parameters": True})
+        self._reflect(connection, name)
+
+    def _reflect(self, connection: sa.Connection, name: TableName) -> bool:
+        """Read a table's definition again, and return whether it exists."""
+        if definition := Definition.find(connection, *name):
+            self.targets[name] = Target(connection, definition)
+        return definition is not None
+
+    def _missing(
+        self, connection: sa.Connection, name: TableName, fields: list[str], records: list[Record]
+    ) -> list[sa.Column[Any]]:
+        target = self.targets[name]
+        return _new_columns(connection, [field for field in fields if not target.column_of(field)], records, ())
+
+    def _check_key(self, connection: sa.Connection, target: Target, record: Record) -> None:
+        """Raise TableFault if the rows of the table cannot be found by the key that the source has now."""
+        key = self._key or (list(record.key) if isinstance(record.key, dict) else [])
+        primary_key = target.definition.primary_key
+        new = [field for field in key if target.column_of(field) not in primary_key]
+        if not self._upserts or not new:
+            return
+        gone = _gone(target, record)
+        is_lost = any(target.definition.columns[name].is_required for name in gone if name in primary_key)
+        absent = [field for field in new if not target.column_of(field)]
+        if not absent and is_lost and target.has_rows(connection):
+            absent = [field for field in new if not target.has_rows(connection, field)]
+        if absent and (is_lost or (self._key is None and target.has_rows(connection))):
+            raise target.faults.renamed_key(record, key, absent, gone)
+
+    def _create(self, connection: sa.Connection, name: TableName, records: list[Record]) -> None:
+        if not self._may_create:
+            raise ConnectException(f"There is no table {label(name)}. Create it, or set auto_create: true")
+        key = given_key(records[0], self._key) if self._upserts or self._key else ()
+        # If the key is renamed within the batch, the table gets the shape from before that.
+        records = list(takewhile(lambda record: all(field in record.data for field in key), records))
+        fields = list({field: None for record in records for field in record.data})
+        if not (columns := _new_columns(connection, fields, records, key)):
+            raise ValueError(f"Cannot create {label(name)} from fields that are all null. Create it yourself")
+        offsets.forget(connection, label(name), *name)
+        table = sa.Table(name[1], sa.MetaData(), *columns, sa.PrimaryKeyConstraint(*key), schema=name[0], quote=True)
+        table.create(connection)
+
+
+def given_key(record: Record, setting: list[str] | None) -> Sequence[str]:
+    """The fields of the setting `key`, or else of a record's own key. Raises if one has no value."""
+    key = tuple(setting if setting is not None else record.key if isinstance(record.key, dict) else ())
+    for field in key:
+        if field not in record.data:
+            reason = f"The key {field!r} is not among the fields {', '.join(record.data)}"
+            raise refusal(record, f"{reason}. If it was renamed, change `key`")
+        if record.data[field] is None:
+            raise ValueError(f"The key {field!r} is null. The fields are: {', '.join(record.data)}")
+    return key
+
+
+def _new_columns(
+    connection: sa.Connection, fields: list[str], records: list[Record], key: Sequence[str]
+) -> list[sa.Column[Any]]:
+    """The columns for some fields. Raises if the database would refuse their names, or take two for one."""
+    seen: dict[str, str] = {}
+    columns = new_columns(fields, records, key, connection.dialect)
+    for field in (str(column.name) for column in columns):
+        record = next(record for record in records if field in record.data)
+        _check_name(connection, field, record)
+        if connection.dialect.name != "postgresql" and (other := seen.setdefault(field.lower(), field)) != field:
+            raise refusal(
+                record, f"The fields {other!r} and {field!r} differ only in case. Rename one with a transform"
+            )
+    return columns
+
+
+def _check_name(connection: sa.Connection, name: str, record: Record) -> None:
+    """Raise for a name that the database would refuse or shorten."""
+    size, longest, unit = len(name.encode()), connection.dialect.max_identifier_length, "bytes"
+    if connection.dialect.name in MYSQL:
+        size, longest, unit = len(name), 64, "characters"
+    if not 0 < size <= longest or "\0" in name:
+        reason = f"{name!r} cannot name a table or column (1 to {longest} {unit}). Rename it with a transform"
+        raise refusal(record, reason)
+
+
+def _gone(target: Target, record: Record) -> list[str]:
+    """The columns that neither a record nor its schema has a field for."""
+    fields = {*record.data, *(field.name for field in (record.schema.fields if record.schema else ()))}
+    present = {target.column_of(field) for field in fields}
+    return [name for name in target.definition.columns if name not in present]

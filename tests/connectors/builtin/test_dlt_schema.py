@@ -1,0 +1,116 @@
+"""The dlt sink gives columns the types of the records' schema, and refuses what dlt would change."""
+
+import json
+from datetime import UTC, date, datetime, time
+from decimal import Decimal
+from uuid import UUID
+
+import pytest
+
+from openmessaging.connectors.interface import ConnectException, Context
+from openmessaging.connectors.record import Field, FieldType, Record, Schema
+from tests.connectors.lazy import LazyModule
+
+duckdb, dlt = LazyModule("duckdb"), LazyModule("openmessaging.connectors.builtin.dlt")
+pytestmark = pytest.mark.slow
+
+
+def decimal(precision, scale):
+    return Schema(FieldType.DECIMAL, parameters={"precision": str(precision), "scale": str(scale)})
+
+
+def row(number, origin="eu", **fields):
+    """A row of the table `t`. Each field is its type and its value."""
+    fields = {"id": ("int32", number), **fields}
+    kinds = {name: Schema(FieldType(kind)) if isinstance(kind, str) else kind for name, (kind, _) in fields.items()}
+    schema = Schema(FieldType.STRUCT, tuple(Field(*each) for each in kinds.items()))
+    data = {name: value for name, (_, value) in fields.items()}
+    return Record(data, {"id": number}, extensions={"schema": origin, "table": "t"}, schema=schema)
+
+
+@pytest.fixture
+def start(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("DLT_DATA_DIR", str(tmp_path))
+    sinks = []
+
+    def start(**settings):
+        sinks.append(dlt.DltSink(destination="duckdb", arguments={"credentials": f"{tmp_path}/lake.db"}, **settings))
+        sinks[-1].start(Context())
+        return sinks[-1]
+
+    yield start
+    for sink in sinks:
+        sink.stop()
+
+
+def select(columns, table="t"):
+    with duckdb.connect("lake.db") as database:
+        return database.sql(f"SELECT {columns} FROM test_dataset.{table} ORDER BY id").fetchall()
+
+
+@pytest.mark.parametrize("tiny", ["0.5", "1.234567890123456789012345678E-7"])
+def test_values_keep_their_types(start, tiny):
+    fields = {
+        "rate": (decimal(30, 18), Decimal("123456789012.123456789012345678")),
+        "tiny": (decimal(38, 37), Decimal(tiny)),
+        "ratio": ("float64", 0.9007199254740993),
+        "note": ("string", "2026-01-01T10:00:00+02:00"),
+        "path": ("string", "a\\b'\n\t✈"),
+        "no__value": ("int64", None),
+        "raw": ("bytes", b"\0\xff"),
+        "day": ("date", date(1, 2, 3)),
+        "clock": ("time", time(1, 2, 3, 4)),
+        "wall": ("datetime", datetime(2001, 2, 3, 4, 5, 6, 7)),
+    }
+    others = {
+        "huge": (decimal(50, 0), Decimal(10**49 + 1)),
+        "uid": ("uuid", UUID(int=1)),
+        "moment": ("timestamp", datetime(1970, 1, 1, 0, 0, 1, tzinfo=UTC)),
+    }
+    documents = [{"a": [1], "A": None}, [1], "123", 1.5, True]
+    later = [row(n, doc=("json", doc), rate=(decimal(30, 18), Decimal("0E-18"))) for n, doc in enumerate(documents, 1)]
+    start().put([row(0, **fields, **others), *later])
+    assert select(", ".join(fields))[0] == tuple(value for _, value in fields.values())
+    assert select("huge, uid, epoch(moment)")[0] == (str(10**49 + 1), str(UUID(int=1)), 1)
+    assert [json.loads(doc) for (doc,) in select("doc")[1:]] == documents
+
+
+def test_what_dlt_would_change_is_refused(start):
+    sink = start()
+    sink.put([row(1, zip=("int32", 1), rate=(decimal(9, 2), Decimal(1)))])
+    sink.stop()
+    faults = {
+        "another type": [row(2, zip=("string", "01234"))],
+        "rounded to 2 places": [row(2, rate=(decimal(9, 3), Decimal("1.234")))],
+        "'userId' and 'user_id'": [row(2, userId=("int32", 1), user_id=("int32", 2))],
+        "schemas eu and us": [row(2, origin="us")],
+        "another key": [Record({"n": 1}, {"n": 1}, extensions=row(1).extensions, schema=row(1).schema)],
+    }
+    for message, batch in faults.items():
+        with pytest.raises(ConnectException, match=message):
+            sink.put(batch)
+    loose = [{"zip": "01234"}, {"new": Decimal("1E-10")}, {"a": [{"b c": 1, "b_c": 2}]}]
+    bad = [row(2, n=("float64", float("nan"))), row(2, text=("string", "a\0"))]
+    for record in [*bad, *(Record({"id": 2, **data}, extensions=row(1).extensions) for data in loose)]:
+        with pytest.raises(ValueError, match="cannot hold"):
+            sink.put([record])
+    start(table="{schema}_{table}").put([row(2, origin="us")])
+    assert select("id") + select("id", "us_t") == [(1,), (2,)]
+    assert sink.row_of(row(1)) == ("t", (1,))
+
+
+def test_a_table_whose_types_dlt_guessed_goes_on(start):
+    def rows(*numbers):
+        notes = ("hello", "2026-01-01T10:00:00Z")
+        fields = {"doc": ("json", {"a": 1}), "rate": (decimal(30, 18), Decimal("1.5")), "late": ("int32", None)}
+        return [row(n, note=("string", notes[n % 2]), **fields) for n in numbers]
+
+    sink, first = start(), rows(1, 2)
+    for record in first:
+        record.schema = None
+    sink.put(first)
+    sink.stop()
+    sink.put(rows(2, 3, 4))
+    found = select("note__v_text, doc__a, rate, late")
+    assert found == [(note, 1, Decimal("1.5"), None) for note in (None, "hello") * 2]
