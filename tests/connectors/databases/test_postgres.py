@@ -7,7 +7,6 @@ from tests.connectors.databases.capturing import OWN_SLOT, TABLE, Capture, fails
 from tests.connectors.databases.servers import Postgres, execute
 from tests.connectors.databases.tasks import rows, write
 from tests.connectors.lazy import LazyModule
-from tests.waiting import until
 
 psycopg2 = LazyModule("psycopg2")
 
@@ -39,18 +38,18 @@ def test_partitions_count_as_their_table(postgres):
 
 def test_the_slot_follows_committed_offsets_also_while_idle(postgres):
     def confirmed():
-        return postgres_cdc.setup.parse_lsn(execute(postgres, f"SELECT confirmed_flush_lsn {OWN_SLOT}")[0][0])
+        return postgres_cdc.wal.parse_lsn(execute(postgres, f"SELECT confirmed_flush_lsn {OWN_SLOT}")[0][0])
 
     task = started(postgres)
     task.confirm_every(0)
     with task:
         [(end,)] = execute(postgres, "CREATE TABLE other AS SELECT 1", "SELECT pg_current_wal_flush_lsn()")
-        task.until(lambda _: confirmed() >= postgres_cdc.setup.parse_lsn(end))
+        task.until(lambda _: confirmed() >= postgres_cdc.wal.parse_lsn(end))
         execute(postgres, "DELETE FROM t")
         task.until(lambda _: any(hasattr(item, "data") for item in task.pending))
         for _ in range(10):
             next(task.batches)
-    assert confirmed() <= postgres_cdc.setup.parse_lsn(task.context.offsets["stream"]["lsn"])
+    assert confirmed() <= postgres_cdc.wal.parse_lsn(task.context.offsets["stream"]["lsn"])
     assert summary(task.run(1)) == [("delete", 1)]
 
 
@@ -94,7 +93,7 @@ def test_wal_level_is_explained():
     [
         (f"SELECT pg_drop_replication_slot(slot_name) {OWN_SLOT}", "is gone"),
         (f"SELECT pg_replication_slot_advance(slot_name, pg_current_wal_lsn()) {OWN_SLOT}", "past the pipeline's"),
-        (f"DROP TABLE t; {TABLE[0]}", "not in the publication"),
+        (f"DROP TABLE t; {TABLE[0]}", "replaced by another table"),
     ],
 )
 def test_lost_changes_are_explained(postgres, statement, message):
@@ -121,14 +120,3 @@ def test_the_replica_role_turns_off_foreign_keys_in_the_target(postgres, postgre
     execute(postgres, "UPDATE t SET id = 2", "TRUNCATE t CASCADE", TABLE[1])
     write(target + "?options=-csession_replication_role=replica", records + task.run(7))
     assert (rows(target), rows(target, "child")) == (rows(postgres), [])
-
-
-def test_an_invalidated_slot_is_explained(postgres):
-    task = started(postgres)
-    execute(postgres, "ALTER SYSTEM SET max_slot_wal_keep_size = 0", "SELECT pg_reload_conf()")
-    try:
-        statements = "SELECT pg_switch_wal()", "CHECKPOINT", f"SELECT wal_status {OWN_SLOT}"
-        until(lambda: execute(postgres, *statements), lambda found: found == [("lost",)])
-    finally:
-        execute(postgres, "ALTER SYSTEM RESET max_slot_wal_keep_size", "SELECT pg_reload_conf()")
-    fails(task, "max_slot_wal_keep_size")

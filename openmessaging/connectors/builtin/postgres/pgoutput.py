@@ -43,6 +43,11 @@ class Relation(NamedTuple):
     full_identity: bool
     columns: list[Column]
 
+    @property
+    def identity(self) -> list[str]:
+        """The columns of its replica identity."""
+        return [column.name for column in self.columns if column.in_identity]
+
 
 class Change(NamedTuple):
     """An insert (no old row), delete (no new row), truncate (neither) or update."""

@@ -5,24 +5,24 @@ from __future__ import annotations
 import hashlib
 import logging
 import re
-from collections.abc import Iterator, Mapping
+import secrets
+from collections.abc import Generator, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
-from typing import Annotated
+from typing import Annotated, Any
 
 import msgspec
 
-from openmessaging.connectors.builtin.postgres import setup
+from openmessaging.connectors.builtin.postgres import slot as slots
+from openmessaging.connectors.builtin.postgres import wal
+from openmessaging.connectors.builtin.postgres.catalog import Table, find_table, read_tables
+from openmessaging.connectors.builtin.postgres.connection import connect, quote, select, take_over
+from openmessaging.connectors.builtin.postgres.publication import Plan, plan, publishing, read_publication
 from openmessaging.connectors.builtin.postgres.rows import table_reader
 from openmessaging.connectors.builtin.postgres.stream import CONFIRM_INTERVAL, Changes, follow
-from openmessaging.connectors.builtin.postgres.tables import (
-    Table,
-    connect,
-    current_columns,
-    find_table,
-    quote,
-    row_format,
-)
+from openmessaging.connectors.builtin.postgres.tables import check_readable, row_format
+from openmessaging.connectors.builtin.postgres.wal import Position
+from openmessaging.connectors.builtin.postgres.watch import Watch
 from openmessaging.connectors.builtin.sql.cdc import (
     STREAM,
     Snapshot,
@@ -34,9 +34,20 @@ from openmessaging.connectors.builtin.sql.cdc import (
 )
 from openmessaging.connectors.builtin.sql.database import Database, wrong_settings
 from openmessaging.connectors.builtin.sql.rows import Batch
-from openmessaging.connectors.interface import ConnectException, Context, Secret
+from openmessaging.connectors.interface import (
+    Backlog,
+    Checkpoint,
+    ConnectException,
+    Context,
+    RetriableException,
+    Secret,
+)
+from openmessaging.connectors.recopy import SNAPSHOT
 
 log = logging.getLogger(__name__)
+
+SERVER = "server"
+"""The partition whose offset says which log the stream's offset is in, and how the pipeline's connections are named."""
 
 
 def changes(
@@ -60,45 +71,84 @@ def changes(
         publication: the publication, created or extended as needed. The default is the slot's name.
         snapshot: whether to read the existing rows first.
     """
-    with wrong_settings():
-        database = Database(url, password)
-    if database.engine.driver != "psycopg2":
-        raise ConnectException(f"postgres_cdc cannot read {database.name}. Give a url that starts with postgresql://")
+    database = _database(url, password)
+    is_own = publication is None
     slot = slot or slot_name(context.pipeline)
     publication = publication or slot
-    with database.errors(), connect(database) as cursor:
-        setup.check_server(cursor)
+    known = context.offsets.get(SERVER) or {}
+    # Another pipeline of this name has another token, and one with a copy of these offsets another name.
+    token = known.get("token") or secrets.token_hex(8)
+    reader = "" if context.dry_run else hashlib.sha256(f"{context.pipeline} {token}".encode()).hexdigest()[:16]
+    context.behind_ms = None
+    with database.errors(), connect(database, reader) as cursor:
+        slots.check_server(cursor)
+        if not context.dry_run:
+            yield from take_over(cursor, reader)
         grant = f"The user needs ALTER ROLE {quote(cursor.connection.info.user)} REPLICATION"
-        with database.errors(grant), connect(database, replication=True):
-            pass
-        found = {table.label: table for table in (find_table(cursor, name) for name in tables)}
-        for table in found.values():
-            setup.check_table(cursor, table)
-        begin = partial(_snapshot, database, found, publication, context.dry_run)
+        with database.errors(grant), connect(database, replication=True) as replication:
+            server = wal.identify(replication)
+        position = existing = None
+        if not context.dry_run:
+            position = _resume(context, server, publication)
+            existing = slots.find_slot(cursor, slot, position.lsn if position else None)
+        watch = Watch(context, cursor, publication)
+        found, planned = _plan(context, cursor, watch, tables, publication, is_own=is_own, snapshot=snapshot)
+        begin = partial(_snapshot, database, cursor, reader, found, publication)
         if context.dry_run:
             yield from take_snapshots(context, list(found), begin, initial=snapshot)
             return
-        offset = context.offsets.get(STREAM) or {}
-        committed = setup.parse_lsn(offset["lsn"]) if offset else None
-        start = setup.find_slot(cursor, slot, committed)
-        setup.check_published(cursor, publication, [name for name in found if is_captured(context, name)])
-        setup.publish(cursor, publication, found.values(), slot)
-        if start is None:
-            with connect(database, replication=True) as replication:
-                start, _ = setup.create_slot(replication, slot)
+        if existing and not position and (existing.loss or is_recopy(context)):
+            slots.drop_slot(cursor, slot)  # nothing is needed from it, and it may be what went wrong
+            existing = None
+        if existing:
+            if not position:
+                _adopt(slot, planned, snapshot=snapshot)
+            with publishing(cursor, planned):
+                confirmed = existing.confirmed
+        else:
+            slots.check_room(cursor, 2 if snapshot or is_recopy(context) else 1)
+            with publishing(cursor, planned), connect(database, reader, replication=True) as replication:
+                confirmed, _ = yield from slots.create_slot(cursor, replication, slot)
             log.info("Created the replication slot %s, which keeps WAL until it is read or dropped", slot)
-        elif snapshot and not offset and not is_recopy(context):
-            log.warning(
-                "The replication slot %s exists, but the pipeline has no offsets, so it takes a new snapshot. "
-                "Rows that were deleted since its last run stay in a target that you have not emptied",
-                slot,
-            )
-        if not offset:
-            yield from commit(context, STREAM, {"lsn": setup.format_lsn(start), "changes": 0})
+        position = position or Position.at(confirmed)
+        # In this order, since a position that was moved back to a fork also holds on the old timeline.
+        yield [Checkpoint(STREAM, position.offset), *watch.begin(found)]
+        yield from commit(context, SERVER, {**server.identity, "publication": publication, "token": token})
+        yield from commit(context, STREAM, position.offset)
+        if not server.is_standby and (current := slots.read_slot(cursor, slot)) and current.failover is False:
+            with connect(database, reader, replication=True) as replication:
+                slots.enable_failover(replication, slot)
         since = yield from take_snapshots(context, list(found), begin, initial=snapshot)
-        with connect(database, replication=True) as replication:
-            reader = Changes(cursor, found, since, committed or start, offset.get("changes", 0))
-            yield from follow(context, replication, slot, publication, reader, _confirm_interval)
+        with connect(database, reader, replication=True) as replication:
+            if wal.identify(replication).identity != server.identity:
+                raise RetriableException("The server has changed since the start of this run")
+            stream = Changes(cursor, watch, found, since, position, confirmed)
+            try:
+                yield from follow(context, replication, slot, publication, stream, _confirm_interval)
+            finally:
+                context.behind_ms = None
+
+
+def _backlog(
+    context: Context,
+    *,
+    url: str,
+    password: Secret | None = None,
+    slot: str | None = None,
+    **_: Any,
+) -> Backlog:
+    """The WAL after the committed offset, and the WAL that the slot keeps."""
+    database = _database(url, password)
+    with database.errors(), connect(database) as cursor:
+        found = slots.read_slot(cursor, slot or slot_name(context.pipeline))
+        end, _ = wal.now(cursor)
+    if found is None or found.loss or not found.restart_lsn:
+        return Backlog(retained_bytes=0)
+    behind = end - Position.of(offset).lsn if (offset := context.offsets.get(STREAM)) else -1
+    return Backlog(behind if behind >= 0 else None, max(end - wal.parse_lsn(found.restart_lsn), 0))
+
+
+changes.backlog = _backlog  # type: ignore[attr-defined]
 
 
 def slot_name(pipeline: str) -> str:
@@ -108,29 +158,96 @@ def slot_name(pipeline: str) -> str:
     return f"oms_{name}" if name == pipeline else f"oms_{name}_{hashlib.sha256(pipeline.encode()).hexdigest()[:8]}"
 
 
+def _database(url: str, password: str | None) -> Database:
+    with wrong_settings():
+        database = Database(url, password)
+    if database.engine.driver != "psycopg2":
+        raise ConnectException(f"postgres_cdc cannot read {database.name}. Give a url that starts with postgresql://")
+    return database
+
+
+def _resume(context: Context, server: wal.Log, publication: str) -> Position | None:
+    """Where earlier runs have ended. Raises ConnectException if the server's log is not the one that they read."""
+    if not (offset := context.offsets.get(STREAM)):
+        return None
+    known, position = context.offsets.get(SERVER) or {}, Position.of(offset)
+    states = [state or {} for partition, state in context.offsets.items() if partition.startswith(SNAPSHOT)]
+    position = server.resume(known, position, [state.get("since", 0) for state in states])
+    if known.get("publication", publication) != publication:
+        return Position.at(position.lsn, position.changes)  # it sends other transactions
+    return position
+
+
+def _plan(
+    context: Context, cursor: Any, watch: Watch, names: list[str], publication: str, *, is_own: bool, snapshot: bool
+) -> tuple[dict[str, Table], Plan]:
+    """The tables by their full names, and how to publish them. What can be refused is, before anything is changed."""
+    tables = {}
+    for name in names:
+        if (table := find_table(cursor, name)) is None:
+            raise watch.missing(name)
+        tables[table.label] = table
+    published = read_publication(cursor, publication)
+    captured = {name: table for name, table in tables.items() if is_captured(context, name)}
+    watch.check_captured(captured, published)
+    planned = plan(published, tables.values(), captured, is_own=is_own)
+    for name, table in tables.items():
+        if name not in captured and (snapshot or context.offsets.get(SNAPSHOT + name)):
+            check_readable(cursor, table, planned.result.columns(table))
+    return tables, planned
+
+
+def _adopt(slot: str, planned: Plan, *, snapshot: bool) -> None:
+    """Check a slot that exists although the pipeline has no offsets."""
+    if not planned.result.oid:
+        raise ConnectException(
+            f"The slot {slot} exists, but the publication {planned.result.pubname} does not, and a slot cannot use a "
+            f"newer one. Set `publication` or another `slot`, or run SELECT pg_drop_replication_slot('{slot}')"
+        )
+    if snapshot:
+        log.warning(
+            "The replication slot %s exists, but the pipeline has no offsets, so it takes a new snapshot. "
+            "Rows that were deleted since its last run stay in a target that you have not emptied",
+            slot,
+        )
+
+
 @contextmanager
 def _snapshot(
-    database: Database, tables: Mapping[str, Table], publication: str, dry_run: bool, names: list[str]
+    database: Database, other: Any, reader: str, tables: Mapping[str, Table], publication: str, names: list[str]
 ) -> Iterator[Snapshot]:
-    with connect(database) as cursor:
+    """A snapshot of some tables; without a `reader`, a preview. `other` is a connection for queries meanwhile."""
+    with connect(database, reader) as cursor:
         cursor.execute("BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY")
         position = 0
-        if not dry_run:
+        if reader:
             # Only a new slot gives a snapshot together with its position in the log.
-            with connect(database, replication=True) as replication:
+            with connect(database, reader, replication=True) as replication:
                 slot = f"oms_snapshot_{replication.connection.info.backend_pid}"
-                position, exported = setup.create_slot(replication, slot, temporary=True)
+                position, exported = _result(slots.create_slot(other, replication, slot, temporary=True))
                 cursor.execute("SET TRANSACTION SNAPSHOT %s", [exported])
-        # A table that ALTER TABLE rewrites would look empty to this transaction. Reading it holds that off.
+        found = read_tables(cursor, (tables[name].oid for name in names))
+        published, readers = read_publication(cursor, publication), {}
         for name in names:
-            cursor.execute(f"SELECT FROM {tables[name].sql} LIMIT 0")
-        published = setup.published(cursor, publication)
-        readers = {}
-        for name in names:
-            table, limits = tables[name], published.get(name, {})
-            columns = [
-                each for each in current_columns(cursor, table) if each.name in limits.get("attnames", [each.name])
-            ]
-            form = row_format(cursor, table, columns)
-            readers[name] = table_reader(cursor, table.sql, table.oid, form, limits.get("rowfilter") or "true")
+            if (table := found.get(tables[name].oid)) is None or table.label != name or not _hold(cursor, table):
+                raise RetriableException(f"{name} was altered while its snapshot began")
+            form = row_format(cursor, table, published.columns(table), published.key(table))
+            readers[name] = table_reader(cursor, table.sql, table.oid, form, published.row_filter(cursor, table))
         yield Snapshot(position, readers)
+
+
+def _hold(cursor: Any, table: Table) -> bool:
+    """Hold off ALTER TABLE, after whose rewrite a table would look empty. Returns whether that was in time."""
+    cursor.execute(f"SELECT FROM {table.sql} LIMIT 0")
+    statement = """SELECT to_regclass(%s) = %s::oid AND NOT EXISTS (
+        SELECT FROM pg_class WHERE oid = ANY(%s::oid[]) AND relfilenode IS DISTINCT FROM pg_relation_filenode(oid))"""
+    return bool(select(cursor, statement, table.quoted, table.oid, [part.oid for part in table.parts])[0][0])
+
+
+def _result(steps: Generator[Batch, None, tuple[int, str]]) -> tuple[int, str]:
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            result: tuple[int, str] = end.value
+            return result

@@ -1,60 +1,118 @@
-"""The replication stream as records.
-
-An offset is `{"lsn": ..., "changes": n}`: streaming resumes at `lsn`, and skips `n` changes of the transaction that
-commits there. So a transaction of any size is neither held in memory nor repeated.
-"""
+"""The replication stream as records."""
 
 from __future__ import annotations
 
 import selectors
 import time
 from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
 from typing import Any
 
 import psycopg2
+from psycopg2 import errors
 
+from openmessaging.connectors.builtin.postgres import wal
+from openmessaging.connectors.builtin.postgres.catalog import Table
+from openmessaging.connectors.builtin.postgres.connection import quote, wait_until_visible
 from openmessaging.connectors.builtin.postgres.pgoutput import Begin, Change, Commit, Relation, decode
-from openmessaging.connectors.builtin.postgres.setup import check_published, format_lsn
-from openmessaging.connectors.builtin.postgres.tables import Table, quote, read_current, row_format
-from openmessaging.connectors.builtin.sql.cdc import STREAM, change_records, commit
-from openmessaging.connectors.builtin.sql.rows import BATCH, Batch, RowFormat
-from openmessaging.connectors.interface import Context
+from openmessaging.connectors.builtin.postgres.publication import identifies
+from openmessaging.connectors.builtin.postgres.tables import read_current, row_format
+from openmessaging.connectors.builtin.postgres.wal import Position, format_lsn, went_back
+from openmessaging.connectors.builtin.postgres.watch import Watch, replaced
+from openmessaging.connectors.builtin.sql.cdc import START_OVER, STREAM, change_records, commit, copy_again
+from openmessaging.connectors.builtin.sql.rows import BATCH, BATCH_BYTES, Batch, RowFormat
+from openmessaging.connectors.interface import ConnectException, Context
 
 CONFIRM_INTERVAL = 5.0
-"""Seconds between confirmations, after which the server may delete its log."""
+"""Seconds between confirmations, after which the server may delete its log, and between looks at the tables."""
+
+
+@dataclass(slots=True)
+class _Captured:
+    """A captured table as the stream last defined it."""
+
+    table: Table
+    since: int
+    form: RowFormat
+    identity: list[str]
+    """The columns that an old row has."""
+    is_suspect: bool
+    """Whether it had another name or oid then, and that has not been looked into."""
+    shared: list[str] | None = None
+    """The columns that an old row has in all of its partitions, once that is checked."""
 
 
 class Changes:
-    """Turns messages into records, leaving out what a snapshot or an earlier run had."""
+    """Turns messages into records, leaving out what a snapshot or an earlier run had.
 
-    def __init__(self, cursor: Any, tables: Mapping[str, Table], since: Mapping[str, int], lsn: int, skip: int) -> None:
-        self.cursor, self.tables, self._since = cursor, tables, since
-        self.position = (lsn, skip)
-        """The offset after everything that was returned."""
+    What the slot still has of an earlier run's last transaction and the time after it is read again. If that has
+    changed, the server was restored, however far its log has grown since.
+
+    Args:
+        cursor: a connection for queries.
+        watch: the watch over the tables.
+        tables: the tables by name.
+        since: for each, the position from which its changes are needed.
+        position: the end of what earlier runs have read.
+        confirmed: the slot's position.
+    """
+
+    def __init__(
+        self,
+        cursor: Any,
+        watch: Watch,
+        tables: Mapping[str, Table],
+        since: Mapping[str, int],
+        position: Position,
+        confirmed: int,
+    ) -> None:
+        self.cursor, self.watch, self._since = cursor, watch, since
+        self._by_name, self._by_oid = tables, {table.oid: table for table in tables.values()}
+        if (first := min(since.values())) > position.lsn:
+            position = Position.at(first)
+        self._read, self._last = position[:2], position.last
+        self._is_last_due = bool(self._last.xid) and self._last.lsn >= confirmed
+        self.reached = max(confirmed, self._last.lsn)
+        """The position before which the server has sent all transactions."""
         self.transaction: Begin | None = None
+        self.timestamp: int | None = None
+        """The commit time of the last transaction."""
+        self.size = 0
+        """The bytes that were read, with the values that had to be fetched."""
         self._count = 0
-        self._relations: dict[int, tuple[Table, RowFormat, list[str]]] = {}
+        self._offset = position.offset
+        self._relations: dict[int, _Captured] = {}
+        self._defined: Relation | None = None
+        """A definition that no change has followed yet."""
+        self._narrow: dict[int, dict[int, Relation]] = {}
+        """By table, the partitions that log only a key of the old row."""
 
     @property
     def offset(self) -> dict[str, Any]:
-        """The position as it is stored."""
-        return {"lsn": format_lsn(self.position[0]), "changes": self.position[1]}
+        """The offset after everything that was returned."""
+        return Position(*self._read, self._last).offset
 
     def advance(self, lsn: int) -> None:
         """Note that the server has sent all transactions that committed before `lsn`."""
         if self.transaction is None:
-            self.position = max(self.position, (lsn, 0))
+            if self._is_last_due and lsn > self._last.lsn:
+                raise self._lacks_last()
+            self._read, self.reached = max(self._read, (lsn, 0)), max(self.reached, lsn)
 
     def read(self, payload: bytes) -> Batch:
         """The records of one message."""
+        self.size += len(payload)
         records: Batch = []
         for message in decode(payload):
             match message:
                 case Change():
                     records += self._change(message)
                 case Begin():
-                    self.transaction, self._count = message, 0
-                    self.position = max(self.position, (message.lsn, 0))
+                    if self._is_last_due and message != self._last:
+                        raise self._lacks_last()
+                    self._is_last_due = False
+                    self.advance(message.lsn)
+                    self.transaction, self.timestamp, self._count = message, message.timestamp, 0
                 case Commit():
                     self.transaction = None
                     self.advance(message.lsn)
@@ -62,29 +120,59 @@ class Changes:
                     self._define(message)
         return records
 
+    def _lacks_last(self) -> ConnectException:
+        return went_back(f"lacks transaction {self._last.xid}, which the pipeline read at {format_lsn(self._last.lsn)}")
+
     def _define(self, relation: Relation) -> None:
-        for table in self.tables.values():
-            if table.oid == relation.oid or (table.schema, table.name) == (relation.schema, relation.name):
-                identity = [column.name for column in relation.columns if column.in_identity]
-                # The key may have been another one when the change was made.
-                if not relation.full_identity and set(identity) != set(table.key):
-                    table = table._replace(key=identity)
-                elif not set(table.key) <= set(identity):
-                    table = table._replace(key=[])
-                self._relations[relation.oid] = table, row_format(self.cursor, table, relation.columns), identity
+        self._defined, name = relation, f"{relation.schema}.{relation.name}"
+        if (table := self._by_oid.get(relation.oid) or self._by_name.get(name)) is None:
+            self._relations.pop(relation.oid, None)
+            return
+        key, identity = table.key, relation.identity
+        # The key may have been another one when the change was made.
+        if not relation.full_identity and set(identity) != set(key):
+            key = identity
+        elif not set(key) <= set(identity):
+            key = []
+        form = row_format(self.cursor, table, relation.columns, key)
+        is_suspect = (relation.oid, name) != (table.oid, table.label)
+        self._relations[relation.oid] = _Captured(table, self._since[table.label], form, identity, is_suspect)
 
     def _change(self, change: Change) -> Batch:
         assert self.transaction is not None
         lsn, timestamp, xid = self.transaction
         self._count += 1
-        if (lsn, self._count) <= self.position or change.oid not in self._relations:
+        if self._count == 1:
+            self._begin_changes(self.transaction)
+        defined, self._defined = self._defined, None
+        if (captured := self._relations.get(change.oid)) is None:
             return []
-        table, form, identity = self._relations[change.oid]
-        if lsn < self._since[table.label]:
+        is_truncate = change.old is None and change.new is None
+        # The definition of a partition follows that of its table, before its first change.
+        partition = defined if defined and defined.oid != change.oid and not is_truncate else None
+        if partition:
+            narrow = self._narrow.setdefault(change.oid, {})
+            narrow.pop(partition.oid, None)
+            if partition.identity and not partition.full_identity:
+                narrow[partition.oid] = partition
+        if (lsn, self._count) <= self._read or lsn < captured.since:
             return []
+        table, form = captured.table, captured.form
+        if captured.is_suspect:
+            wait_until_visible(self.cursor, xid)
+            self.watch.look()
+            if change.oid != table.oid:
+                raise replaced(table.label)
+            captured.is_suspect = False  # it has been renamed back
+        noted: Batch = []
+        if is_truncate:
+            noted = [self.watch.truncated(table.label, xid)]
+        elif partition:
+            noted = self.watch.changed_partition(table.label, partition.oid, partition.name, xid)
         old = new = None
         if change.old is not None:
             values = dict(zip(form.columns, change.old, strict=True))
+            identity = self._partitions_identity(captured) if self._narrow.get(change.oid) else captured.identity
             old = {name: values[name] for name in identity}
         if change.new is not None:
             new = dict(zip(form.columns, change.new, strict=True))
@@ -92,42 +180,107 @@ class Changes:
             new = {name: (old or {}).get(name) or ... if value is ... else value for name, value in new.items()}
             if unchanged := [name for name, value in new.items() if value is ...]:
                 # A newer value does no harm, and neither does none: the change that caused it is still to come.
-                new |= read_current(self.cursor, table, unchanged, {name: new[name] for name in table.key}, xid)
-                new = {name: value for name, value in new.items() if value is not ...}
-        self.position = (lsn, self._count)
-        return change_records(form, old, new, self.offset, timestamp)
+                current = read_current(self.cursor, table, unchanged, {name: new[name] for name in form.key}, xid)
+                self.size += sum(len(value or "") for value in current.values())
+                new = {name: value for name, value in (new | current).items() if value is not ...}
+        self._read = (lsn, self._count)
+        records = change_records(form, old, new, {**self._offset, "changes": self._count}, timestamp)
+        return noted + records if noted else records
+
+    def _begin_changes(self, transaction: Begin) -> None:
+        if transaction.lsn < self._read[0] and transaction != self._last:
+            raise went_back(
+                f"has transaction {transaction.xid} at {format_lsn(transaction.lsn)}, where the pipeline read none"
+            )
+        self._last = transaction
+        self._offset = Position(transaction.lsn, 0, transaction).offset
+
+    def _partitions_identity(self, captured: _Captured) -> list[str]:
+        """The columns that an old row has whichever partition it is from. The stream does not say which."""
+        if captured.shared is None:
+            key, name = list(captured.form.key), captured.table.label
+            for partition in self._narrow[captured.table.oid].values():
+                if not identifies(False, partition.identity, key):
+                    raise ConnectException(
+                        f"The replica identity of the partition {partition.name} is not that of {name}, so an update "
+                        f"or delete does not say which row it is for. Run ALTER TABLE {quote(partition.schema)}."
+                        f"{quote(partition.name)} REPLICA IDENTITY FULL, then {copy_again(name)}"
+                    )
+            captured.shared = key
+        return captured.shared
+
+
+class _Age:
+    """How far the stream is behind, by the server's clock."""
+
+    def __init__(self, changes: Changes) -> None:
+        self._changes = changes
+        self._complete_at = 0
+        self.measure()
+
+    def measure(self) -> None:
+        """Ask for the end of the log. A server that sends nothing may be decoding, or waiting for a standby."""
+        self._end, now = wal.now(self._changes.cursor)
+        self._clock = now - time.monotonic() * 1000
+
+    def milliseconds(self, *, is_idle: bool) -> int | None:
+        now, changes = int(self._clock + time.monotonic() * 1000), self._changes
+        if is_idle and changes.transaction is None and changes.reached >= self._end:
+            self._complete_at = now
+        latest = max(self._complete_at, changes.timestamp or 0)
+        return max(now - latest, 0) if latest else None
 
 
 def follow(
     context: Context, replication: Any, slot: str, publication: str, changes: Changes, confirm_interval: float
 ) -> Iterator[Batch]:
     """Yield a slot's changes without end, and confirm those that are committed."""
+    changes.watch.look()
+    age = _Age(changes)
     # psycopg2 adds the positions of keepalives to whatever it confirms. So it gets no timer of its own, and confirms
     # only when everything that it has read is committed.
     options = {"proto_version": "1", "publication_names": quote(publication)}
-    replication.start_replication(slot, start_lsn=changes.position[0], options=options, status_interval=86400)
+    replication.start_replication(slot, start_lsn=changes.reached, options=options, status_interval=86400)
     confirmed_at = time.monotonic()
     with selectors.DefaultSelector() as selector:
         selector.register(replication, selectors.EVENT_READ)
         while True:
             batch: Batch = []
             try:
-                for _ in range(BATCH):
-                    if (message := replication.read_message()) is None:
-                        changes.advance(replication.wal_end)
-                        break
-                    batch += changes.read(message.payload)
-            except psycopg2.Error:
+                is_idle = _fill(batch, replication, changes)
+            except psycopg2.Error as cause:
                 # A server that shuts down gets its last keepalive confirmed, so the offset has to include it.
                 yield batch
                 changes.advance(replication.wal_end)
                 yield from commit(context, STREAM, changes.offset)
+                if isinstance(cause, errors.UndefinedTable | errors.UndefinedObject):
+                    changes.watch.look()
+                if isinstance(cause, errors.UndefinedObject):
+                    raise ConnectException(
+                        f"The slot {slot} has changes from a time when the publication {publication} did not exist, "
+                        f"and PostgreSQL cannot read past them. To go on, {START_OVER}"
+                    ) from None
                 raise
-            yield batch
+            context.behind_ms = age.milliseconds(is_idle=is_idle)
+            yield batch + changes.watch.compare(changes.reached)
             if time.monotonic() - confirmed_at >= confirm_interval:
                 yield from commit(context, STREAM, changes.offset)
-                replication.send_feedback(flush_lsn=changes.position[0], force=True)
-                check_published(changes.cursor, publication, changes.tables)
+                replication.send_feedback(flush_lsn=changes.reached, force=True)
+                changes.watch.look()
+                age.measure()
                 confirmed_at = time.monotonic()
-            if message is None:
+            if is_idle:
                 selector.select(0.2)
+
+
+def _fill(batch: Batch, replication: Any, changes: Changes) -> bool:
+    """Add the records of the messages that have arrived, up to a batch's limits. Returns whether those were all."""
+    most = changes.size + BATCH_BYTES
+    for _ in range(BATCH):
+        if (message := replication.read_message()) is None:
+            changes.advance(replication.wal_end)
+            return True
+        batch += changes.read(message.payload)
+        if changes.size >= most:
+            break
+    return False
