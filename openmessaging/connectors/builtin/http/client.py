@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import logging
+import time
 from base64 import b64encode
 from collections.abc import Mapping
 from urllib.request import getproxies, proxy_bypass
@@ -10,12 +12,17 @@ from urllib.request import getproxies, proxy_bypass
 import aiohttp
 from yarl import URL
 
+from openmessaging.connectors.builtin.http.headers import is_rate_limit, seconds_to_wait
 from openmessaging.connectors.interface import ConnectException, RetriableException
 from openmessaging.connectors.secrets import redact, remember
 from openmessaging.model.access_point import is_loopback
 
+_log = logging.getLogger(__name__)
+
 MAX_RESPONSE_BYTES = 64 << 20
 MAX_RETRY_AFTER = 60
+"""The most seconds that a sink waits, because its task cannot stop meanwhile."""
+_ERROR_BYTES = 8192
 _WRONG_SETTINGS = {
     401: "Check `token`, or `username` and `password`",
     403: "Check the permissions of the account",
@@ -63,6 +70,17 @@ class Client:
         self, method: str, url: URL, body: bytes | None, content_type: str = "application/json"
     ) -> tuple[aiohttp.ClientResponse, bytes]:
         """Return a successful response and its body. Raises RetriableException, ConnectException or ValueError."""
+        answer, content = await self.send(method, url, body, content_type)
+        if answer.status < 300:
+            return answer, content
+        if is_busy(answer):
+            await self.wait(answer, MAX_RETRY_AFTER)
+        raise self.failure(answer, content)
+
+    async def send(
+        self, method: str, url: URL, body: bytes | None, content_type: str = "application/json"
+    ) -> tuple[aiohttp.ClientResponse, bytes]:
+        """Return the response, whatever its status, and its body. Raises RetriableException or ConnectException."""
         if self._session is None:
             host = self.url.host or ""
             proxy = None if is_loopback(host) or proxy_bypass(host) else getproxies().get(self.url.scheme)
@@ -77,15 +95,18 @@ class Client:
             raise ConnectException(f"TLS with {self.origin} failed: {cause.__cause__}. {step}") from None
         except TimeoutError:
             raise RetriableException(f"{self.origin} did not answer within {self._timeout:g} s") from None
+        except aiohttp.ClientPayloadError:
+            raise RetriableException(f"the answer of {self.origin} broke off, or cannot be unpacked") from None
         except (aiohttp.ClientError, OSError) as cause:
             reason = cause.strerror if isinstance(cause, aiohttp.ClientConnectorError) else type(cause).__name__
             raise RetriableException(f"{self.origin} cannot be reached: {reason}") from None
-        if answer.status < 300:
-            return answer, content
-        failure = self._failure(answer, content)
-        if isinstance(failure, RetriableException) and (wait := answer.headers.get("retry-after", "")).isdecimal():
-            await asyncio.sleep(min(float(wait), MAX_RETRY_AFTER))
-        raise failure
+        return answer, content
+
+    async def wait(self, answer: aiohttp.ClientResponse, most: float, least: float = 0) -> None:
+        """Wait for as long as a busy server asks, within bounds in seconds."""
+        if seconds := min(most, max(least, seconds_to_wait(answer.headers, time.time()))):
+            _log.warning("%s answered %d. Waiting for %.0f s", self.origin, answer.status, seconds)
+            await asyncio.sleep(seconds)
 
     async def close(self) -> None:
         """Close the connections."""
@@ -97,19 +118,26 @@ class Client:
         content = bytearray()
         async for chunk in answer.content.iter_any():
             content += chunk
-            if len(content) > MAX_RESPONSE_BYTES:
+            if answer.status >= 300 and len(content) >= _ERROR_BYTES:
+                break
+            if max(len(content), answer.content_length or 0) > MAX_RESPONSE_BYTES:
                 limit = f"{MAX_RESPONSE_BYTES >> 20} MiB"
                 raise ConnectException(f"{self.origin} answered with more than {limit}. Ask for smaller pages")
         return bytes(content)
 
-    def _failure(self, answer: aiohttp.ClientResponse, content: bytes) -> Exception:
+    def failure(self, answer: aiohttp.ClientResponse, content: bytes) -> Exception:
+        """The exception for a status from 300: RetriableException, ConnectException, or ValueError for the request."""
         status = answer.status
         reason = f"{self.origin} answered {status}"
         if status < 400:
             return ConnectException(f"{reason}, and redirects are not followed. Set `url` to the final address")
-        # Some services report an exhausted rate limit as 403 with Retry-After.
-        if status >= 500 or status in (408, 429) or (status == 403 and "retry-after" in answer.headers):
-            return RetriableException(reason)
+        if is_busy(answer):
+            return RetriableException(f"{reason}, its rate limit" if is_rate_limit(status, answer.headers) else reason)
         if status in _WRONG_SETTINGS:
             return ConnectException(f"{reason}. {_WRONG_SETTINGS[status]}")
-        return ValueError(f"{reason}: {redact(content[:8192].decode(errors='replace'))[:200]!r}")
+        return ValueError(f"{reason}: {redact(content[:_ERROR_BYTES].decode(errors='replace'))[:200]!r}")
+
+
+def is_busy(answer: aiohttp.ClientResponse) -> bool:
+    """Whether an answer says that the same request may succeed later."""
+    return answer.status >= 500 or answer.status == 408 or is_rate_limit(answer.status, answer.headers)

@@ -8,7 +8,7 @@ from msgspec import Meta
 
 from openmessaging.connectors.builtin.http.client import Client
 from openmessaging.connectors.converters.typed_json import dumps
-from openmessaging.connectors.interface import RetriableException, Secret
+from openmessaging.connectors.interface import ConnectException, Secret
 from openmessaging.connectors.record import Record
 
 
@@ -50,8 +50,8 @@ class HttpSink:
         for index, (body, content_type) in enumerate(self._bodies(records)):
             try:
                 await self._client.request(self._method, self._client.url, body, content_type)
-            except RetriableException as outage:
-                outage.put_index = index
+            except ConnectException as failure:
+                failure.put_index = index
                 raise
 
     async def stop(self) -> None:

@@ -8,20 +8,28 @@ from collections.abc import AsyncIterator
 from hashlib import sha256
 from typing import Annotated, Any
 
+import aiohttp
 import jmespath
 import msgspec
 from msgspec import Meta
-from yarl import URL
 
-from openmessaging.connectors.builtin.http.client import Client
-from openmessaging.connectors.builtin.http.paging import Incremental, Pagination, Watermark, check_path
+from openmessaging.connectors.builtin.http.client import Client, is_busy
+from openmessaging.connectors.builtin.http.headers import is_rate_limit, next_link
+from openmessaging.connectors.builtin.http.incremental import Incremental, Watermark
+from openmessaging.connectors.builtin.http.paging import Pager, Pagination, Position, Request
+from openmessaging.connectors.builtin.http.paths import check_path
 from openmessaging.connectors.converters.typed_json import as_text, dumps, loads
 from openmessaging.connectors.interface import Checkpoint, ConnectException, Context, Secret
 from openmessaging.connectors.record import Record
 
+MAX_CONTAINERS = 2_000_000
+MAX_RECORDS = 1_000_000
+"""The most objects and arrays, and the most records, of a page. Each takes many times the bytes of its JSON."""
+MAX_WAIT = 3600
+"""The most seconds that the source waits for a rate limit before it asks again."""
 
-class _Offset(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
-    page: Any = None
+
+class _Offset(Position, omit_defaults=True, forbid_unknown_fields=True):
     since: Watermark = msgspec.field(default_factory=Watermark)
     highest: Watermark | None = None
     """Becomes `since` only after the last page, because many APIs return the newest records first."""
@@ -52,9 +60,11 @@ async def poll(
         records: where the records are in a response, in JMESPath. A list gives a record for each item.
         pagination: how to find the next page. Its `type` is `link` (the Link header; the default), `url` or `cursor`
             (at the JMESPath `path`), `page` or `offset` (counted from `start`), or `none`. `param` names the query
-            parameter if that differs from the type.
-        incremental: asks only for what is new, by sending the highest `field` so far as the query parameter `param`;
-            the first time `start`, if that is given.
+            parameter if that differs from the type, or with `into: body` a key of the body such as `variables.after`.
+            `more` is a JMESPath that says whether a page follows. `end` lists what the API does after its last page:
+            `empty`, `repeat` or a status. `items` is the JMESPath of all that a page holds, if `records` does not tell.
+        incremental: asks only for what is new, by sending the highest `field` so far as `param`, in the query or with
+            `into: body`; the first time `start`, if that is given.
         interval: seconds between polls. Without it, the source ends after one.
         headers: further request headers.
         token: a bearer token.
@@ -63,31 +73,34 @@ async def poll(
         timeout: seconds that a request may take.
     """
     client = Client(url, {"accept": "application/json", **(headers or {})}, token, username, password, timeout)
-    base = client.url.update_query({name: as_text(value) for name, value in (params or {}).items()})
-    pages = pagination or Pagination()
-    partition = f"{base.host}/{sha256(base.raw_path.encode()).hexdigest()[:8]}"
-    previous = None
+    base = Request(client.url.update_query({name: as_text(value) for name, value in (params or {}).items()}), body)
+    partition = f"{base.url.host}/{sha256(base.url.raw_path.encode()).hexdigest()[:8]}"
     try:
         offset = msgspec.convert(context.offsets.get(partition, {}), _Offset)
+        pager = Pager(pagination, records, offset, str(client.origin), context.skip)
+        since, highest = offset.since, offset.highest
         while True:
-            first = base if incremental is None else incremental.url(base, offset.since)
-            document, link = await _fetch(client, pages.url(first, offset.page), body)
-            items = _items(document, records)
-            digest = sha256(msgspec.json.encode(items)).digest()
-            if items and offset.page is not None and digest == previous:
-                raise ConnectException(f"{client.origin} returned the same page twice. Check `pagination`")
-            previous = digest
-            page = pages.following(first, offset.page, document, len(items), link)
-            highest = copy.copy(offset.highest or offset.since)
+            first = base if incremental is None else incremental.request(base, since)
+            answer, content = await _fetch(client, pager.request(first), in_place=pager.position.scroll is not None)
+            if answer.status < 300:
+                document = _document(client, answer, content)
+                items = _items(document, records)
+                link = next_link(answer.headers.getall("link", ())) if pager.rules.type == "link" else None
+                items = items if pager.turn(first, document, items, link) else []
+            elif pager.ends_with(answer.status, has_worked=since.value is not None):
+                items = []
+            else:
+                raise pager.explained(answer.status, client.failure(answer, content))
+            highest = copy.copy(highest or since)
             if incremental is not None:
-                items = incremental.new(items, offset.since, highest)
-            last = page in (None, offset.page)
-            offset = _Offset(since=highest) if last else _Offset(page, offset.since, highest)
+                items = incremental.new(items, since, highest)
+            if pager.has_ended:
+                since, highest = highest, None
+            offset = _Offset(**msgspec.structs.asdict(pager.position), since=since, highest=highest)
             yield [*map(Record, items), Checkpoint(partition, msgspec.to_builtins(offset))]
-            if last:
-                if interval is None or context.dry_run:
-                    return
-                await asyncio.sleep(interval)
+            if pager.has_ended and (interval is None or context.dry_run):
+                return
+            await asyncio.sleep((interval or 0) if pager.has_ended else pager.pause)
     except (ValueError, msgspec.ValidationError) as cause:  # not of one record, so it cannot be tolerated
         raise ConnectException(f"{cause}. Check the settings and the offsets of the source") from None
     finally:
@@ -97,21 +110,42 @@ async def poll(
 def _validate(*, url: str, records: str = "@", **settings: Any) -> None:
     Client(url, **{name: settings[name] for name in settings.keys() & {"headers", "token", "username", "password"}})
     check_path(records)
+    for name in ("pagination", "incremental"):
+        if settings.get(name) and settings[name].into == "body" and settings.get("body") is None:
+            raise ValueError(f"`{name}.into: body` needs a `body`. Set one, if only {{}}")
 
 
 poll.validate = _validate  # type: ignore[attr-defined]
 
 
-async def _fetch(client: Client, url: URL, body: object) -> tuple[Any, object]:
-    """A page's JSON, None if it is empty, and the next URL of its Link header."""
-    method, sent = ("GET", None) if body is None else ("POST", dumps(body)[0])
-    answer, content = await client.request(method, url, sent)
+async def _fetch(client: Client, request: Request, *, in_place: bool) -> tuple[aiohttp.ClientResponse, bytes]:
+    """An answer that is not that of a busy server.
+
+    With `in_place`, a rate limit is waited for here. A source that is started again could not go on with a scroll.
+    """
+    method, sent = ("GET", None) if request.body is None else ("POST", dumps(request.body)[0])
+    least = 1
+    while True:
+        answer, content = await client.send(method, request.url, sent)
+        if not is_busy(answer):
+            return answer, content
+        if not (in_place and is_rate_limit(answer.status, answer.headers)):
+            await client.wait(answer, MAX_WAIT)
+            raise client.failure(answer, content)
+        await client.wait(answer, MAX_WAIT, 0 if least == 1 and "retry-after" in answer.headers else least)
+        least = min(2 * least, 60)
+
+
+def _document(client: Client, answer: aiohttp.ClientResponse, content: bytes) -> Any:
+    """A page's JSON, or None if it is empty."""
+    if content.count(b"{") + content.count(b"[") > MAX_CONTAINERS:
+        reason = f"{client.origin} answered with more than {MAX_CONTAINERS:,} objects and arrays"
+        raise ConnectException(f"{reason}. Ask for smaller pages")
     try:
-        document = loads(content) if content else None
+        return loads(content) if content else None
     except ValueError:
         reason = f"{client.origin} answered with {answer.content_type} that is not JSON in UTF-8"
         raise ConnectException(f"{reason}. Check `url`; the file source reads CSV and JSON Lines") from None
-    return document, answer.links["next"]["url"] if "next" in answer.links else None
 
 
 def _items(document: Any, path: str) -> list[Any]:
@@ -120,4 +154,6 @@ def _items(document: Any, path: str) -> list[Any]:
         has = f"has the keys {list(document)[:20]}" if isinstance(document, dict) else "is not an object"
         step = f'Correct `records`, or write "{path} || `[]`" if empty pages lack it'
         raise ConnectException(f"there is nothing at {path} in the response, which {has}. {step}")
+    if isinstance(found, list) and len(found) > MAX_RECORDS:
+        raise ConnectException(f"a page has more than {MAX_RECORDS:,} records. Ask for smaller pages")
     return found if isinstance(found, list) else [found]
