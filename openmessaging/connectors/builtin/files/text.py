@@ -6,8 +6,10 @@ import codecs
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from io import BytesIO
-from typing import Any
+from itertools import chain, islice
+from typing import IO, Any
 
 import msgspec
 
@@ -19,6 +21,8 @@ from openmessaging.system.text import detect_encoding
 
 _CHUNK_BYTES = 1 << 18
 _NOT_SPACE = re.compile(r"[^ \t\r\n]")
+_UNFINISHED = re.compile(r"[\w.+\\-]{0,6}")
+"""What is left of JSON that ends in the middle of a word, a number or an escape."""
 _ENCODER = msgspec.json.Encoder()
 _RAW = msgspec.json.Decoder(msgspec.Raw)
 SET_ENCODING = "Set `encoding` (cp1252 for Western Windows), or save the file as UTF-8"
@@ -39,11 +43,18 @@ class Text:
         """The number of lines read."""
         self.rest = b""
         """What follows the last line end."""
+        self.hole = 0
+        """The zero bytes before the text. A writer leaves them when it goes on in a file that was truncated."""
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the content, without a byte order mark."""
         chunk = self._read(_CHUNK_BYTES)
         if not self.line:
+            if chunk.startswith(bytes(4)):
+                while chunk and not chunk.lstrip(b"\0"):
+                    self.hole += len(chunk)
+                    chunk = self._read(_CHUNK_BYTES)
+                self.hole += len(chunk) - len(chunk := chunk.lstrip(b"\0"))
             if chunk.startswith((b"PAR1\x15", b"Obj\x01")):
                 raise ConnectException(
                     f"{self.name} is not text. Set `format: {'avro' if chunk < b'P' else 'parquet'}`"
@@ -82,13 +93,36 @@ class Text:
                     f"{self.name}, line {self.line + 1} is longer than {MAX_RECORD_BYTES >> 20} MiB. "
                     "If the file is one JSON array, set `format: json`"
                 )
-        if self.rest and not self.growing:
+        if self.rest and (not self.growing or self.rest.endswith(b"\r")):
             self.line += 1
             yield self.rest
 
 
+def ends_line(stream: IO[bytes], position: int, encoding: str | None) -> bool:
+    """Whether a position in a file of text is just behind a line end."""
+    stream.seek(0)
+    start = stream.read(4096)
+    with suppress(OMSRuntimeException):  # it is reported when the file is read
+        encoding = detect_encoding(start, "") or encoding
+    name = codecs.lookup(encoding or "utf-8").name.removesuffix("-sig")
+    if name in ("utf-16", "utf-32"):
+        name += "-be" if start.startswith((codecs.BOM_UTF16_BE, codecs.BOM_UTF32_BE)) else "-le"
+    ends = ("\n".encode(name), "\r".encode(name))
+    if position % len(ends[0]):
+        return False
+    stream.seek(position - len(ends[0]))
+    return stream.read(len(ends[0])) in ends
+
+
 def read_lines(text: Text, *, as_json: bool, raw: bool = False) -> Iterator[Entry]:
-    """Yield a record for each line. JSON Lines may have blank lines; with `raw` they are only validated."""
+    """A record for each line. JSON Lines may have blank lines; with `raw` they are only validated."""
+    entries = _entries(text, as_json=as_json, raw=raw)
+    # Stored checksums include the hole.
+    first = ((bytes(min(text.hole, MAX_RECORD_BYTES)) + line, item) for line, item in islice(entries, 1))
+    return chain(first, entries)
+
+
+def _entries(text: Text, *, as_json: bool, raw: bool) -> Iterator[Entry]:
     decode: Callable[[bytes], Any] = bytes.decode
     if as_json:
         decode = _validated if raw else msgspec.json.Decoder().decode
@@ -122,7 +156,7 @@ def read_json(text: Text) -> Iterator[Entry]:
         while scanner.take(","):
             yield scanner.value()
         if not scanner.take("]"):
-            raise scanner.error("Expecting ',' or ']'")
+            raise scanner.error("Expecting ',' or ']'", cut=scanner.is_at_end())
     if scanner.peek():
         raise scanner.error("There is more after the array")
 
@@ -150,6 +184,9 @@ class _Scanner:
         self._position = found.start()
         return found[0]
 
+    def is_at_end(self) -> bool:
+        return bool(_UNFINISHED.fullmatch(self._window, self._position)) and not self._extend()
+
     def take(self, mark: str) -> bool:
         found = self.peek() == mark
         self._position += found
@@ -166,7 +203,11 @@ class _Scanner:
                     raise self.error(f"A value is longer than {MAX_RECORD_BYTES >> 20} MiB") from None
                 if not (cut and self._extend()):
                     self._position = error.pos
-                    raise self.error(error.msg) from None
+                    ends = error.msg.startswith("Unterminated") or _UNFINISHED.fullmatch(self._window, error.pos)
+                    failure = self.error(error.msg, cut=cut and bool(ends))
+                    raise failure from failure.__cause__
+            except RecursionError:
+                raise self.error("A value is nested too deeply") from None
             else:
                 if end < len(self._window) - 2 or not self._extend():  # a number may go on in the next chunk
                     break
@@ -177,9 +218,15 @@ class _Scanner:
         self._position = end
         return raw, Record(value)
 
-    def error(self, reason: str, next_step: str = "Correct the JSON, or set `format`") -> ConnectException:
+    def error(
+        self, reason: str, next_step: str = "Correct the JSON, or set `format`", *, cut: bool = False
+    ) -> ConnectException:
         line = self._line + self._window.count("\n", 0, self._position)
-        return ConnectException(f"{self._name}, line {line}: {reason}. {next_step}")
+        error = ConnectException(f"{self._name}, line {line}: {reason}. {next_step}")
+        if cut:
+            error = ConnectException(f"{self._name}, line {line}: the JSON ends early. Check that the file is complete")
+            error.__cause__ = EOFError()
+        return error
 
 
 def encode_lines(values: Iterable[Any], *, as_json: bool) -> bytes:

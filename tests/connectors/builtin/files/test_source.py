@@ -25,7 +25,7 @@ def follower(path, **settings):
     """A function that returns the data of the next few listings."""
     context = Context()
     batches = read_files(context, path=str(path), follow=True, interval=1e-12, **settings)
-    return lambda: [record.data for record in records(islice(batches, 12), context)]
+    return lambda: [record.data for record in records(islice(batches, 20), context)]
 
 
 def test_directories_and_globs(tmp_path):
@@ -84,21 +84,20 @@ def test_following_waits_for_whole_lines_and_files(tmp_path):
 
 
 def test_following_a_csv(tmp_path):
-    poll = follower(tmp_path, settle=0)
+    poll = follower(tmp_path, settle=0, wait_for_line_end=False)
     append(tmp_path / "a.csv", "a\n1")
     assert poll() == [{"a": 1}]
     append(tmp_path / "a.csv", "\n2\n")
     assert poll() == [{"a": 2}]
 
 
-def test_following_a_large_file_through_its_rotation(tmp_path, monkeypatch):
-    monkeypatch.setattr(source, "_TAIL_FROM_BYTES", 2000)
+def test_following_a_large_file_through_its_rotation(tmp_path):
     path, poll = tmp_path / "a.log", follower(tmp_path, settle=0, on_change="reread")
-    for line in ("a" * 3000, "b", "c"):
+    for line in ("a" * (1 << 20), "b", "c"):
         append(path, line + "\n")
         assert poll() == [line]
-    path.write_text("d" * 4000 + "\n")
-    assert poll() == ["d" * 4000]
+    path.write_text("d" * (2 << 20) + "\n")
+    assert poll() == ["d" * (2 << 20)]
 
 
 def test_a_rotated_log_that_never_rests_is_read(tmp_path, monkeypatch):

@@ -1,0 +1,302 @@
+"""Reads what is new in one file.
+
+A file's offset is the number of records read and their checksum. To resume, the source reads those records again and
+compares. So it notices an edit in any format, and accepts a correction further down. An offset may also have:
+
+    version    the file's version once all of it was read, so that it is not opened again
+    file       its identity, by which it is found under another name
+    modified   its time of change, or that of a rotated file beside it that is older than the pipeline
+    of         for a rotated file that `path` does not match, the name under which it did
+    skipped    what was skipped after the last record, and is counted already
+"""
+
+from __future__ import annotations
+
+import io
+import zipfile
+import zlib
+from collections import Counter
+from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import IO, Any, NamedTuple
+
+import google_crc32c
+
+from openmessaging.connectors.builtin.files.failures import detail_of, is_outage
+from openmessaging.connectors.builtin.files.formats import Format, Skipped, decompressed
+from openmessaging.connectors.builtin.files.location import File, Local, Remote
+from openmessaging.connectors.builtin.files.names import generation_of
+from openmessaging.connectors.builtin.files.readers import Readers
+from openmessaging.connectors.builtin.files.streams import Window
+from openmessaging.connectors.builtin.files.text import Text, ends_line
+from openmessaging.connectors.interface import BadRecord, Checkpoint, ConnectException, Context, RetriableException
+from openmessaging.connectors.record import Record
+from openmessaging.connectors.secrets import redact
+
+Batch = list[Record | BadRecord | Checkpoint]
+Offset = dict[str, Any]
+LINES = ("jsonl", "text")
+GROWING = (*LINES, "csv")
+"""The formats that can be read while they are written."""
+START: Offset = {"records": 0, "checksum": 0, "version": None}
+
+_BATCH_RECORDS, _BATCH_BYTES = 1000, 1 << 19
+_TAIL_FROM_BYTES = 1 << 20
+"""Smaller files are compared whole whenever they grow."""
+_MARKS = 64
+
+
+class CutShort(ConnectException):
+    """A file ends in the middle, as one does that is still being written."""
+
+
+class Outcome(NamedTuple):
+    """How the reading of a file ended."""
+
+    differs: bool = False
+    """The records before the offset have changed, and none was yielded."""
+    unread: bool = False
+    """The file is compressed, and has to settle first."""
+    open_line: bool = False
+    """Its last line waits for a line end."""
+
+
+class _Tail(NamedTuple):
+    """The place at which a large file of lines continues, which saves comparing it whole whenever it grows."""
+
+    records: int
+    checksum: int
+    position: int
+    line: int
+    before: bytes
+    expires: float
+
+
+@dataclass
+class Reader:
+    """Reads files from their offsets, and keeps those."""
+
+    context: Context
+    location: Local | Remote
+    readers: Readers
+    clock: Callable[[], float]
+    offsets: dict[str, Offset] = field(default_factory=dict)
+    marks: dict[str, dict[int, int]] = field(default_factory=dict)
+    """The checksums of a file at the numbers of records where the first and the latest readings ended."""
+    _tails: dict[str, _Tail] = field(default_factory=dict)
+
+    def format_of(self, name: str) -> Format:
+        """The format of a file, which a rotated one has from its first name. Raises ConnectException."""
+        name = self.offsets.get(name, START).get("of", name)
+        try:
+            return self.readers.format_of(name)
+        except ConnectException as unknown:
+            try:
+                return self.readers.format_of(generation_of(name).base)
+            except ConnectException:
+                raise unknown from None
+
+    def move(self, name: str, offset: Offset) -> None:
+        """Note that a name stands for another file, with the offset of that."""
+        self.offsets[name] = offset
+        self.forget(name)
+
+    def forget(self, name: str) -> None:
+        """Free what is kept in memory for a file."""
+        self.marks.pop(name, None)
+        self._tails.pop(name, None)
+
+    @contextmanager
+    def opened(self, file: File) -> Iterator[IO[bytes]]:
+        """A file's stream. Raises FileNotFoundError if it is gone, and ConnectException for any other fault."""
+        try:
+            with self.location.open(file.name, file) as stream:
+                yield stream
+        except (ConnectException, FileNotFoundError):
+            raise
+        except Exception as error:
+            reason = redact(f"{file.name}: {detail_of(error)}")
+            if is_outage(error):
+                raise RetriableException(reason) from error
+            raise ConnectException(f"{reason}. Check the file and its permissions") from error
+
+    def checksums(self, file: File, kind: Format, stored: Offset) -> Generator[int | None, None, None]:
+        """The checksum of a file after each of its records, and None while there is none yet."""
+        with self.opened(file) as stream, _parsing(file.name, kind, stream):
+            content = decompressed(stream)
+            text = Text(content.read, file.name, self.readers.encoding)
+            checksum = 0
+            for entry in self.readers.entries(kind, stream, text, stored):
+                if type(entry) is tuple:
+                    checksum = google_crc32c.extend(checksum ^ 1, entry[0])
+                    yield checksum
+                elif entry is None:
+                    yield None
+
+    def has_tail(self, file: File) -> bool:
+        """Whether a large file is, by a quick look, still the one that its offset was taken from."""
+        if file.name not in self._tails:
+            return False
+        with self.opened(file) as stream:
+            return self._tail(file.name, stream) is not None
+
+    def read(
+        self, file: File, *, growing: bool = False, whole_lines: bool = False, floor: float = 0
+    ) -> Generator[Batch, None, Outcome]:
+        """Yield the records after a file's offset.
+
+        Args:
+            file: as it was listed.
+            growing: whether it has changed lately.
+            whole_lines: whether a last line without a line end is left out even if it has not.
+            floor: the least value for `modified`.
+        """
+        kind = self.format_of(file.name)
+        with self.opened(file) as whole, _parsing(file.name, kind, whole):
+            stream, plain, open_line = whole, decompressed(whole) is whole, False
+            if growing and not plain:
+                return Outcome(unread=True)
+            if whole_lines and plain and kind in GROWING and not growing:
+                end = whole.seek(0, io.SEEK_END)
+                open_line = end > 0 and not ends_line(whole, end, self.readers.encoding)
+                # What is appended meanwhile, or left by a truncation, may be half a line.
+                stream = io.BufferedReader(Window(whole, end=end, size=end), 1 << 16)
+            same = yield from self._resume(file, kind, stream, growing or open_line, floor)
+            return Outcome(differs=not same, open_line=open_line)
+
+    def _tail(self, name: str, stream: IO[bytes]) -> _Tail | None:
+        tail, stored = self._tails.get(name), self.offsets.get(name, START)
+        if not tail or self.clock() > tail.expires or tail[:2] != (stored["records"], stored.get("checksum")):
+            return None
+        return tail if tail.before and _bytes_before(stream, tail.position) == tail.before else None
+
+    def _resume(
+        self, file: File, kind: Format, stream: IO[bytes], growing: bool, floor: float
+    ) -> Generator[Batch, None, bool]:
+        """Yield the records after the offset. Returns False, with none yielded, if those before it have changed."""
+        name, context = file.name, self.context
+        stored = self.offsets.get(name, START)
+        skip, tail = stored["records"], self._tail(name, stream)
+        content = stream if tail else decompressed(stream)
+        text = Text(content.read, name, self.readers.encoding, growing=growing)
+        count, checksum, text.line = (skip, tail.checksum, tail.line) if tail else (0, 0, 0)
+        known = {key: value for key, value in (("file", file.identity), ("of", stored.get("of"))) if value}
+        batch: Batch = []
+        skipped: Counter[str] = Counter()  # after the last record so far
+        counted = Counter(stored.get("skipped"))
+        size, done, offset = 0, context.done, stored
+        for entry in self.readers.entries(kind, stream, text, stored):
+            if type(entry) is not tuple:
+                if isinstance(entry, Skipped) and count >= skip:
+                    skipped[entry.reason] += entry.times
+                elif isinstance(entry, Checkpoint):
+                    batch.append(entry)
+                elif entry is None:
+                    yield []
+                continue
+            raw, item = entry
+            count += 1
+            size += len(raw)
+            checksum = google_crc32c.extend(checksum ^ 1, raw)  # the 1 marks the end of the record before
+            if count > skip:
+                if skipped:
+                    self._count(skipped - counted if count == skip + 1 else skipped)
+                    skipped.clear()
+                offset = {"records": count, "checksum": checksum, **known}
+                if isinstance(item, Record):
+                    item.partition, item.offset = name, offset
+                    batch.append(item)
+                else:
+                    batch.append(BadRecord(item.body, item.error, name, offset))
+            elif count == skip and stored.get("checksum", checksum) != checksum:
+                return False
+            if size >= _BATCH_BYTES or count % _BATCH_RECORDS == 0:
+                if context.total:
+                    context.done = done + min(stream.tell(), file.size)
+                if offset is not stored:
+                    self.offsets[name] = offset
+                    self.marks.setdefault(name, {count: checksum})
+                yield batch
+                batch, size = [], 0
+        if count < skip:
+            return False
+        self._count(skipped - counted if count == skip else skipped)
+        # With its version stored, a file is not opened again. So all of it must have been compared.
+        version = file.version if file.reliable and not growing and not tail else None
+        end = {"records": count, "checksum": checksum, "version": version, **known}
+        if kind in GROWING and file.modified is not None:
+            end["modified"] = max(file.modified, floor, stored.get("modified", 0))
+        if skipped:
+            end["skipped"] = dict(skipped)
+        is_new = end != self.offsets.get(name)
+        self.offsets[name] = end
+        if kind in GROWING and content is stream and count:
+            marks = self.marks.setdefault(name, {})
+            marks[count] = checksum
+            if len(marks) > _MARKS:
+                del marks[list(marks)[1]]
+        self._tails.pop(name, None)
+        is_between_lines = not text.rest or (growing and not text.rest.endswith(b"\r"))  # LF may follow a CR
+        if kind in LINES and content is stream and not text.encoding and is_between_lines:
+            position = stream.tell() - len(text.rest)
+            if position >= _TAIL_FROM_BYTES and context.total is None:
+                expires = tail.expires if tail else self.clock() + max(60, position >> 20)
+                self._tails[name] = _Tail(
+                    count, checksum, position, text.line, _bytes_before(stream, position), expires
+                )
+        yield [*batch, Checkpoint(name, end)] if is_new else batch
+        return True
+
+    def _count(self, skipped: Counter[str]) -> None:
+        for reason, times in skipped.items():
+            self.context.skip(reason, times)
+
+
+def _bytes_before(stream: IO[bytes], position: int) -> bytes:
+    stream.seek(max(0, position - 1024))
+    return stream.read(min(position, 1024))
+
+
+@contextmanager
+def _parsing(name: str, kind: Format, stream: IO[bytes]) -> Iterator[None]:
+    """Raise a reader's errors as what they are: an outage, a file that is cut short, or a damaged one."""
+    try:
+        yield
+    except Exception as error:
+        causes: list[BaseException] = [error]
+        while (cause := causes[-1].__cause__ or causes[-1].__context__) and cause not in causes:
+            causes.append(cause)
+        if outage := next((cause for cause in causes if isinstance(cause, RetriableException)), None):
+            raise outage from None
+        is_worded = isinstance(error, ConnectException)
+        if not is_worded and (getattr(error, "errno", None) or is_outage(error)):
+            raise  # of the disk
+        if any(isinstance(cause, EOFError) for cause in causes) or _lacks_end(kind, stream, error):
+            worded = f"{name} ends in the middle ({detail_of(error)}). Check that the file is complete"
+            raise CutShort(str(error) if is_worded else redact(worded)) from error
+        if is_worded:
+            raise
+        if isinstance(error, MemoryError):
+            raise ConnectException(f"{name} needs more memory than there is. Write it in smaller parts") from error
+        if isinstance(error, zlib.error) or decompressed(stream) is not stream:
+            reason = f"{name} cannot be unpacked and read as {kind} ({detail_of(error)}). Check that it is not damaged"
+        else:
+            reason = f"{name} cannot be read as {kind} ({detail_of(error)}). Check the file, or set `format`"
+        raise ConnectException(redact(reason)) from error
+
+
+def _lacks_end(kind: str, stream: IO[bytes], error: Exception) -> bool:
+    """Whether a file begins as its format does, but lacks the end that a complete one has."""
+    if kind == "csv":
+        return "unexpected end of data" in str(error)  # in a quoted value
+    if kind not in ("parquet", "avro", "xlsx"):
+        return False
+    stream.seek(0)
+    start = stream.read(1 << 20)
+    end = _bytes_before(stream, stream.seek(0, io.SEEK_END))
+    if kind == "parquet":
+        return b"PAR1".startswith(start[:4]) and (len(end) < 12 or not end.endswith((b"PAR1", b"PARE")))
+    if kind == "avro":  # the header and each block end with the same 16 bytes
+        return b"Obj\x01".startswith(start[:4]) and start.count(end[-16:]) < (2 if len(start) < 1 << 20 else 1)
+    return b"PK".startswith(start[:2]) and not zipfile.is_zipfile(stream)
