@@ -14,23 +14,15 @@ from typing import Any
 
 import click
 
-from openmessaging.cli.options import confirm, connection, json_option, yes_option
+from openmessaging.cli import schema_copy
+from openmessaging.cli.options import confirm, json_option, yes_option
 from openmessaging.cli.output import escape_controls, print_json, print_table
+from openmessaging.cli.schema_copy import credentials, registry_at
 from openmessaging.cli.schema_sources import Revision, format_of, is_type, read
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.schemas import (
-    Definition,
-    ErrorCode,
-    Reference,
-    Registered,
-    Registry,
-    RegistryError,
-    connect,
-    formats,
-)
-from openmessaging.schemas.connecting import is_http
+from openmessaging.schemas import Definition, ErrorCode, Reference, Registered, RegistryError, formats
 from openmessaging.schemas.names import canonical
-from openmessaging.transport.credentials import ATTRIBUTES
+from openmessaging.schemas.rules import ACCESS_MODES
 
 INCOMPATIBLE = 4
 """The exit code of a check that finds something."""
@@ -51,14 +43,6 @@ def _run(function: Callable[..., Coroutine[Any, Any, int | None]]) -> Callable[.
     return wraps(function)(lambda **options: asyncio.run(function(**options)))
 
 
-def _credentials() -> dict[str, str]:
-    return {name: value for name in ATTRIBUTES if (value := os.environ.get(f"OMS_{name}"))}
-
-
-def _registry(url: str | None, *, create: bool = False) -> Registry:
-    return connect(url, _credentials()) if url and is_http(url) else connect(*connection(url, create)[:2])
-
-
 def _definition(source: str, format: str | None, references: tuple[str, ...]) -> Definition:
     parsed = []
     for text in references:
@@ -72,11 +56,14 @@ def _definition(source: str, format: str | None, references: tuple[str, ...]) ->
 
 @click.group("schema")
 def command() -> None:
-    """Register and list schemas, and check that a change is compatible.
+    """Register, list and copy schemas, and check that a change is compatible.
 
     A SOURCE is a file (.avsc, .proto, or .json for JSON Schema), or module:Type for a dataclass, Struct or Pydantic
     model. The SUBJECT of what is sent to the queue `orders` is `orders-value`.
     """
+
+
+command.add_command(schema_copy.command)
 
 
 @command.command()
@@ -93,7 +80,7 @@ def register(
     definition = _definition(source, format, references)
 
     async def send() -> Registered:
-        async with _registry(url, create=True) as registry:
+        async with registry_at(url, create=True) as registry:
             return await registry.register(subject, definition)
 
     found = asyncio.run(send())
@@ -110,7 +97,7 @@ def register(
 async def list_subjects(url: str | None, as_json: bool) -> None:
     """List the subjects, with the format and id of their latest version."""
     rows = []
-    async with _registry(url) as registry:
+    async with registry_at(url) as registry:
         for subject in await registry.subjects():
             versions = await registry.versions(subject)
             latest = await registry.get(subject) if versions else None
@@ -134,7 +121,7 @@ async def show(subject: str | None, version: int | None, schema_id: int | None, 
     """Print a schema, by default the latest version of a subject."""
     if (subject is None) == (schema_id is None) or (schema_id and version):
         raise click.UsageError("Give either a SUBJECT, perhaps with --version, or --id.")
-    async with _registry(url) as registry:
+    async with registry_at(url) as registry:
         found = None if subject is None else await registry.get(subject, version)
         definition = found.definition if found else await registry.definition(schema_id or 0)
     if as_json:
@@ -157,7 +144,7 @@ def delete(subject: str, version: int | None, permanent: bool, yes: bool, url: s
     confirm(f"Delete {what}{' permanently' if permanent else ''}?", yes)
 
     async def send() -> list[int]:
-        async with _registry(url) as registry:
+        async with registry_at(url) as registry:
             try:
                 return await registry.delete(subject, version, permanent=permanent)
             except RegistryError as failure:
@@ -181,12 +168,30 @@ def delete(subject: str, version: int | None, permanent: bool, yes: bool, url: s
 @_run
 async def config(subject: str | None, compatibility: str | None, url: str | None, as_json: bool) -> None:
     """Show or set the compatibility mode of a subject, or the registry's default."""
-    async with _registry(url, create=compatibility is not None) as registry:
+    async with registry_at(url, create=compatibility is not None) as registry:
         if compatibility is not None:
             await registry.set_compatibility(subject, compatibility)
         mode = await registry.compatibility(subject)
     if as_json:
         print_json({"subject": subject, "compatibility": mode})
+    else:
+        print(mode)
+
+
+@command.command("mode")
+@click.argument("subject", required=False)
+@click.option("--set", "new", type=click.Choice(ACCESS_MODES, case_sensitive=False), help="The mode to set.")
+@url_option
+@json_option
+@_run
+async def access_mode(subject: str | None, new: str | None, url: str | None, as_json: bool) -> None:
+    """Show or set whether a subject, or by default the registry, takes new schemas."""
+    async with registry_at(url, create=new is not None) as registry:
+        if new is not None:
+            await registry.set_mode(subject, new)
+        mode = await registry.mode(subject)
+    if as_json:
+        print_json({"subject": subject, "mode": mode})
     else:
         print(mode)
 
@@ -249,7 +254,7 @@ def check(
 
 
 async def _check_registry(url: str | None, subject: str, definition: Definition) -> list[str] | None:
-    async with _registry(url) as registry:
+    async with registry_at(url) as registry:
         reasons = await registry.check(subject, definition)
         return reasons if reasons or canonical(subject) in await registry.subjects() else None
 
@@ -290,7 +295,7 @@ async def conformance(url: str, as_json: bool) -> int:
     """
     from openmessaging.schemas.conformance import run
 
-    outcomes = await run(url, _credentials())
+    outcomes = await run(url, credentials())
     counts = Counter(outcome.result for outcome in outcomes)
     if as_json:
         print_json(outcomes)

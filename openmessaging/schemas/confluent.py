@@ -9,10 +9,12 @@ import msgspec
 from openmessaging.schemas.definition import Definition, Reference
 
 MEDIA_TYPE = "application/vnd.schemaregistry.v1+json"
+IGNORED_SETTINGS = ("normalize", "validateFields", "validateNewSchemas", "validateRules")
+"""Settings of `/config` that have no effect here: schemas are always normalized and validated."""
 
 
 class ConfluentSchema(msgspec.Struct, rename="camel", omit_defaults=True):
-    """A schema in Confluent's API. A request has an id and a version only to import it."""
+    """A schema in Confluent's API. A request has an id, a version and a GUID only to import it."""
 
     schema: str
     schema_type: str | None = None
@@ -23,7 +25,8 @@ class ConfluentSchema(msgspec.Struct, rename="camel", omit_defaults=True):
     subject: str | None = None
     version: Annotated[int, msgspec.Meta(ge=-1, le=2**31 - 1)] | None = None
     id: Annotated[int, msgspec.Meta(ge=-1, le=2**63 - 1)] | None = None
-    guid: str | None = None
+    guid: Annotated[str, msgspec.Meta(max_length=100)] | None = None
+    deleted: bool | None = None
 
     @classmethod
     def of(cls, given: Definition, **place: Any) -> Self:
@@ -34,7 +37,7 @@ class ConfluentSchema(msgspec.Struct, rename="camel", omit_defaults=True):
     def definition(self) -> Definition:
         """The definition in this body."""
         format, references = self.schema_type or "AVRO", tuple(self.references or ())
-        return Definition(format, self.schema, references, self.metadata or None, self.rule_set or None)
+        return Definition(format, self.schema, references, self.metadata, self.rule_set)
 
 
 class ConfluentVerdict(msgspec.Struct, omit_defaults=True):
@@ -45,6 +48,12 @@ class ConfluentVerdict(msgspec.Struct, omit_defaults=True):
 
 
 class ConfluentConfig(msgspec.Struct, rename="camel"):
-    """The compatibility mode that applies."""
+    """A compatibility mode."""
 
     compatibility_level: str
+
+
+class ConfluentMode(msgspec.Struct):
+    """READWRITE, READONLY, READONLY_OVERRIDE or IMPORT."""
+
+    mode: str

@@ -9,10 +9,10 @@ from openmessaging.model.access_point import PathLike
 from openmessaging.model.errors import unsupported
 from openmessaging.runtime.aio import access_point
 from openmessaging.runtime.aio.access_point import AccessPoint
-from openmessaging.schemas.registry import Registry
+from openmessaging.schemas.contents import ManagedRegistry
 
 
-def connect(url: str | PathLike | AccessPoint, attributes: Mapping[str, Any] | None = None) -> Registry:
+def connect(url: str | PathLike | AccessPoint, attributes: Mapping[str, Any] | None = None) -> ManagedRegistry:
     """Create a client of a schema registry. It connects on first use.
 
     Args:

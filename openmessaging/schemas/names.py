@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from openmessaging.model.destination import DEFAULT_NAMESPACE as DEFAULT
 from openmessaging.model.destination import split_name
-from openmessaging.schemas.errors import ErrorCode, refusal
+from openmessaging.schemas.errors import ErrorCode, RegistryError, refusal
 
 MAX_LENGTH = 1024
 """Characters of each part of a name."""
@@ -34,6 +34,20 @@ def split(subject: str) -> tuple[str, str, str]:
         return DEFAULT, DEFAULT, subject
     tenant, colon, namespace = scope.rpartition(":")
     return tenant if colon else DEFAULT, namespace, name
+
+
+def context_of(subject: str) -> tuple[str, str]:
+    """Confluent's context in a name such as `:.prod:orders-value`, or else an empty text; and the rest of the name."""
+    if not subject.startswith((":.", ":*:")):
+        return "", subject
+    context, _, rest = subject[1:].partition(":")
+    return context, rest
+
+
+def no_contexts(context: str) -> RegistryError:
+    """The error for a request that names a context."""
+    step = "Leave it out, and use a namespace (`prod://orders-value`) or a registry of its own instead"
+    return refusal(ErrorCode.INVALID_SUBJECT, f"contexts such as {context!r:.80} are not supported", step)
 
 
 def canonical(subject: str) -> str:

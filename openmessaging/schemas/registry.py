@@ -82,7 +82,7 @@ class Registry(ABC):
         return cache[schema_id]
 
     async def parse(self, definition: Definition) -> Schema:
-        """Parse a definition with the registered schemas that it refers to."""
+        """Parse a definition with the registered schemas that it refers to. Its `flaws` are not refused."""
         texts: dict[str, str] = {}
         pending = list(definition.references)
         for reference in pending:
@@ -90,7 +90,7 @@ class Registry(ABC):
                 used = (await self.get(reference.subject, reference.version, deleted=True)).definition
                 texts[reference.name] = used.text
                 pending += used.references
-        return await asyncio.to_thread(formats.parse, definition.format, definition.text, texts)
+        return await asyncio.to_thread(formats.parse, definition.format, definition.text, texts, strict=False)
 
     async def close(self) -> None:
         """Release the cache, and the connection if `connect` made one."""

@@ -4,7 +4,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, TypeVar
 from urllib.parse import quote
 from weakref import WeakValueDictionary
@@ -12,12 +12,20 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from openmessaging.model.errors import OMSRuntimeException, error
-from openmessaging.schemas.confluent import MEDIA_TYPE, ConfluentConfig, ConfluentSchema, ConfluentVerdict
+from openmessaging.schemas.confluent import (
+    MEDIA_TYPE,
+    ConfluentConfig,
+    ConfluentMode,
+    ConfluentSchema,
+    ConfluentVerdict,
+)
+from openmessaging.schemas.contents import Contents, Held, ManagedRegistry, Place, Progress
 from openmessaging.schemas.definition import Definition, Registered, SchemaId
 from openmessaging.schemas.endpoint import Endpoint
 from openmessaging.schemas.errors import ErrorCode, RegistryError, refusal
 from openmessaging.schemas.names import canonical
-from openmessaging.schemas.registry import Registry, SchemaCache
+from openmessaging.schemas.registry import SchemaCache
+from openmessaging.schemas.remote_contents import Reader
 
 T = TypeVar("T")
 
@@ -25,7 +33,7 @@ _caches: WeakValueDictionary[tuple[str, str], SchemaCache] = WeakValueDictionary
 """Shared by the open clients that have the same URL and credentials."""
 
 
-class RemoteRegistry(Registry):
+class RemoteRegistry(ManagedRegistry):
     """The registry at an HTTP URL."""
 
     def __init__(self, url: str, attributes: Mapping[str, Any]) -> None:
@@ -75,6 +83,25 @@ class RemoteRegistry(Registry):
 
     async def set_compatibility(self, subject: str | None, mode: str) -> None:
         await self._call(object, "PUT", f"/config{_segment(subject)}", {"compatibility": mode})
+
+    async def reset_compatibility(self, subject: str) -> None:
+        await self._call(object, "DELETE", f"/config{_segment(subject)}")
+
+    async def mode(self, subject: str | None = None) -> str:
+        return (await self._call(ConfluentMode, "GET", f"/mode{_segment(subject)}?defaultToGlobal=true")).mode
+
+    async def set_mode(self, subject: str | None, mode: str | None) -> None:
+        if mode is None:
+            await self._call(object, "DELETE", f"/mode{_segment(subject)}")
+        else:
+            await self._call(object, "PUT", f"/mode{_segment(subject)}?force=true", ConfluentMode(mode))
+
+    async def contents(self, also: Collection[str], progress: Progress) -> Contents:
+        return await Reader(lambda kind, path: self._call(kind, "GET", path)).read(also, progress)
+
+    async def import_version(self, place: Place, held: Held) -> None:
+        body = ConfluentSchema.of(held.definition, version=place[1], id=held.id, guid=held.guid)
+        await self._call(object, "POST", f"/subjects{_segment(place[0])}/versions", body)
 
     async def _version(self, method: str, path: str, body: object = None) -> Registered:
         found = await self._call(ConfluentSchema, method, path, body)

@@ -6,75 +6,25 @@ They parse and compare schemas, so an event loop calls them in a thread. Subject
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import lru_cache
-from hashlib import sha256
 from typing import Any
-from uuid import UUID
 
-import msgspec
 from msgspec.structs import replace
 
-from openmessaging.model.errors import OMSMessageFormatException
 from openmessaging.schemas import formats
 from openmessaging.schemas.definition import Definition
-from openmessaging.schemas.errors import ErrorCode, RegistryError, refusal
-from openmessaging.schemas.formats import Incompatibility, Schema
-from openmessaging.schemas.names import canonical
+from openmessaging.schemas.errors import ErrorCode, refusal
+from openmessaging.schemas.formats import Incompatibility
+from openmessaging.schemas.identity import UNCHECKED_FORMATS, VERSION_PROPERTY, find, identify, parse, referenced
+from openmessaging.schemas.names import no_contexts
 from openmessaging.schemas.state import GLOBAL, MAX_ID, Change, Entry, Settings, State, Version
 
-UNCHECKED_FORMATS = ("NONE", "USER-DEFINED", "Int", "Long", "String", "Map")
-"""The formats of OpenSchema that have no schema language. Their definitions are stored as they come."""
 ACCESS_MODES = ("READWRITE", "READONLY", "READONLY_OVERRIDE", "IMPORT")
-
-
-def parse(state: State, definition: Definition) -> Schema:
-    """Parse a definition with the schemas that it refers to."""
-    texts: dict[str, str] = {}
-    pending = list(definition.references)
-    for reference in pending:
-        if reference.name not in texts:  # of two versions under one name, the nearer counts
-            used = state.entries[state.version(reference.subject, reference.version, deleted=True).id].definition
-            texts[reference.name] = used.text
-            pending += used.references
-    try:
-        return _parse(definition.format, definition.text, tuple(texts.items()))
-    except OMSMessageFormatException as cause:
-        raise refusal(ErrorCode.INVALID_SCHEMA, cause.reason, cause.next_step) from cause
-
-
-@lru_cache(maxsize=256)
-def _parse(format: str, text: str, references: tuple[tuple[str, str], ...]) -> Schema:
-    return formats.parse(format, text, dict(references))
-
-
-def _identify(state: State, definition: Definition, deleted: bool = False) -> tuple[str, Definition]:
-    """Validate a definition; return its GUID and the form in which it is stored."""
-    references = []
-    for reference in definition.references:
-        name = canonical(reference.subject)
-        try:
-            version = state.version(name, None if reference.version == -1 else reference.version, deleted)
-        except RegistryError as cause:
-            reason = f"the reference {reference.name:.200}: {cause.reason}"
-            raise refusal(ErrorCode.INVALID_SCHEMA, reason, "Register that schema first") from cause
-        references.append(replace(reference, subject=name, version=version.number))
-    definition = normal = replace(definition, references=tuple(references))
-    if definition.format not in UNCHECKED_FORMATS:
-        schema = parse(state, definition)
-        definition = replace(definition, format=schema.format, text=schema.definition)
-        normal = replace(definition, text=schema.normal_form)
-    return str(UUID(bytes=sha256(msgspec.json.encode(normal, order="sorted")).digest()[:16])), definition
-
-
-def _find(state: State, versions: Sequence[Version], guid: str) -> Version | None:
-    return next((version for version in reversed(versions) if state.entries[version.id].guid == guid), None)
 
 
 def lookup(state: State, name: str, definition: Definition, deleted: bool = False) -> Version:
     """The version of a subject that has a definition."""
     subject = state.subject(name, deleted)
-    guid, _ = _identify(state, definition, deleted)
-    found = _find(state, list(subject.versions.values()) if deleted else subject.live, guid)
+    found = find(state, list(subject.versions.values()) if deleted else subject.live, definition)
     if found is None:
         raise refusal(ErrorCode.NO_SCHEMA, f"this schema is not a version of {name}", "Register it first")
     return found
@@ -82,9 +32,45 @@ def lookup(state: State, name: str, definition: Definition, deleted: bool = Fals
 
 def check(state: State, name: str, definition: Definition, against: Version | None = None) -> list[Incompatibility]:
     """The reasons why `register` would refuse a definition, or why it may not follow the version `against`."""
-    guid, definition = _identify(state, definition)
     versions = state.get(name).live if against is None else [against]
-    return [] if _find(state, versions, guid) else _compare(state, state.compatibility(name), definition, versions)
+    if find(state, versions, definition):
+        return []
+    return _compare(state, state.compatibility(name), _next(state, name, definition)[1], versions)
+
+
+def _next(state: State, name: str, definition: Definition) -> tuple[str, Definition]:
+    """Validate a subject's next version; return its GUID and the form in which it is stored.
+
+    It has the metadata and rules of the latest version, unless it names its own. It may keep the flaws of that version
+    and of its references, or no imported schema could evolve.
+    """
+    subject = state.get(name)
+    before = [state.entries[version.id].definition for version in subject.live[-1:]]
+    for latest in before:
+        if definition.metadata is None and latest.metadata:
+            definition = replace(definition, metadata=_renumbered(latest.metadata, 1 + max(subject.versions)))
+        if definition.rule_set is None:
+            definition = replace(definition, rule_set=latest.rule_set)
+    guid, definition = identify(state, definition, deleted=False)
+    if (
+        definition.format not in UNCHECKED_FORMATS
+        and guid not in state.ids
+        and (flaws := parse(state, definition).flaws)
+    ):
+        others = (
+            each for each in (*before, *referenced(state, definition).values()) if each.format == definition.format
+        )
+        known = {key for each in others for key in parse(state, each).flaws}
+        if new := next((flaw for key, flaw in flaws.items() if key not in known), None):
+            raise refusal(ErrorCode.INVALID_SCHEMA, new.reason, new.next_step)
+    return guid, definition
+
+
+def _renumbered(metadata: dict[str, Any], number: int) -> dict[str, Any]:
+    properties = metadata.get("properties")
+    if not isinstance(properties, dict) or VERSION_PROPERTY not in properties:
+        return metadata
+    return metadata | {"properties": properties | {VERSION_PROPERTY: str(number)}}
 
 
 def _compare(state: State, mode: str, new: Definition, versions: Sequence[Version]) -> list[Incompatibility]:
@@ -103,10 +89,15 @@ def register(
     state: State, name: str, definition: Definition, details: dict[str, Any] | None = None
 ) -> tuple[Change | None, Version]:
     """Add a definition to a subject, unless it is one of its versions already."""
-    guid, definition = _identify(state, definition)
     subject = state.get(name)
-    if known := _find(state, subject.live, guid):
+    if not definition.text and subject.live and (definition.metadata, definition.rule_set) != (None, None):
+        latest = state.entries[subject.live[-1].id].definition
+        definition = replace(latest, metadata=definition.metadata, rule_set=definition.rule_set)
+        subject = replace(subject, versions={each.number: each for each in subject.live[-1:]})
+    if known := find(state, subject.live, definition):
         return None, known
+    subject = state.get(name)
+    guid, definition = _next(state, name, definition)
     _require_mode(state, name, "READWRITE")
     mode = state.compatibility(name)
     _refuse(f"the schema is not {mode} compatible with {name}", _compare(state, mode, definition, subject.live))
@@ -118,10 +109,15 @@ def register(
 
 
 def import_version(
-    state: State, name: str, definition: Definition, schema_id: int, number: int | None
+    state: State,
+    name: str,
+    definition: Definition,
+    schema_id: int,
+    number: int | None,
+    imported_guid: str | None = None,
 ) -> tuple[Change | None, Version]:
-    """Add a definition with the id and version that another registry gave it. Compatibility is not checked."""
-    guid, definition = _identify(state, definition)
+    """Add a definition with the id and version that another registry gave it. It may be incompatible, or have flaws."""
+    guid, definition = identify(state, definition)
     subject = state.get(name)
     if schema_id in state.entries and state.entries[schema_id].guid != guid:
         raise refusal(ErrorCode.NOT_PERMITTED, f"another schema has the id {schema_id}", "Import into a new registry")
@@ -129,10 +125,10 @@ def import_version(
         if known.id == schema_id and number in (None, known.number):
             return None, known
     _require_mode(state, name, "IMPORT")
-    if number in subject.versions:
+    if number in subject.versions and subject.versions[number].id != schema_id:
         raise refusal(ErrorCode.NOT_PERMITTED, f"{name} has a version {number}", "Delete it permanently first")
-    version = Version(number or 1 + max(subject.versions, default=0), schema_id)
-    return _add(state, name, Entry(schema_id, guid, definition), version)
+    entry = Entry(schema_id, guid, definition, None if imported_guid in (None, guid) else str(imported_guid).lower())
+    return _add(state, name, entry, Version(number or 1 + max(subject.versions, default=0), schema_id))
 
 
 def _add(state: State, name: str, entry: Entry, version: Version) -> tuple[Change, Version]:
@@ -163,7 +159,8 @@ def delete_version(state: State, name: str, number: int | None, permanent: bool 
 
 def _delete(state: State, name: str, versions: list[Version], permanent: bool) -> Change:
     _require_mode(state, name, "READWRITE", "IMPORT")
-    for version in versions:
+    # Other registries have soft-deleted versions that are still referred to.
+    for version in versions if permanent or state.mode(name) != "IMPORT" else ():
         for other, user in state.referrers(name, version.number):
             # A soft-deleted schema still decodes messages, and needs its references for that.
             if (permanent or not user.deleted) and not (other == name and user in versions):
@@ -189,6 +186,7 @@ def set_mode(state: State, name: str, mode: str | None, force: bool = False) -> 
     """Set the access mode of a subject or of `GLOBAL` (None: the default)."""
     if mode is not None and mode not in ACCESS_MODES:
         raise refusal(ErrorCode.INVALID_MODE, f"{mode!r:.80} is not a mode", f"Use one of {', '.join(ACCESS_MODES)}")
+    _require_no_context(state, name)
     used = state.names() if name == GLOBAL else state.get(name).live
     if mode == "IMPORT" != state.mode(name) and used and not force:
         raise refusal(ErrorCode.NOT_PERMITTED, f"{name or 'the registry'} is not empty", "Add force=true")
@@ -207,7 +205,13 @@ def _refuse(what: str, found: list[Incompatibility]) -> None:
         raise refusal(ErrorCode.INCOMPATIBLE, f"{what}: {'; '.join(map(str, found))}")
 
 
+def _require_no_context(state: State, name: str) -> None:
+    if name != GLOBAL and state.resolve(name) != name:
+        raise no_contexts(".")
+
+
 def _require_mode(state: State, name: str, *modes: str) -> None:
+    _require_no_context(state, name)
     if state.mode(name) not in modes:
         reason = f"{name or 'the registry'} is in the mode {state.mode(name)}"
-        raise refusal(ErrorCode.NOT_PERMITTED, reason, f"Set the mode {modes[0]} with PUT /mode")
+        raise refusal(ErrorCode.NOT_PERMITTED, reason, f"Set the mode {modes[0]} with `oms schema mode` or PUT /mode")

@@ -9,6 +9,7 @@ import msgspec
 
 from openmessaging.schemas.definition import Definition, Registered, SchemaId
 from openmessaging.schemas.errors import ErrorCode, RegistryError, refusal
+from openmessaging.schemas.names import canonical, context_of, no_contexts
 
 GLOBAL = ""
 """Stands for a subject's name in the settings of the whole registry."""
@@ -16,13 +17,20 @@ MAX_ID = 2**31 - 1
 """The largest id that Confluent's framing holds, and the largest version. Only imported ids are larger."""
 
 
-class Entry(msgspec.Struct, frozen=True):
+class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
     """A definition with its identifiers."""
 
     id: int
     guid: str
     """A hash of the normalized definition."""
     definition: Definition
+    imported_guid: str | None = None
+    """The GUID that another registry gave it, which messages may name."""
+
+    @property
+    def guids(self) -> tuple[str, ...]:
+        """Its GUIDs, first the one that clients are told."""
+        return (self.imported_guid, self.guid) if self.imported_guid else (self.guid,)
 
 
 class Version(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -108,6 +116,22 @@ class State(msgspec.Struct):
         """The names of the subjects, sorted."""
         return sorted(name for name, subject in self.subjects.items() if subject.exists(deleted))
 
+    def resolve(self, name: str | None, *, settings: bool = False) -> str:
+        """The canonical name of a subject as a client writes it. Raises RegistryError for one in a context.
+
+        None stands for `GLOBAL`, as does `:.:` for `settings`. An earlier release took a context for a part
+        of the name, and the subjects that it stored go on.
+        """
+        if name is None:
+            return GLOBAL
+        name = canonical(name)
+        context, rest = context_of(name)
+        if not context or self.get(name).exists(deleted=True):
+            return name
+        if context != "." or context_of(rest)[0]:
+            raise no_contexts(context)
+        return GLOBAL if settings and not rest else canonical(rest)
+
     def get(self, name: str) -> Subject:
         """A subject, or an empty one."""
         return self.subjects.get(name) or Subject()
@@ -137,7 +161,10 @@ class State(msgspec.Struct):
 
     def uses(self, wanted: SchemaId) -> list[tuple[str, Version]]:
         """List the subject versions that use a schema id, including soft-deleted ones. Raises RegistryError if none."""
-        found = [(name, each) for name, each in self.all_versions() if wanted in (each.id, self.entries[each.id].guid)]
+        ids = (
+            {wanted} if isinstance(wanted, int) else {each.id for each in self.entries.values() if wanted in each.guids}
+        )
+        found = [(name, each) for name, each in self.all_versions() if each.id in ids]
         if not found:
             raise no_schema(wanted)
         return found

@@ -4,16 +4,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from openmessaging.runtime.aio.access_point import AccessPoint
 from openmessaging.schemas import rules
+from openmessaging.schemas.contents import Contents, Held, ManagedRegistry, Place, Progress
 from openmessaging.schemas.definition import Definition, Registered, SchemaId
 from openmessaging.schemas.log import ChangeLog
-from openmessaging.schemas.names import canonical
-from openmessaging.schemas.registry import Registry, SchemaCache
-from openmessaging.schemas.state import GLOBAL
+from openmessaging.schemas.registry import SchemaCache
+from openmessaging.schemas.state import GLOBAL, Settings, State
 
 
-class StoredRegistry(Registry):
+class StoredRegistry(ManagedRegistry):
     """The registry in the store behind an access point, which is closed with it if it is `owned`."""
 
     def __init__(self, access_point: AccessPoint, owned: bool) -> None:
@@ -21,21 +23,25 @@ class StoredRegistry(Registry):
         self._log = ChangeLog(access_point)
         self._owned = access_point if owned else None
 
+    async def _read(self, subject: str | None, *, settings: bool = False) -> tuple[str, State]:
+        state = await self._log.read()
+        return state.resolve(subject, settings=settings), state
+
     async def register(self, subject: str, definition: Definition) -> Registered:
-        name = canonical(subject)
+        name, _ = await self._read(subject)
         state, version = await self._log.write(lambda state: rules.register(state, name, definition))
         return state.registered(name, version)
 
     async def lookup(self, subject: str, definition: Definition) -> Registered:
-        name, state = canonical(subject), await self._log.read()
+        name, state = await self._read(subject)
         return state.registered(name, await self._log.compute(rules.lookup, state, name, definition))
 
     async def check(self, subject: str, definition: Definition) -> list[str]:
-        found = await self._log.compute(rules.check, await self._log.read(), canonical(subject), definition)
-        return [str(each) for each in found]
+        name, state = await self._read(subject)
+        return [str(each) for each in await self._log.compute(rules.check, state, name, definition)]
 
     async def get(self, subject: str, version: int | None = None, *, deleted: bool = False) -> Registered:
-        name, state = canonical(subject), await self._log.read()
+        name, state = await self._read(subject)
         return state.registered(name, state.version(name, version, deleted))
 
     async def definition(self, schema_id: SchemaId) -> Definition:
@@ -46,21 +52,50 @@ class StoredRegistry(Registry):
         return (await self._log.read()).names()
 
     async def versions(self, subject: str) -> list[int]:
-        return [version.number for version in (await self._log.read()).subject(canonical(subject)).live]
+        name, state = await self._read(subject)
+        return [version.number for version in state.subject(name).live]
 
     async def delete(self, subject: str, version: int | None = None, *, permanent: bool = False) -> list[int]:
-        name = canonical(subject)
+        name, _ = await self._read(subject)
         if version is None:
             return (await self._log.write(lambda state: rules.delete_subject(state, name, permanent)))[1]
         await self._log.write(lambda state: rules.delete_version(state, name, version, permanent))
         return [version]
 
     async def compatibility(self, subject: str | None = None) -> str:
-        return (await self._log.read()).compatibility(GLOBAL if subject is None else canonical(subject))
+        name, state = await self._read(subject, settings=True)
+        return state.compatibility(name)
 
-    async def set_compatibility(self, subject: str | None, mode: str) -> None:
-        name = GLOBAL if subject is None else canonical(subject)
+    async def set_compatibility(self, subject: str | None, mode: str | None) -> None:
+        name, _ = await self._read(subject, settings=True)
         await self._log.write(lambda state: (rules.configure(state, name, mode), None))
+
+    async def reset_compatibility(self, subject: str) -> None:
+        await self.set_compatibility(subject, None)
+
+    async def mode(self, subject: str | None = None) -> str:
+        name, state = await self._read(subject, settings=True)
+        return state.mode(name)
+
+    async def set_mode(self, subject: str | None, mode: str | None) -> None:
+        name, _ = await self._read(subject, settings=True)
+        await self._log.write(lambda state: (rules.set_mode(state, name, mode, force=True), None))
+
+    async def contents(self, also: Collection[str], progress: Progress) -> Contents:  # noqa: ARG002 - all at once
+        state, contents = await self._log.read(), Contents()
+        for name, version in state.all_versions():
+            entry = state.entries[version.id]
+            contents.versions[name, version.number] = Held(entry.id, entry.definition, version.deleted, entry.guids[0])
+        for name, subject in state.subjects.items():
+            contents.settings[name] = Settings(subject.settings.compatibility, subject.settings.mode)
+        contents.settings[GLOBAL] = Settings(state.compatibility(GLOBAL), state.mode(GLOBAL))
+        return contents
+
+    async def import_version(self, place: Place, held: Held) -> None:
+        name, _ = await self._read(place[0])
+        await self._log.write(
+            lambda now: rules.import_version(now, name, held.definition, held.id, place[1], held.guid)
+        )
 
     async def close(self) -> None:
         await super().close()

@@ -161,6 +161,11 @@ class _Registered(Converter):
             raise ConnectException(
                 f"{self._subject_of(queue)} holds {parsed.format}. Change `converter` or its `subject`"
             )
+        if parsed.flaws and self.format == "JSON":
+            reason = next(iter(parsed.flaws.values())).reason
+            raise ConnectException(
+                f"no types can be taken from {self._subject_of(queue)}: {reason}. Set `schema: latest`"
+            )
         schema = _mapped(parsed).schema if self.format == "AVRO" else from_json_schema(json.loads(parsed.definition))
         self._inferred[queue] = schema
         self._serializers[queue, self._derive(schema)] = latest

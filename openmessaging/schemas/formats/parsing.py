@@ -13,22 +13,26 @@ from openmessaging.schemas.formats.schema import Schema
 FORMATS = ("AVRO", "JSON", "PROTOBUF")
 
 
-def parse(format: str, definition: str, references: Mapping[str, str] | None = None) -> Schema:
+def parse(format: str, definition: str, references: Mapping[str, str] | None = None, *, strict: bool = True) -> Schema:
     """Parse a schema. Raises OMSMessageFormatException if it is invalid or beyond the limits.
 
     Args:
         format: one of `FORMATS` in either case, or OpenSchema's `PB`.
         definition: the schema's text. For Protobuf it may also be a FileDescriptorProto in base64.
         references: the definitions that it uses, directly or not, by Avro type name, `$ref` or import path.
+        strict: whether to refuse `Schema.flaws` too, which old schemas of other registries have.
     """
     references = references or {}
     check_size(definition, references)
     try:
-        return _schema_class(format)(definition, references)
+        schema = _schema_class(format)(definition, references)
     except RecursionError:
         raise invalid("the definition and its references are nested too deeply", "Flatten them") from None
     except ModuleNotFoundError as cause:
         raise _not_installed(format, cause) from cause
+    if strict and schema.flaws:
+        raise next(iter(schema.flaws.values()))
+    return schema
 
 
 def schema_of(kind: Any) -> Schema:

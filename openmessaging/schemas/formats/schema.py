@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import Any, ClassVar, Self
 
@@ -50,6 +50,26 @@ class Schema(ABC):
     """What Confluent's wire format puts between the schema id and the data. Only Protobuf has any."""
     is_bytes: bool = False
     """Whether it is Avro's `bytes`, which Confluent's wire format carries without the length."""
+    flaws: Mapping[str, OMSMessageFormatException] = {}
+    """The errors for which a new schema is refused, but which do not keep data from being read. A key is the same in
+    each version that has the flaw."""
+
+    @property
+    def resolved(self) -> str:
+        """The definition in Confluent's `format=resolved`: Avro with its references written out."""
+        return self.definition
+
+    @property
+    def lookup_form(self) -> str:
+        """A text that is also equal for the forms that generated code and other registries give a definition.
+
+        Unlike `normal_form` it is part of no GUID, so it may change. It need not cover the references.
+        """
+        return self.normal_form
+
+    def may_be(self, definition: str) -> bool:  # noqa: ARG002
+        """Whether a text could have the same `lookup_form`, as far as can be told without parsing it."""
+        return True
 
     @property
     def serialized(self) -> str:

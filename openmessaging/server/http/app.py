@@ -19,9 +19,10 @@ from openmessaging.server.http.configure import checks_certificates
 from openmessaging.server.http.connect.cluster import ConnectCluster
 from openmessaging.server.http.forwarding import envelope
 from openmessaging.server.http.origins import Origins
-from openmessaging.server.http.problem import problem
+from openmessaging.server.http.problem import HttpError, problem
 from openmessaging.server.http.request import Request, Response
 from openmessaging.server.http.router import Route, SocketRoute, Table, call
+from openmessaging.server.http.schemas.api import for_confluent
 from openmessaging.server.http.settings import HttpLimits
 from openmessaging.server.http.streams import UserStream
 from openmessaging.server.rates import RateSampler
@@ -113,6 +114,8 @@ class Application:
         except Exception as failure:
             self.node.metrics.errors[failure.code if isinstance(failure, OMSRuntimeException) else 1500] += 1
             response = problem(failure)
+            if isinstance(failure, HttpError) and failure.status in (404, 405):
+                response = for_confluent(request.path, failure, response)
         return await self._compressed(request, response)
 
     def is_for_leader(self, request: Request, route: Route | SocketRoute) -> bool:

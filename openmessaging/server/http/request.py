@@ -208,17 +208,20 @@ class Request:
         """Whether to respond in MessagePack."""
         return preferred(self.headers.get("accept", "")) == MSGPACK
 
+    def query_pairs(self) -> list[tuple[str, str]]:
+        """The names and values of the query, decoded. Raises OMSRuntimeException 1418."""
+        try:
+            return parse_qsl(
+                self.query_string, keep_blank_values=True, errors="strict", max_num_fields=MAX_QUERY_FIELDS
+            )
+        except ValueError as cause:
+            raise error(1418, f"the query cannot be read: {cause}", field="query") from cause
+
     def query_fields(self) -> dict[str, str]:
         """The fields of the query, decoded. Raises OMSRuntimeException 1418 for one that is given twice."""
         fields: dict[str, str] = {}
         if self.query_string:
-            try:
-                pairs = parse_qsl(
-                    self.query_string, keep_blank_values=True, errors="strict", max_num_fields=MAX_QUERY_FIELDS
-                )
-            except ValueError as cause:
-                raise error(1418, f"the query cannot be read: {cause}", field="query") from cause
-            for name, value in pairs:
+            for name, value in self.query_pairs():
                 if name in fields:
                     raise error(1418, f"{name} is given twice", next_step="Give it once", field=name)
                 fields[name] = value

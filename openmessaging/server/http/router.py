@@ -45,6 +45,8 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     tag: str = ""
     query: type[msgspec.Struct] | None = None
     """Type of the query parameters."""
+    repeats: bool = False
+    """Whether a parameter may be given several times. `Request.query` has the last value."""
     input: Any = None
     """Type of the body, read as JSON or MessagePack; None: the handler reads the body itself, if there is any."""
     input_required: bool = True
@@ -168,7 +170,8 @@ async def call(route: Route, request: Request) -> Response:
     if route.answer is not None and not route.answer_media and preferred(request.headers.get("accept", "")) is None:
         raise HttpError(406, 1400, f"the response is {JSON} or {MSGPACK}", next_step="Accept one", field="accept")
     if route.query is not None:
-        request.query = converted(request.query_fields(), route.query)
+        fields = dict(request.query_pairs()) if route.repeats else request.query_fields()
+        request.query = converted(fields, route.query)
     elif request.query_string:
         name = next(iter(request.query_fields()), "query")
         raise error(1418, f"there is no parameter {name:.80}", next_step="See /v1/openapi.json", field=name)

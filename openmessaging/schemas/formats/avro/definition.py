@@ -1,16 +1,19 @@
 """Checks an Avro definition, makes its names full and inlines its references.
 
 fastavro accepts much that the specification forbids (repeated fields, nested unions, defaults of another type), and
-clients in other languages could not parse such a schema once it was registered.
+clients in other languages could not parse such a schema once it was registered. Other registries hold some such
+schemas. Those whose data can still be read are accepted with `flaws`.
 """
 
 from __future__ import annotations
 
+import math
 import re
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
+from openmessaging.model.errors import OMSMessageFormatException
 from openmessaging.schemas.formats.limits import MAX_NAME, Budget, TooComplex, invalid, load_json, shortened
 
 PRIMITIVES = ("null", "boolean", "int", "long", "float", "double", "bytes", "string")
@@ -19,6 +22,9 @@ _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 
 MAX_FIELDS = 100_000
 """Fields of a record, with those of the records in it."""
+
+IGNORED = "x-ignored-"
+"""The prefix that takes an invalid attribute out of effect."""
 
 Type = dict[str, Any]
 
@@ -31,6 +37,7 @@ class Definition:
 
     def __init__(self, text: str, references: Mapping[str, str]) -> None:
         self.named: dict[str, Type] = {}
+        self.flaws: dict[str, OMSMessageFormatException] = {}
         self.namesakes: set[str] = set()
         """The named types that differ only in their namespace from another branch of a union."""
         self._references = {name: load_json(each, f"the reference {name}") for name, each in references.items()}
@@ -87,7 +94,7 @@ class Definition:
             case {"type": "record" | "error" | "enum" | "fixed"}:
                 return self._define(node, namespace, path)
             case {"type": str(kind)}:
-                _check_decimal(node, path)
+                self._check_decimal(node := dict(node), path)
                 return node if kind in PRIMITIVES and len(node) > 1 else self._type(kind, namespace, path)
         raise invalid(f"{path}: {shortened(node)} is not an Avro type")
 
@@ -102,6 +109,7 @@ class Definition:
 
     def _define(self, node: Type, namespace: str, path: str) -> Any:
         name = _full_name(node, namespace, path)
+        self._name(name.rpartition(".")[2], path)  # namespaces with hyphens are widespread, and libraries accept them
         if name in self.named:
             if name in self._importable and self._sources[name] == node:
                 self.recursive |= name in self._unfinished
@@ -116,9 +124,11 @@ class Definition:
             case {"type": "fixed", "size": int(size)} if size >= 0:
                 if not size:
                     self._empty.add(name)
-                _check_decimal(node, path)
+                self._check_decimal(defined, path)
             case {"type": "enum", "symbols": list(symbols)}:
-                _distinct((_name(each, path) for each in symbols), "symbol", path)
+                _distinct((self._name(each, path) for each in symbols), "symbol", path)
+                if "default" in node and node["default"] not in symbols:
+                    self._ignore(defined, "default", name, f"the default {shortened(node['default'])} is no symbol")
             case {"type": "record" | "error", "fields": list(fields)}:
                 defined["type"] = "record"
                 self._unfinished.add(name)
@@ -145,9 +155,35 @@ class Definition:
     def _field(self, field: Any, namespace: str, path: str) -> Type:
         if not isinstance(field, dict) or not {"name", "type"} <= field.keys():
             raise invalid(f'{path}: the field {shortened(field)} needs a "name" and a "type"')
-        path = f"{path}.{_name(field['name'], path)}"
+        path = f"{path}.{self._name(field['name'], path)}"
         _check_aliases(field, path)
         return {**field, "type": self._type(field["type"], namespace, path)}
+
+    def _name(self, name: Any, path: str) -> str:
+        if isinstance(name, str) and len(name) <= MAX_NAME and _NAME.fullmatch(name):
+            return name
+        step = f"Use up to {MAX_NAME} letters, digits and underscores, and start with no digit"
+        flaw = invalid(f"{shortened(path, 800)}: {shortened(repr(name))} is not an Avro name", step)
+        if not isinstance(name, str) or not 0 < len(name) <= MAX_NAME:
+            raise flaw
+        self.flaws.setdefault(f"name {name}", flaw)
+        return name
+
+    def _check_decimal(self, node: Type, path: str) -> None:
+        if node.get("logicalType") != "decimal":
+            return
+        precision, scale, most = node.get("precision"), node.get("scale", 0), 1000
+        if node["type"] == "fixed":
+            most = min(most, int(math.log10(2) * (8 * min(node["size"], most) - 1)))
+        if not (
+            isinstance(precision, int) and isinstance(scale, int) and 0 <= scale <= precision <= most and precision
+        ):
+            reason = f'a decimal needs a "precision" from 1 to {most} and a "scale" from 0 to the precision'
+            self._ignore(node, "logicalType", path, reason, key=f"decimal {shortened((precision, scale))}")
+
+    def _ignore(self, node: Type, attribute: str, path: str, reason: str, key: str = "") -> None:
+        node[IGNORED + attribute] = node.pop(attribute)
+        self.flaws.setdefault(key or f"{path}: {reason}", invalid(f"{path}: {reason}"))
 
     def _check_defaults(self) -> None:
         budget = Budget()
@@ -158,7 +194,11 @@ class Definition:
                         continue
                 except TooComplex:
                     raise invalid("the defaults are too complex to check", "Simplify them") from None
-                raise invalid(f"{name}.{field['name']}: the default {shortened(field['default'])} is not of its type")
+                if field["default"] == "null" and isinstance(field["type"], list) and "null" in field["type"]:
+                    field |= {"default": None, IGNORED + "default": "null"}  # a common slip, with one meaning
+                else:
+                    reason = f"the default {shortened(field['default'])} is not of its type"
+                    self._ignore(field, "default", f"{name}.{field['name']}", reason)
 
     def _allows(self, node: Any, default: Any, budget: Budget) -> bool:
         branches = self.branches(node)
@@ -196,22 +236,24 @@ def type_name(node: Type) -> str:
     return str(node["name"] if node["type"] in NAMED else node["type"])
 
 
+def rewritten(node: Any, change: Callable[[Type], Type]) -> Any:
+    """A copy of a type in which `change` has replaced each type and field that is an object, the inner ones first."""
+    if isinstance(node, list):
+        return [rewritten(each, change) for each in node]
+    if not isinstance(node, dict):
+        return node
+    parts = node.keys() & {"type", "fields", "items", "values"}
+    return change(node | {key: rewritten(node[key], change) for key in parts})
+
+
 def _plain_name(node: Any) -> str:
     return node if isinstance(node, str) else "union" if isinstance(node, list) else type_name(node)
-
-
-def _name(name: Any, path: str) -> str:
-    if not isinstance(name, str) or len(name) > MAX_NAME or not _NAME.fullmatch(name):
-        step = f"Use up to {MAX_NAME} letters, digits and underscores, and start with no digit"
-        raise invalid(f"{path}: {shortened(repr(name))} is not an Avro name", step)
-    return name
 
 
 def _full_name(node: Type, namespace: str, path: str) -> str:
     name, namespace = node.get("name"), node.get("namespace", namespace)
     if not isinstance(name, str) or name in (*PRIMITIVES, *NAMED, "array", "map", "union", "error"):
         raise invalid(f'{path}: the {node["type"]} needs a "name" that is not that of a built-in type')
-    _name(name.rpartition(".")[2], path)  # namespaces with hyphens are widespread, and libraries accept them
     full = f"{namespace}.{name}" if namespace and "." not in name else name
     if len(full) > MAX_NAME:
         raise invalid(f"{path}: {shortened(full)} has more than {MAX_NAME} characters", "Shorten it")
@@ -228,10 +270,3 @@ def _check_aliases(node: Type, path: str) -> None:
     aliases = node.get("aliases", [])
     if not isinstance(aliases, list) or not all(isinstance(each, str) for each in aliases):
         raise invalid(f'{path}: "aliases" is not a list of names')
-
-
-def _check_decimal(node: Type, path: str) -> None:
-    precision, scale = node.get("precision"), node.get("scale", 0)
-    valid = isinstance(precision, int) and isinstance(scale, int) and 0 <= scale <= precision and 0 < precision <= 1000
-    if node.get("logicalType") == "decimal" and not valid:
-        raise invalid(f'{path}: a decimal needs a "precision" from 1 to 1000 and a "scale" from 0 to the precision')

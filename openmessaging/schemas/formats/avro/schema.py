@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 from collections.abc import Iterable, Mapping
+from functools import cached_property, partial
 from typing import Any, Self
 
 import fastavro
@@ -12,11 +13,12 @@ from fastavro import _read_py, _validation_py
 from fastavro.validation import ValidationError
 
 from openmessaging.schemas.formats.avro.compatibility import Comparison
-from openmessaging.schemas.formats.avro.definition import NAMED, Definition
+from openmessaging.schemas.formats.avro.definition import IGNORED, NAMED, Definition, Type, rewritten
 from openmessaging.schemas.formats.limits import MAX_DEPTH, Budget, invalid, shortened
 from openmessaging.schemas.formats.schema import Incompatibility, Schema
 
 _NUMBERS = ("int", "long", "float", "double")
+_SYMBOLS = f"{IGNORED}symbols"
 
 
 class AvroSchema(Schema):
@@ -27,14 +29,14 @@ class AvroSchema(Schema):
     def __init__(self, definition: str, references: Mapping[str, str]) -> None:
         self.definition = definition
         self._types = Definition(definition, references)
-        root = self._types.root
+        root, self.flaws = self._types.root, self._types.flaws
         # Avro's own canonical form would not do: it drops defaults, aliases and logical types.
         self.normal_form = json.dumps(root, sort_keys=True, separators=(",", ":"))
         self.name = str(root.get("name", "")) if isinstance(root, dict) else ""
         self.is_bytes = _kind(root) == "bytes"
         try:
-            self._parsed = fastavro.parse_schema(_adapted(root, reading=False))
-            self._as_reader = fastavro.parse_schema(_adapted(_exact(root, self._types.namesakes), reading=True))
+            self._parsed = self._for_fastavro(root, reading=False)
+            self._as_reader = self._for_fastavro(_exact(root, self._types.namesakes), reading=True)
         except Exception as cause:  # fastavro's errors have no common base
             raise invalid(str(cause)) from None
         # fastavro's C code overflows the stack on deeply nested values, where its Python code raises RecursionError.
@@ -42,6 +44,30 @@ class AvroSchema(Schema):
         self._read: Any = _read_py.schemaless_reader if deep else fastavro.schemaless_reader
         self._validate: Any = _validation_py.validate if deep else fastavro.validate
         self._has_uuid = '"logicalType":"uuid"' in self.normal_form
+
+    def _for_fastavro(self, root: Any, *, reading: bool) -> Any:
+        root = rewritten(root, partial(_adapted, reading=reading))
+        if not self.flaws:
+            return fastavro.parse_schema(root)
+        # fastavro refuses symbols that are no names, but only while it parses.
+        named: dict[str, Any] = {}
+        parsed = fastavro.parse_schema(rewritten(root, _without_symbols), named)
+        tops = [each for each in (parsed if isinstance(parsed, list) else [parsed]) if isinstance(each, dict)]
+        for each in (*named.values(), *tops):
+            each.update(each.pop(_SYMBOLS, {}))
+        for each in tops:
+            each.update({"__fastavro_parsed": True, "__named_schemas": named})
+        return parsed
+
+    @property
+    def resolved(self) -> str:
+        """See `Schema.resolved`."""
+        return json.dumps(rewritten(self._types.root, _as_given), separators=(",", ":"))
+
+    @cached_property
+    def lookup_form(self) -> str:
+        """See `Schema.lookup_form`. It leaves out what Java's library does not write back."""
+        return json.dumps(rewritten(self._types.root, _plain), sort_keys=True)
 
     def encode(self, value: Any) -> bytes:
         """See `Schema.encode`. A field that the schema lacks is an error."""
@@ -101,14 +127,31 @@ def _exact(node: Any, namesakes: set[str]) -> Any:
     return node
 
 
-def _adapted(node: Any, *, reading: bool) -> Any:
-    """A type or field with its valid defaults in the form that fastavro needs."""
-    if isinstance(node, list):
-        return [_adapted(each, reading=reading) for each in node]
-    if not isinstance(node, dict):
+def _as_given(node: Type) -> Type:
+    ignored = {key.removeprefix(IGNORED): value for key, value in node.items() if key.startswith(IGNORED)}
+    return {key: value for key, value in node.items() if not key.startswith(IGNORED)} | ignored
+
+
+def _plain(node: Type) -> Type:
+    unsaid: list[tuple[str, Any]] = [("order", "ascending"), ("aliases", []), ("doc", None)]
+    node = {key: value for key, value in node.items() if (key, value) not in unsaid}
+    if isinstance(default := node.get("default"), float) and default.is_integer():
+        node["default"] = int(default)
+    if isinstance(aliases := node.get("aliases"), list):
+        namespace = str(node.get("name")).rpartition(".")[0]
+        node["aliases"] = sorted(each if "." in each else f"{namespace}.{each}" for each in map(str, aliases))
+    return node
+
+
+def _without_symbols(node: Type) -> Type:
+    if node.get("type") != "enum":
         return node
-    parts = node.keys() & {"type", "fields", "items", "values"}
-    node = node | {key: _adapted(node[key], reading=reading) for key in parts}
+    hidden = {key: node.pop(key) for key in ("symbols", "default") if key in node}
+    return node | {"symbols": [], _SYMBOLS: hidden}
+
+
+def _adapted(node: Type, *, reading: bool) -> Type:
+    """A type or field with its valid default in the form that fastavro needs."""
     match node:
         case {"type": {"type": "float" | "double"}, "default": int() | str() as default}:
             node["default"] = float(default)

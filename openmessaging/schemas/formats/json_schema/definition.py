@@ -17,6 +17,7 @@ import referencing
 import referencing.exceptions
 import referencing.jsonschema as drafts
 
+from openmessaging.model.errors import OMSMessageFormatException
 from openmessaging.schemas.formats.limits import MAX_DEPTH, MAX_NAME, Budget, TooComplex, invalid, shortened
 
 Node = dict[str, Any]
@@ -57,17 +58,18 @@ _SINCE = {
 
 
 class Definition:
-    """A valid JSON Schema, whose graph starts at `root`."""
+    """A JSON Schema, whose graph starts at `root`. Invalid keywords are noted in `flaws` and taken out of it."""
 
     def __init__(self, document: Any, references: Mapping[str, Any]) -> None:
+        self.flaws: dict[str, OMSMessageFormatException] = {}
         self._targets: dict[int, Node] = {}
         self._drafts: dict[int, int] = {}
         self._sizes: dict[int, tuple[int, int]] = {}
         self._nodes: list[Node] = []
         self._budget = Budget()
-        resources = {name: self._resource(each, f"the reference {name}") for name, each in references.items()}
-        root = self._resource(document, "the definition")
         try:
+            resources = {name: self._resource(each, f"the reference {name}") for name, each in references.items()}
+            root = self._resource(document, "the definition")
             base = root.id() or ""
             # A reference's name may be relative to the `$id` of the schema that uses it.
             resources |= {urljoin(base, name): each for name, each in resources.items()} | {base: root}
@@ -99,7 +101,12 @@ class Definition:
         return {"$ref": link(self.root), "$defs": {str(id(node)): written(node) for node in self._targets.values()}}
 
     def _resource(self, document: Any, what: str) -> referencing.Resource[Any]:
-        draft = _draft_of(document, what)
+        try:
+            draft = _draft_of(document, what)
+        except OMSMessageFormatException as flaw:
+            if not isinstance(document, dict):
+                raise
+            draft = self._repair(document, flaw)
         pending = [(document, draft)]
         while pending:
             each, inherited = pending.pop()
@@ -111,6 +118,26 @@ class Definition:
             elif isinstance(each, list):
                 pending += ((child, inherited) for child in each)
         return _DRAFTS[draft][1].create_resource(document)
+
+    def _repair(self, document: Node, flaw: OMSMessageFormatException) -> int:
+        """Remove the keywords that the draft forbids, and return the draft. Confluent's default is 7."""
+        draft = _declared_draft(document) or 7
+        if "$schema" in document and not _declared_draft(document):
+            self.flaws[f"$schema {shortened(document.pop('$schema'))}"] = flaw
+        pending = [document]
+        for schema in pending:
+            bare = {key: _bare(key, value, pending) for key, value in schema.items()}
+            for key in list(bare) if bare and _fault(bare, draft) else ():
+                self._budget.spend(10)
+                # Draft 4 allows `exclusiveMinimum` only beside `minimum`.
+                bounds = {name: 0 for name in ("minimum", "maximum") if isinstance(bare.get(name), int | float)}
+                if _fault(bounds | {key: bare[key]}, draft):
+                    self.flaws[f"{shortened(key)} {shortened(schema.pop(key))}"] = flaw
+            if "patternProperties" in bare.keys() - schema.keys():
+                schema.pop("additionalProperties", None)  # it would now cover the properties of the patterns
+        if _fault(document, draft):
+            raise flaw
+        return draft
 
     def _target(self, source: Any, resolver: Any) -> Node:
         if id(source) not in self._targets:
@@ -125,7 +152,9 @@ class Definition:
             found = resolver.lookup(reference)
         except (referencing.exceptions.Unresolvable, ValueError, TypeError, AttributeError):
             step = "Correct it, or add that schema as a reference: nothing is fetched"
-            raise invalid(f"the $ref {shortened(reference, 200)!r} leads nowhere", step) from None
+            reason = f"the $ref {shortened(reference, 200)!r} leads nowhere"
+            self.flaws[reason] = invalid(reason, step)
+            return self._target(True, resolver)
         if id(found.contents) not in self._targets:
             self._budget.spend(len(str(found.contents)) // 10)
             # The target may lie under a keyword that the metaschema does not look into.
@@ -145,8 +174,13 @@ class Definition:
             return self._node(each, resolver.in_subresource(_DRAFTS[draft][1].create_resource(each)), draft)
 
         keywords = _modernized(source, draft)
-        for pattern in (*keywords.get("patternProperties", ()), keywords.get("pattern", "")):
-            self._check_pattern(pattern)
+        for keyword in source.keys() & {"$dynamicRef", "$recursiveRef"}:
+            self.flaws[keyword] = invalid(f"{keyword} is not supported", "Use $ref")
+        if not self._is_pattern(keywords.get("pattern", "")):
+            del keywords["pattern"]
+        if not all(map(self._is_pattern, keywords.get("patternProperties", ()))):
+            del keywords["patternProperties"]
+            keywords.pop("additionalProperties", None)  # it would now cover the properties of the patterns
         reference = keywords.pop("$ref", None)
         node = mapped(keywords, child)
         if reference is not None:
@@ -154,7 +188,7 @@ class Definition:
         self._nodes.append(node)
         return node
 
-    def _check_pattern(self, pattern: str) -> None:
+    def _is_pattern(self, pattern: str) -> bool:
         if len(pattern) > MAX_PATTERN:
             raise invalid(f"the pattern {shortened(pattern)!r} has more than {MAX_PATTERN} characters", "Shorten it")
         if pattern and not _ecmascript().is_valid(pattern):
@@ -162,7 +196,9 @@ class Definition:
             try:
                 jsonschema_rs.Draft202012Validator({"pattern": pattern})
             except ValueError:
-                raise invalid(f"{shortened(pattern)!r} is not a regular expression") from None
+                self.flaws[f"pattern {pattern}"] = invalid(f"{shortened(pattern)!r} is not a regular expression")
+                return False
+        return True
 
     def _measure(self, node: Node, level: int) -> tuple[int, int]:
         """The number and depth of the schemas that apply to one value. Refuses what a validator would never finish."""
@@ -201,6 +237,22 @@ def children(node: Node) -> Iterator[Node]:
             yield from (node[key][name] for name in sorted(node[key]))
 
 
+def _bare(key: str, value: Any, inner: list[Node]) -> Any:
+    """The value of a keyword with `{}` for each subschema, which is added to `inner`."""
+
+    def emptied(each: Any) -> Any:
+        if not isinstance(each, dict):
+            return each
+        inner.append(each)
+        return {}
+
+    if key in (*_MAP, "definitions", "$defs", "dependencies") and isinstance(value, dict):
+        return {name: emptied(each) for name, each in value.items()}
+    if key in _ONE or key in _LIST or key == "additionalItems":
+        return [emptied(each) for each in value] if isinstance(value, list) else emptied(value)
+    return value
+
+
 def _indexed(registry: referencing.Registry[Any]) -> referencing.Registry[Any]:
     """Index `$id`s and anchors once, not at every look-up."""
     try:
@@ -211,9 +263,6 @@ def _indexed(registry: referencing.Registry[Any]) -> referencing.Registry[Any]:
 
 def _modernized(source: Node, draft: int) -> Node:
     """The constraining keywords of one schema, as draft 2020-12 spells them."""
-    for keyword in ("$dynamicRef", "$recursiveRef"):
-        if keyword in source:
-            raise invalid(f"{keyword} is not supported", "Use $ref")
     if "$ref" in source and draft <= 7:
         return {"$ref": source["$ref"]}
     node = {key: value for key, value in source.items() if _SINCE.get(key, 0) <= draft}

@@ -28,8 +28,9 @@ class JsonSchema(Schema):
         self.definition = definition
         document = load_json(definition)
         others = {name: load_json(text, f"the reference {name}") for name, text in references.items()}
-        self._graph = Definition(document, others)
         self.normal_form = json.dumps([document, others] if others else document, sort_keys=True, separators=(",", ":"))
+        self._graph = Definition(document, others)
+        self.flaws = self._graph.flaws
         self.name = document.get("title", "") if isinstance(document, dict) else ""
 
     def encode(self, value: Any) -> bytes:

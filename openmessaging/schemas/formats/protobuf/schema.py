@@ -4,19 +4,27 @@ from __future__ import annotations
 
 import base64
 import copy
+import re
 from collections.abc import Iterable, Mapping
+from functools import cached_property
 from itertools import islice
 from typing import Any, Self
 
 from google.protobuf import json_format, message_factory
 
-from openmessaging.model.errors import error
+from openmessaging.model.errors import OMSMessageFormatException, error
 from openmessaging.schemas.formats.limits import MAX_DEPTH, MAX_FINDINGS, Budget, check_size, invalid, shortened
 from openmessaging.schemas.formats.protobuf.compatibility import Comparison, reused_reservations
 from openmessaging.schemas.formats.protobuf.compiler import compile_files, from_base64
+from openmessaging.schemas.formats.protobuf.dialect import ALL_CUSTOM, with_map_fields, without_options
+from openmessaging.schemas.formats.protobuf.ordering import ordered
 from openmessaging.schemas.formats.protobuf.text import Printer
 from openmessaging.schemas.formats.protobuf.values import check_base64, to_json, to_python
 from openmessaging.schemas.formats.schema import Incompatibility, Schema
+
+_UNKNOWN_OPTION = re.compile(r'Option "(\([\w.]+\)|\w+)[^"]*" (?:unknown|is resolved to)')
+_ATTEMPTS = 4
+"""Runs of protoc for one definition. Each names only some of the unknown options."""
 
 
 class ProtobufSchema(Schema):
@@ -29,21 +37,41 @@ class ProtobufSchema(Schema):
             raise invalid("the definition is empty")
         if from_base64(definition) is not None:
             # The text is what gets stored and handed out, so it is the text that must be valid.
-            files, pool = compile_files(definition, references)
+            files, pool = self._compile(definition, references)
             definition = Printer(files[-1], pool).text()
             check_size(definition, references)
         self.definition = definition
-        files, self._pool = compile_files(definition, references)
+        files, self._pool = self._compile(definition, references)
         self._file = files[-1]
         self._files = [
             *(f for f in files if f.name in references and not f.name.startswith("google/protobuf/")),
             self._file,
         ]
-        self.normal_form = "\n".join(Printer(file, self._pool).text() for file in self._files)
+        self.normal_form = "\n".join([*(Printer(file, self._pool).text() for file in self._files), *self._unknown])
         self._names: dict[tuple[int, ...], str] = {}
         self._index(self._file.message_type, (), self._file.package)
         self._classes: dict[str, Any] = {}
         self.name, self.message_indexes = self._names.get((0,), ""), b"\0"
+
+    def _compile(self, definition: str, references: Mapping[str, str]) -> tuple[list[Any], Any]:
+        """Compile without the options that nothing defines: other registries take them, and they change no data."""
+        texts = [with_map_fields(each) for each in (definition, *references.values())]
+        flaws = self.flaws = dict[str, OMSMessageFormatException]()
+        self._unknown: list[str] = []
+        attempt = 0
+        while True:
+            try:
+                return compile_files(texts[0], dict(zip(references, texts[1:], strict=True)))
+            except OMSMessageFormatException as failure:
+                names, attempt = set(_UNKNOWN_OPTION.findall(failure.reason)), attempt + 1
+                if not names or attempt == _ATTEMPTS:
+                    raise
+                flaws |= {f"option {name}": failure for name in names if not name.startswith("(")}
+            if attempt > 1:
+                names.add(ALL_CUSTOM)
+            stripped = [without_options(each, names) for each in texts]
+            texts = [text for text, _ in stripped]
+            self._unknown = sorted(self._unknown + stripped[0][1])
 
     def _index(self, messages: Any, indexes: tuple[int, ...], scope: str) -> None:
         for index, message in enumerate(messages):
@@ -56,6 +84,17 @@ class ProtobufSchema(Schema):
     def serialized(self) -> str:
         """The FileDescriptorProto in base64."""
         return base64.b64encode(self._file.SerializeToString()).decode()
+
+    @cached_property
+    def lookup_form(self) -> str:
+        """See `Schema.lookup_form`. The order of fields, imports, enums and reservations does not count."""
+        return f"{Printer(ordered(self._file), self._pool).text()}{self._names}{self._unknown}"
+
+    def may_be(self, definition: str) -> bool:
+        """See `Schema.may_be`. This spares most runs of protoc, since a new version usually has a new field."""
+        words = set(re.findall(r"\w+", definition.lower()))
+        messages = map(self._pool.FindMessageTypeByName, self._names.values())
+        return all(field.name.lower() in words for message in messages for field in message.fields)
 
     def split_indexes(self, data: bytes) -> tuple[Self, bytes]:
         """See `Schema.split_indexes`. They are zigzag varints after their count; a count of 0 is the first message."""

@@ -11,7 +11,7 @@ from openmessaging.server.http.binding.form import form_of
 from openmessaging.server.http.callbacks.registry import Registration
 from openmessaging.server.http.callbacks.routes import callbacks_in
 from openmessaging.server.http.problem import HttpError
-from openmessaging.server.http.request import Request, Response
+from openmessaging.server.http.request import JSON, Request, Response
 from openmessaging.server.http.router import Route
 
 
@@ -54,6 +54,8 @@ async def get(request: Request) -> Response:
     if "x-oms-version" not in request.headers and "text/html" in request.headers.get("accept", ""):
         return Response(302, [("location", "ui/"), ("vary", "accept, x-oms-version")])
     await request.app.authenticate(request, public=False)
+    if not any(name.startswith(("x-oms-", "ce-")) for name in request.headers):  # a health check of the registry
+        return Response(200, [("content-type", JSON), NEVER_CACHED], b"{}")
     if request.method == "HEAD":
         raise HttpError(405, 1400, "HEAD takes no messages", next_step="Use GET", headers=[("allow", "GET, POST")])
     kind = kind_of(request.headers)

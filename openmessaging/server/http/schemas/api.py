@@ -4,13 +4,33 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any, NamedTuple
+from urllib.parse import unquote
 
 import msgspec
 
 from openmessaging.schemas.errors import ErrorCode, refusal
+from openmessaging.schemas.names import no_contexts
 from openmessaging.schemas.state import MAX_ID, no_schema
-from openmessaging.server.http.request import Request
+from openmessaging.server.http.problem import HttpError, problem
+from openmessaging.server.http.request import Request, Response
 from openmessaging.server.http.router import Handler
+
+_ROOTS = {
+    "associations",
+    "compatibility",
+    "config",
+    "contexts",
+    "dek-registry",
+    "exporters",
+    "mode",
+    "schemas",
+    "subjects",
+}
+"""The first segments of the paths in Confluent's API."""
+
+
+class NoOptions(msgspec.Struct):
+    """A query of which nothing is read."""
 
 
 class Operation(NamedTuple):
@@ -32,6 +52,22 @@ class Api(NamedTuple):
     operations: list[Operation]
     error: Callable[[int, str], dict[str, Any]]
     """Builds the body of an error from its number in Confluent's API and its text."""
+
+
+def for_confluent(path: str, failure: HttpError, response: Response) -> Response:
+    """Add the fields that Confluent's clients read to the response for an unknown path or method of their API."""
+    root, _, rest = path.removeprefix("/v1/confluent").lstrip("/").partition("/")
+    if root not in _ROOTS:
+        return response
+    code = failure.status
+    if root == "contexts" and rest:
+        refused = no_contexts(unquote(rest.partition("/")[0]))
+        code, failure = refused.error_code, HttpError(422, refused.code, refused.reason, next_step=refused.next_step)
+        response = problem(failure)
+    assert isinstance(response.body, bytes)
+    fields = {"error_code": code, "message": f"{failure.reason}. {failure.next_step}"}
+    response.body = msgspec.json.encode(msgspec.json.decode(response.body) | fields)
+    return response
 
 
 def version_in(request: Request) -> int | None:

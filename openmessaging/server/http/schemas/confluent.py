@@ -2,38 +2,41 @@
 
 from __future__ import annotations
 
-from typing import Annotated, TypeVar
+from typing import Annotated, Any, TypeVar
 
 import msgspec
 from msgspec import Meta
 
 from openmessaging.schemas import rules
-from openmessaging.schemas.confluent import MEDIA_TYPE, ConfluentConfig, ConfluentSchema, ConfluentVerdict
+from openmessaging.schemas.confluent import MEDIA_TYPE, ConfluentSchema, ConfluentVerdict
 from openmessaging.schemas.definition import Definition
 from openmessaging.schemas.errors import ErrorCode, refusal
 from openmessaging.schemas.formats import FORMATS
-from openmessaging.schemas.names import canonical
+from openmessaging.schemas.identity import parse
+from openmessaging.schemas.names import context_of, no_contexts
 from openmessaging.schemas.state import GLOBAL, State, Version
 from openmessaging.server.http.request import Request, Response
-from openmessaging.server.http.schemas.api import Api, Operation, id_in, version_in
+from openmessaging.server.http.schemas import confluent_settings
+from openmessaging.server.http.schemas.api import Api, NoOptions, Operation, id_in, version_in
 from openmessaging.server.http.schemas.rights import require, visible, visible_uses
 from openmessaging.serving.security import Action
 
 T = TypeVar("T")
 Deleted = Annotated[bool, Meta(description="Include what is soft-deleted.")]
-
-
-class _NoOptions(msgspec.Struct):
-    pass
+Format = Annotated[
+    str,
+    Meta(description="`serialized`: Protobuf as a FileDescriptorProto in base64. `resolved`: Avro without references."),
+]
 
 
 class _SchemaOptions(msgspec.Struct):
     deleted: Deleted = False
-    format: Annotated[str, Meta(description="`serialized`: Protobuf as a FileDescriptorProto in base64.")] = ""
+    format: Format = ""
+    subject: Annotated[str, Meta(description="Clients add it to an id. It is refused if it names a context.")] = ""
 
 
 class _MetadataOptions(_SchemaOptions):
-    key: str = ""
+    key: Annotated[str, Meta(description="Repeat `key` and `value` for several properties.")] = ""
     value: str = ""
 
 
@@ -42,6 +45,7 @@ class _ListOptions(msgspec.Struct, rename={"only": "deletedOnly", "prefix": "sub
     only: bool = False
     deleted_only: Annotated[bool, Meta(description="The Python client's spelling of deletedOnly.")] = False
     prefix: str = ""
+    subject: str = ""
     latest: bool = False
     offset: Annotated[int, Meta(ge=0)] = 0
     limit: Annotated[int, Meta(description="Negative: no limit.")] = -1
@@ -58,21 +62,10 @@ class _CheckOptions(msgspec.Struct):
     verbose: Annotated[bool, Meta(description="Name the path and rule of each incompatibility.")] = False
 
 
-class _ModeOptions(msgspec.Struct):
-    force: Annotated[bool, Meta(description="Allow IMPORT although there are schemas.")] = False
+class ConfluentNewSchema(ConfluentSchema):
+    """A schema to register. With only metadata or rules, it is the subject's latest."""
 
-
-class ConfluentNewConfig(msgspec.Struct, rename="camel", omit_defaults=True, forbid_unknown_fields=True):
-    """A compatibility mode, under either name. Confluent's other settings are not supported."""
-
-    compatibility: str | None = None
-    compatibility_level: str | None = None
-
-
-class ConfluentMode(msgspec.Struct):
-    """READWRITE, READONLY, READONLY_OVERRIDE or IMPORT."""
-
-    mode: str
+    schema: str = ""
 
 
 class ConfluentUse(msgspec.Struct):
@@ -82,16 +75,26 @@ class ConfluentUse(msgspec.Struct):
     version: int
 
 
-def _subject(request: Request, action: Action = Action.LOOK) -> str:
-    """The authorized subject of the path; `GLOBAL` if it has none."""
-    return require(request, action, canonical(request.params["subject"]) if "subject" in request.params else GLOBAL)
+async def _subject(request: Request, action: Action = Action.LOOK) -> tuple[str, State]:
+    """The authorized subject of the path, and the state."""
+    state = await request.app.schemas.read()
+    return require(request, action, state.resolve(request.params["subject"])), state
 
 
-def _definition(request: Request) -> Definition:
+def _definition(request: Request, state: State) -> Definition:
     definition: Definition = request.input.definition
     for reference in definition.references:
-        require(request, Action.LOOK, canonical(reference.subject))
+        require(request, Action.LOOK, state.resolve(reference.subject))
     return definition
+
+
+def _uses_of(request: Request, state: State) -> list[tuple[str, Version]]:
+    """The versions that have the path's id or GUID."""
+    context, _ = context_of(request.query.subject)
+    # In a context the id would stand for another schema, unless an earlier release has stored its subjects here.
+    if context not in ("", ".", "*") and all(context_of(name)[0] != context for name in state.names(deleted=True)):
+        raise no_contexts(context)
+    return visible_uses(request, state, request.params["guid"].lower() if "guid" in request.params else id_in(request))
 
 
 def _page(request: Request, items: list[T]) -> list[T]:
@@ -101,23 +104,31 @@ def _page(request: Request, items: list[T]) -> list[T]:
 
 async def _view(request: Request, state: State, name: str, version: Version) -> ConfluentSchema:
     entry = state.entries[version.id]
-    view = ConfluentSchema.of(entry.definition, subject=name, version=version.number, id=entry.id, guid=entry.guid)
-    if getattr(request.query, "format", "") == "serialized" and entry.definition.format == "PROTOBUF":
-        view.schema = await request.app.schemas.compute(lambda: rules.parse(state, entry.definition).serialized)
+    definition = entry.definition
+    view = ConfluentSchema.of(definition, subject=name, version=version.number, id=entry.id, guid=entry.guids[0])
+    view.deleted = version.deleted or None
+    form = getattr(request.query, "format", "")
+    if (definition.format, form) in (("PROTOBUF", "serialized"), ("AVRO", "resolved")):
+        view.schema = await request.app.schemas.compute(lambda: getattr(parse(state, definition), form))
     return view
 
 
 async def get_schema(request: Request) -> ConfluentSchema:
     """Get a schema by its identifier."""
     state = await request.app.schemas.read()
-    wanted = request.params["guid"].lower() if "guid" in request.params else id_in(request)
-    view = await _view(request, state, *visible_uses(request, state, wanted)[0])
-    return msgspec.structs.replace(view, subject=None, version=None)
+    view = await _view(request, state, *_uses_of(request, state)[0])
+    return msgspec.structs.replace(view, subject=None, version=None, deleted=None)
+
+
+async def list_ids(request: Request) -> list[dict[str, Any]]:
+    """List the ids of the schema that has a GUID."""
+    ids = {version.id for _, version in _uses_of(request, await request.app.schemas.read())}
+    return [{"context": ".", "id": each} for each in sorted(ids)]
 
 
 async def get_version(request: Request) -> ConfluentSchema:
     """Get a version of a subject, or `latest`."""
-    name, state = _subject(request), await request.app.schemas.read()
+    name, state = await _subject(request)
     return await _view(request, state, name, state.version(name, version_in(request), request.query.deleted))
 
 
@@ -129,20 +140,24 @@ async def get_text(request: Request) -> Response:
 
 
 async def get_by_metadata(request: Request) -> ConfluentSchema:
-    """Get the latest version whose metadata has a property."""
-    name, state, options = _subject(request), await request.app.schemas.read(), request.query
+    """Get the latest version whose metadata has some properties."""
+    (name, state), options = await _subject(request), request.query
+    keys, values = ([value for field, value in request.query_pairs() if field == each] for each in ("key", "value"))
+    wanted = dict(zip(keys, values, strict=False))
     for version in reversed(state.subject(name, options.deleted).versions.values()):
         properties = (state.entries[version.id].definition.metadata or {}).get("properties")
-        matches = isinstance(properties, dict) and properties.get(options.key) == options.value
+        matches = isinstance(properties, dict) and wanted and wanted.items() <= properties.items()
         if matches and (options.deleted or not version.deleted):
             return await _view(request, state, name, version)
-    raise refusal(ErrorCode.NO_SCHEMA, f"no version of {name} has the metadata {options.key}={options.value}")
+    raise refusal(ErrorCode.NO_SCHEMA, f"no version of {name} has the metadata {wanted!s:.200}")
 
 
 async def lookup(request: Request) -> ConfluentSchema:
     """Find the version of a subject that has a schema."""
-    name, state = _subject(request), await request.app.schemas.read()
-    found = await request.app.schemas.compute(rules.lookup, state, name, _definition(request), request.query.deleted)
+    name, state = await _subject(request)
+    found = await request.app.schemas.compute(
+        rules.lookup, state, name, _definition(request, state), request.query.deleted
+    )
     return await _view(request, state, name, found)
 
 
@@ -164,19 +179,19 @@ async def list_subjects(request: Request) -> list[str]:
 
 
 def _names(request: Request, state: State) -> list[str]:
-    prefix = request.query.prefix.removeprefix(":*:")  # Confluent's wildcard for all contexts
+    prefix = request.query.prefix.removeprefix(":*:").removeprefix(":.:")  # all contexts, and the default one
     return [name for name in state.names(deleted=True) if name.startswith(prefix) and visible(request, name)]
 
 
 async def list_versions(request: Request) -> list[int]:
     """List the versions of a subject."""
-    name, state = _subject(request), await request.app.schemas.read()
+    name, state = await _subject(request)
     versions = state.subject(name, request.query.shows(deleted=True)).versions.values()
     return _page(request, [version.number for version in versions if request.query.shows(version.deleted)])
 
 
 async def _uses(request: Request) -> list[ConfluentUse]:
-    uses = visible_uses(request, await request.app.schemas.read(), id_in(request))
+    uses = _uses_of(request, await request.app.schemas.read())
     return [ConfluentUse(name, version.number) for name, version in uses if request.query.shows(version.deleted)]
 
 
@@ -192,7 +207,7 @@ async def list_subjects_of_schema(request: Request) -> list[str]:
 
 async def list_referrers(request: Request) -> list[int]:
     """List the ids of the schemas that refer to a version."""
-    name, state = _subject(request), await request.app.schemas.read()
+    name, state = await _subject(request)
     found = state.referrers(name, state.version(name, version_in(request), deleted=True).number)
     return _page(request, sorted({version.id for _, version in found if request.query.shows(version.deleted)}))
 
@@ -207,89 +222,62 @@ async def list_contexts(_: Request) -> list[str]:
     return ["."]
 
 
+async def list_associations(_: Request) -> list[str]:
+    """List the subjects associated with a topic, as serializers do at their start; there are none."""
+    return []
+
+
 async def register(request: Request) -> ConfluentSchema:
     """Register a schema under a subject."""
-    name, definition, log = _subject(request, Action.SEND), _definition(request), request.app.schemas
+    name, state = await _subject(request, Action.SEND)
+    definition, log = _definition(request, state), request.app.schemas
     schema_id, number = (max(each or 0, 0) for each in (request.input.id, request.input.version))
     if schema_id:
         require(request, Action.MANAGE, GLOBAL)  # all subjects share the ids
         state, version = await log.write(
-            lambda now: rules.import_version(now, name, definition, schema_id, number or None)
+            lambda now: rules.import_version(now, name, definition, schema_id, number or None, request.input.guid)
         )
     else:
         state, version = await log.write(lambda now: rules.register(now, name, definition))
     # Confluent's Python client caches the text of this answer, and can parse Protobuf only in the form that it sent.
-    return msgspec.structs.replace(await _view(request, state, name, version), schema=definition.text)
+    view = await _view(request, state, name, version)
+    return msgspec.structs.replace(view, schema=definition.text or view.schema)
 
 
 async def check(request: Request) -> ConfluentVerdict:
     """Test a schema's compatibility."""
-    name, state = _subject(request), await request.app.schemas.read()
+    name, state = await _subject(request)
     against = None
     if "version" in request.params and ((number := version_in(request)) or state.get(name).live):
+        if not state.get(name).exists():  # Confluent's server does not tell a missing subject from a missing version
+            raise refusal(ErrorCode.NO_VERSION, f"{name} has no versions", "`oms schema list` shows the subjects")
         against = state.version(name, number)
-    found = await request.app.schemas.compute(rules.check, state, name, _definition(request), against)
+    found = await request.app.schemas.compute(rules.check, state, name, _definition(request, state), against)
     return ConfluentVerdict(not found, [str(each) for each in found] if request.query.verbose else None)
 
 
 async def delete_subject(request: Request) -> list[int]:
     """Delete a subject."""
-    name, permanent = _subject(request, Action.MANAGE), request.query.permanent
+    (name, _), permanent = await _subject(request, Action.MANAGE), request.query.permanent
     return (await request.app.schemas.write(lambda state: rules.delete_subject(state, name, permanent)))[1]
 
 
 async def delete_version(request: Request) -> int:
     """Delete a version."""
-    name, number, permanent = _subject(request, Action.MANAGE), version_in(request), request.query.permanent
+    name, _ = await _subject(request, Action.MANAGE)
+    number, permanent = version_in(request), request.query.permanent
     return (await request.app.schemas.write(lambda state: rules.delete_version(state, name, number, permanent)))[1]
-
-
-async def get_config(request: Request) -> ConfluentConfig:
-    """Get the compatibility mode that applies."""
-    return ConfluentConfig((await request.app.schemas.read()).compatibility(_subject(request)))
-
-
-async def put_config(request: Request) -> ConfluentNewConfig:
-    """Set the compatibility mode."""
-    name = _subject(request, Action.MANAGE)
-    mode = (request.input.compatibility or request.input.compatibility_level or "").upper()
-    await request.app.schemas.write(lambda state: (rules.configure(state, name, mode), None))
-    return ConfluentNewConfig(mode)
-
-
-async def delete_config(request: Request) -> ConfluentConfig:
-    """Return to the default compatibility mode, and get the previous one."""
-    name = _subject(request, Action.MANAGE)
-    _, old = await request.app.schemas.write(lambda now: (rules.configure(now, name, None), now.compatibility(name)))
-    return ConfluentConfig(old)
-
-
-async def get_mode(request: Request) -> ConfluentMode:
-    """Get the access mode that applies."""
-    return ConfluentMode((await request.app.schemas.read()).mode(_subject(request)))
-
-
-async def put_mode(request: Request) -> ConfluentMode:
-    """Set the access mode."""
-    name, mode = _subject(request, Action.MANAGE), request.input.mode.upper()
-    await request.app.schemas.write(lambda state: (rules.set_mode(state, name, mode, request.query.force), None))
-    return ConfluentMode(mode)
-
-
-async def delete_mode(request: Request) -> ConfluentMode:
-    """Return to the default access mode, and get the previous one."""
-    name = _subject(request, Action.MANAGE)
-    _, old = await request.app.schemas.write(lambda state: (rules.set_mode(state, name, None), state.mode(name)))
-    return ConfluentMode(old)
 
 
 _SUBJECT = "/subjects/{subject}"
 _VERSION = _SUBJECT + "/versions/{version}"
 _OPERATIONS = [
-    Operation("GET", "/contexts", list_contexts, _NoOptions, list[str]),
+    Operation("GET", "/associations/resources/{cluster}/{topic}", list_associations, NoOptions, list[str]),
+    Operation("GET", "/contexts", list_contexts, NoOptions, list[str]),
     Operation("GET", "/schemas", list_schemas, _ListOptions, list[ConfluentSchema]),
-    Operation("GET", "/schemas/types", list_formats, _NoOptions, list[str]),
+    Operation("GET", "/schemas/types", list_formats, NoOptions, list[str]),
     Operation("GET", "/schemas/guids/{guid}", get_schema, _SchemaOptions, ConfluentSchema),
+    Operation("GET", "/schemas/guids/{guid}/ids", list_ids, _SchemaOptions, list[dict[str, Any]]),
     Operation("GET", "/schemas/ids/{id}", get_schema, _SchemaOptions, ConfluentSchema),
     Operation("GET", "/schemas/ids/{id}/schema", get_text, _SchemaOptions, bytes),
     Operation("GET", "/schemas/ids/{id}/subjects", list_subjects_of_schema, _ListOptions, list[str]),
@@ -299,22 +287,14 @@ _OPERATIONS = [
     Operation("DELETE", _SUBJECT, delete_subject, _DeleteOptions, list[int]),
     Operation("GET", f"{_SUBJECT}/metadata", get_by_metadata, _MetadataOptions, ConfluentSchema),
     Operation("GET", f"{_SUBJECT}/versions", list_versions, _ListOptions, list[int]),
-    Operation("POST", f"{_SUBJECT}/versions", register, _NoOptions, ConfluentSchema, ConfluentSchema),
+    Operation("POST", f"{_SUBJECT}/versions", register, NoOptions, ConfluentSchema, ConfluentNewSchema),
     Operation("GET", _VERSION, get_version, _SchemaOptions, ConfluentSchema),
     Operation("DELETE", _VERSION, delete_version, _DeleteOptions, int),
     Operation("GET", f"{_VERSION}/schema", get_text, _SchemaOptions, bytes),
     Operation("GET", f"{_VERSION}/referencedby", list_referrers, _ListOptions, list[int]),
     Operation("POST", f"/compatibility{_SUBJECT}/versions", check, _CheckOptions, ConfluentVerdict, ConfluentSchema),
     Operation("POST", f"/compatibility{_VERSION}", check, _CheckOptions, ConfluentVerdict, ConfluentSchema),
+    *confluent_settings.OPERATIONS,
 ]
-for _scope in ("", "/{subject}"):
-    _OPERATIONS += [
-        Operation("GET", f"/config{_scope}", get_config, _NoOptions, ConfluentConfig),
-        Operation("PUT", f"/config{_scope}", put_config, _NoOptions, ConfluentNewConfig, ConfluentNewConfig),
-        Operation("DELETE", f"/config{_scope}", delete_config, _NoOptions, ConfluentConfig),
-        Operation("GET", f"/mode{_scope}", get_mode, _NoOptions, ConfluentMode),
-        Operation("PUT", f"/mode{_scope}", put_mode, _ModeOptions, ConfluentMode, ConfluentMode),
-        Operation("DELETE", f"/mode{_scope}", delete_mode, _NoOptions, ConfluentMode),
-    ]
 
 CONFLUENT = Api("confluent", MEDIA_TYPE, _OPERATIONS, lambda code, text: {"error_code": code, "message": text})

@@ -14,13 +14,14 @@ from openmessaging.schemas import names, rules
 from openmessaging.schemas.definition import Definition
 from openmessaging.schemas.errors import ErrorCode, refusal
 from openmessaging.schemas.formats import FORMATS
+from openmessaging.schemas.identity import UNCHECKED_FORMATS
 from openmessaging.schemas.state import Change, State, Version
 from openmessaging.server.http.request import Request
 from openmessaging.server.http.schemas.api import Api, Operation, id_in, version_in
 from openmessaging.server.http.schemas.rights import require, visible, visible_uses
 from openmessaging.serving.security import Action
 
-_FORMATS = {name.upper(): name for name in (*FORMATS, *rules.UNCHECKED_FORMATS)} | {"PB": "PROTOBUF"}
+_FORMATS = {name.upper(): name for name in (*FORMATS, *UNCHECKED_FORMATS)} | {"PB": "PROTOBUF"}
 _CODES: dict[int, int] = {
     ErrorCode.NO_SCHEMA: 40401,
     ErrorCode.SUBJECT_DELETED: 40401,

@@ -10,12 +10,12 @@ import msgspec
 from openmessaging.model.errors import OMSMessageFormatException, OMSRuntimeException, error
 from openmessaging.schemas.errors import ErrorCode, RegistryError, refusal
 from openmessaging.schemas.formats.limits import load_json
-from openmessaging.server.http.compression import UnsupportedMedia
 from openmessaging.server.http.problem import HttpError, problem, status_of
 from openmessaging.server.http.request import JSON, Request, Response
 from openmessaging.server.http.router import MAX_JSON_BYTES, Route, converted
 from openmessaging.server.http.schemas.api import Api, Operation
 from openmessaging.server.http.schemas.confluent import CONFLUENT
+from openmessaging.server.http.schemas.media import accepted, charset_of
 from openmessaging.server.http.schemas.openschema import OPENSCHEMA
 
 
@@ -28,35 +28,39 @@ async def _at_root(choices: list[tuple[Api, Operation]], request: Request) -> Re
     for api, operation in choices:
         if request.content_type == api.media_type or request.accepts(api.media_type):
             return await _serve(api, operation, request, as_problem=False)
-    return await _serve(*choices[-1 if _is_scoped(request) else 0], request, as_problem=False)
+    scoped = [each for each in choices if each[0] is OPENSCHEMA and _is_scoped(request)]
+    return await _serve(*(scoped or choices)[0], request, as_problem=False)
 
 
 def _is_scoped(request: Request) -> bool:
-    return bool(request.query_fields().keys() & {"tenant", "namespace"})
+    return any(name in ("tenant", "namespace") for name, _ in request.query_pairs())
 
 
 async def _serve(api: Api, operation: Operation, request: Request, as_problem: bool) -> Response:
     try:
         await request.app.authenticate(request, public=False)
-        return await _call(api, operation, request)
+        negotiated = api is CONFLUENT and not as_problem and operation.answer is not bytes
+        media_type = accepted(request.headers.get("accept", "")) if negotiated else api.media_type
+        if media_type is None:
+            raise HttpError(406, 1400, f"the response is {api.media_type} or {JSON}", next_step="Accept one")
+        return await _call(api, operation, request, media_type)
     except OMSRuntimeException as failure:
         return _failed(api, request, failure, as_problem)
 
 
-async def _call(api: Api, operation: Operation, request: Request) -> Response:
+async def _call(api: Api, operation: Operation, request: Request, media_type: str) -> Response:
     if api is CONFLUENT and _is_scoped(request):  # ignoring them would read or delete another subject
         step = "Write the subject as tenant:namespace://name, or use a path of OpenSchema"
         raise error(1418, "Confluent's API has no parameter tenant or namespace", next_step=step)
-    request.query = converted(request.query_fields(), operation.query)
+    # Confluent's clients repeat parameters, such as the keys of metadata.
+    fields = dict(request.query_pairs()) if api is CONFLUENT else request.query_fields()
+    request.query = converted(fields, operation.query)
     if operation.input is not None:
-        if request.content_type and not request.content_type.endswith("json"):
-            raise UnsupportedMedia(
-                1400, f"content-type {request.content_type!r:.80}", next_step=f"Send {api.media_type}"
-            )
+        charset = charset_of(request, api.media_type)
         body = await request.read_body(MAX_JSON_BYTES)
         try:
             # Parts are stored as they come. The limit on depth lets every process read them, whatever its stack.
-            document = await asyncio.to_thread(load_json, body.decode(), "the body")
+            document = await asyncio.to_thread(load_json, body.decode(charset), "the body")
             request.input = msgspec.convert(document, operation.input)
         except OMSMessageFormatException as cause:
             raise refusal(ErrorCode.INVALID_SCHEMA, cause.reason, "See /v1/openapi.json") from cause
@@ -65,7 +69,7 @@ async def _call(api: Api, operation: Operation, request: Request) -> Response:
     answer = await operation.handler(request)
     if isinstance(answer, Response):
         return answer
-    return Response(200, [("content-type", api.media_type), ("vary", "accept")], msgspec.json.encode(answer))
+    return Response(200, [("content-type", media_type), ("vary", "accept")], msgspec.json.encode(answer))
 
 
 def _failed(api: Api, request: Request, failure: OMSRuntimeException, as_problem: bool) -> Response:
@@ -107,6 +111,7 @@ def _routes() -> list[Route]:
                 description=f"Also served at {path}, for {api.media_type}.",
                 tag=api.name,
                 query=query,
+                repeats=api is CONFLUENT,
                 media={} if body is None else {api.media_type: body, JSON: body},
                 answer_media={"text/plain" if answer is bytes else api.media_type: answer},
                 errors=(404, 422) if method == "GET" else (404, 409, 422),
@@ -114,9 +119,23 @@ def _routes() -> list[Route]:
                 hidden=path.endswith("/"),  # documented without the slash
             )
             routes.append(route)
+    for (method, path), choices in list(shared.items()):
+        if not path.endswith("/"):  # Confluent's server ignores a final slash
+            shared.setdefault((method, f"{path}/"), []).extend(choices)
     for (method, path), choices in shared.items():
         serve = partial(_at_root, choices)
-        routes.append(Route(method=method, path=path, handler=serve, summary="Schemas", query=_AnyQuery, public=True))
+        routes.append(
+            Route(
+                method=method,
+                path=path,
+                handler=serve,
+                summary="Schemas",
+                query=_AnyQuery,
+                repeats=True,
+                public=True,
+                hidden=True,
+            )
+        )
     return routes
 
 

@@ -69,7 +69,9 @@ def test_versions(registry, client, queue):
 
 
 def test_config_mode_and_metadata(registry, client, queue):
-    assert registry.get_compatibility(queue) == registry.get_compatibility() == "BACKWARD"
+    assert registry.get_compatibility() == "BACKWARD"
+    with refused(404, 40408):
+        registry.get_compatibility(queue)
     registry.set_config(queue, theirs.ServerConfig(compatibility=theirs.ConfigCompatibilityLevel.FULL))
     assert registry.get_config(queue).compatibility_level == registry.delete_config(queue).compatibility_level == "FULL"
     with refused(422, 42203):
@@ -82,7 +84,7 @@ def test_config_mode_and_metadata(registry, client, queue):
         registry.register_schema(queue, tagged)
     assert (registry.delete_mode(queue), registry.get_global_mode()) == ("READONLY", "READWRITE")
     taken = registry.register_schema(queue, tagged)
-    registry.register_schema(queue, Schema('"int"'))
+    assert registry.register_schema(queue, Schema('"int"')) == taken
     assert registry.get_latest_with_metadata(queue, {"major": "1"}).version == 1
     with refused(404, 40403):
         registry.get_latest_with_metadata(queue, {"major": "2"})
@@ -92,7 +94,7 @@ def test_config_mode_and_metadata(registry, client, queue):
     for schema_id, version, status in ((taken, 9, 422), (5000, 1, 422), (5000, 9, 200), (5000, 9, 200)):
         body = {"schema": avro("a", "Imported").text, "id": schema_id, "version": version}
         assert client.post(f"/subjects/{queue}/versions", json=body).status_code == status
-    assert registry.get_versions(queue) == [1, 2, 9]
+    assert registry.get_versions(queue) == [1, 9]
 
 
 def sample(format, registry):

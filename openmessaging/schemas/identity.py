@@ -1,0 +1,128 @@
+"""When two definitions are the same schema: the GUID under which one is stored, and the search for it in a subject."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import lru_cache
+from hashlib import sha256
+from typing import Any
+from uuid import UUID
+
+import msgspec
+from msgspec.structs import replace
+
+from openmessaging.model.errors import OMSMessageFormatException
+from openmessaging.schemas import formats
+from openmessaging.schemas.definition import Definition
+from openmessaging.schemas.errors import ErrorCode, RegistryError, refusal
+from openmessaging.schemas.formats import Schema
+from openmessaging.schemas.state import State, Version
+
+UNCHECKED_FORMATS = ("NONE", "USER-DEFINED", "Int", "Long", "String", "Map")
+"""The formats of OpenSchema that have no schema language. Their definitions are stored as they come."""
+VERSION_PROPERTY = "confluent:version"
+"""The property of the metadata in which Confluent's registry repeats the number of the version."""
+
+_Source = tuple[str, str, tuple[tuple[str, str], ...]]
+"""A format, a text, and the texts of the references by name."""
+
+
+def referenced(state: State, definition: Definition) -> dict[str, Definition]:
+    """The definitions that one refers to, directly or not, by name."""
+    found: dict[str, Definition] = {}
+    pending = list(definition.references)
+    for reference in pending:
+        if reference.name not in found:  # of two versions under one name, the nearer counts
+            used = state.entries[state.version(reference.subject, reference.version, deleted=True).id].definition
+            found[reference.name] = used
+            pending += used.references
+    return found
+
+
+def parse(state: State, definition: Definition) -> Schema:
+    """Parse a definition with the schemas that it refers to. Its flaws are not refused."""
+    return _parse(_source(state, definition))
+
+
+def _source(state: State, definition: Definition) -> _Source:
+    texts = tuple((name, each.text) for name, each in referenced(state, definition).items())
+    return definition.format, definition.text, texts
+
+
+@lru_cache(maxsize=256)
+def _parse(source: _Source) -> Schema:
+    format, text, references = source
+    try:
+        return formats.parse(format, text, dict(references), strict=False)
+    except OMSMessageFormatException as cause:
+        raise refusal(ErrorCode.INVALID_SCHEMA, cause.reason, cause.next_step) from cause
+
+
+def identify(state: State, definition: Definition, deleted: bool = True) -> tuple[str, Definition]:
+    """Return a definition's GUID and the form in which it is stored. With `deleted`, references may be soft-deleted.
+
+    GUIDs are stored, so the way they are computed must not change.
+    """
+    references = []
+    for reference in definition.references:
+        name, number = state.resolve(reference.subject), None if reference.version == -1 else reference.version
+        try:
+            version = state.version(name, number, deleted and number is not None)
+        except RegistryError as cause:
+            reason = f"the reference {reference.name:.200}: {cause.reason}"
+            raise refusal(ErrorCode.INVALID_SCHEMA, reason, "Register that schema first") from cause
+        references.append(replace(reference, subject=name, version=version.number))
+    metadata, rule_set = definition.metadata or None, definition.rule_set or None
+    definition = normal = replace(definition, references=tuple(references), metadata=metadata, rule_set=rule_set)
+    if definition.format not in UNCHECKED_FORMATS:
+        schema = parse(state, definition)
+        definition = replace(definition, format=schema.format, text=schema.definition)
+        normal = replace(definition, text=schema.normal_form)
+    return str(UUID(bytes=sha256(msgspec.json.encode(normal, order="sorted")).digest()[:16])), definition
+
+
+def find(state: State, versions: Sequence[Version], sought: Definition) -> Version | None:
+    """The version that has a definition: best the same text, else the same GUID, else another form of it.
+
+    What is sought may leave out the metadata and rules, and have its references written out.
+    """
+    guid, stored = identify(state, sought)
+    entries = [(version, state.entries[version.id]) for version in reversed(versions)]
+    if same := [(version, entry) for version, entry in entries if entry.guid == guid]:
+        return min(same, key=lambda each: each[1].definition.text != stored.text)[0]
+    schema = None if stored.format in UNCHECKED_FORMATS else parse(state, stored)
+    for version, entry in entries:
+        other = entry.definition
+        if (
+            other.format == stored.format
+            and (not stored.references or set(stored.references) == set(other.references))
+            and (sought.metadata is None or _is_metadata(sought.metadata, other.metadata or {}))
+            and (sought.rule_set is None or sought.rule_set == (other.rule_set or {}))
+            and (other.text == stored.text if schema is None else _has_form(state, other, schema))
+        ):
+            return version
+    return None
+
+
+def _is_metadata(sought: dict[str, Any], stored: dict[str, Any]) -> bool:
+    wanted, held = sought.get("properties") or {}, stored.get("properties") or {}
+    if isinstance(wanted, dict) and isinstance(held, dict) and VERSION_PROPERTY in held:
+        sought = sought | {"properties": {VERSION_PROPERTY: held[VERSION_PROPERTY]} | wanted}
+    return {key: part for key, part in sought.items() if part} == {key: part for key, part in stored.items() if part}
+
+
+def _has_form(state: State, definition: Definition, schema: Schema) -> bool:
+    return schema.may_be(definition.text) and _form(_source(state, definition)) == _digest(schema)
+
+
+@lru_cache(maxsize=1 << 16)
+def _form(source: _Source) -> bytes | None:
+    """The digest of a stored definition. Its texts are in memory anyway, so far more are kept than parsed schemas."""
+    try:
+        return _digest(_parse(source))
+    except RegistryError:  # another release has stored it
+        return None
+
+
+def _digest(schema: Schema) -> bytes:
+    return sha256(schema.lookup_form.encode()).digest()
