@@ -29,6 +29,12 @@ def needs(url, variable):
         pytest.skip(f"the server has no {variable}")
 
 
+def lasting(url):
+    """A statement that cannot be undone, so that the server logs the rows which are rolled back with it."""
+    is_forbidden = execute(url, "SHOW VARIABLES WHERE variable_name = 'enforce_gtid_consistency' AND value = 'ON'")
+    return "DO 0" if is_forbidden else "INSERT INTO audit VALUES (1)"
+
+
 def copy_again(task, table="t"):
     name = f"{SNAPSHOT}{task.settings['url'].rpartition('/')[2]}.{table}"
     task.context.offsets = {**task.context.offsets, name: {RECOPY: True}}
@@ -51,7 +57,7 @@ def xa(name, *statements):
 def test_rows_that_were_rolled_back_never_arrive(mysql):
     task = started(mysql)
     add = "INSERT INTO t VALUES ({0}, {0})".format
-    kept = "INSERT INTO audit VALUES (1)"
+    kept = lasting(mysql)
     execute(mysql, AUDIT, "BEGIN", add(2), "CREATE TEMPORARY TABLE scratch (n int)", kept, "ROLLBACK")
     execute(
         mysql,
@@ -69,9 +75,7 @@ def test_a_transaction_too_large_to_hold_is_read_twice_in_little_memory(mysql, c
     if compression:
         needs(mysql, compression)
     add = "INSERT INTO t VALUES ({}, 0, repeat('x', 262144))".format
-    rolled_back = (
-        [] if compression else ["SAVEPOINT a", "DELETE FROM t", "INSERT INTO audit VALUES (1)", "ROLLBACK TO a"]
-    )
+    rolled_back = [] if compression else ["SAVEPOINT a", "DELETE FROM t", lasting(mysql), "ROLLBACK TO a"]
     execute(mysql, WIDE, AUDIT)
     settings = [f"SET {compression} = ON"] if compression else []
     execute(mysql, *settings, "BEGIN", add(2), *rolled_back, *map(add, range(3, 162)), "COMMIT")
@@ -174,7 +178,7 @@ def test_a_change_that_cannot_be_read_stops_the_task_until_its_table_is_copied_a
 
 def test_statements_on_other_tables_do_no_harm(mysql, caplog):
     task = started(mysql)
-    execute(mysql, "CREATE TABLE u (id int, note varchar(9)) CHARSET utf8mb4", "SET binlog_format = STATEMENT")
+    execute(mysql, "CREATE TABLE u (id int, note varchar(9)) CHARSET utf8mb4")
     execute(mysql, "SET binlog_format = STATEMENT", "SET @n = 1", "REPLACE INTO u SELECT @n + rand(), 't' FROM t")
     assert up_to_mark(task) == []
     assert "logs statements" in caplog.text

@@ -101,7 +101,6 @@ def _find_table(server: Server, connection: sa.Connection, name: str) -> sa.Tabl
         )
     if not server.logs(schema):
         raise ConnectException(f"The binary log leaves out {schema}. Change binlog_do_db or binlog_ignore_db")
-    check_table(connection, table)
     engine, has_transactions = engines[bare]
     if engine.upper() in ("FEDERATED", "MRG_MYISAM", "SPIDER", "CONNECT"):
         log.warning("%s is a %s table. Only the changes that are made through it are captured", name, engine)
@@ -111,4 +110,4 @@ def _find_table(server: Server, connection: sa.Connection, name: str) -> sa.Tabl
         )
     if any({key.ondelete, key.onupdate} & {"CASCADE", "SET NULL"} for key in table.foreign_key_constraints):
         log.warning("Changes that foreign keys cascade to %s may be missing from the binary log", name)
-    return table
+    return check_table(connection, table)
