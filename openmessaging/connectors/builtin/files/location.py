@@ -104,12 +104,17 @@ class Local:
             with suppress(FileNotFoundError):
                 status = os.stat(name)
                 if stat.S_ISREG(status.st_mode):
-                    if (key := (status.st_dev, status.st_ino, status.st_ctime_ns)) not in self._identities:
-                        self._identities[key] = identity_of(name, status)
                     version = f"{status.st_size} {status.st_mtime_ns} {status.st_ctime_ns}"
                     reliable = abs(time.time() - max(status.st_mtime, status.st_ctime)) > _CLOCK_TICK
-                    found.append(File(name, status.st_size, version, reliable, status.st_mtime, self._identities[key]))
+                    found.append(
+                        File(name, status.st_size, version, reliable, status.st_mtime, self._identity(name, status))
+                    )
         return found
+
+    def _identity(self, name: str, status: os.stat_result) -> str | None:
+        if (key := (status.st_dev, status.st_ino, status.st_ctime_ns)) not in self._identities:
+            self._identities[key] = identity_of(name, status)
+        return self._identities[key]
 
     def _walk(self, directory: str) -> Iterator[str]:
         for name in self.names(directory):
@@ -126,7 +131,7 @@ class Local:
         with ExitStack() as opened:
             stream = opened.enter_context(open(name, "rb", buffering=1 << 16))
             status = os.stat(name)
-            if listed and (listed.identity != identity_of(name, status) or status.st_size < listed.size):
+            if listed and (listed.identity != self._identity(name, status) or status.st_size < listed.size):
                 self._identities.clear()
                 raise FileNotFoundError(name)
             opened.pop_all()

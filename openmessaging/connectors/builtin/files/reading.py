@@ -12,6 +12,7 @@ compares. So it notices an edit in any format, and accepts a correction further 
 
 from __future__ import annotations
 
+import functools
 import io
 import zipfile
 import zlib
@@ -86,14 +87,17 @@ class Reader:
     """The checksums of a file at the numbers of records where the first and the latest readings ended."""
     _tails: dict[str, _Tail] = field(default_factory=dict)
 
+    def __post_init__(self) -> None:
+        self._format_of = functools.lru_cache(1 << 16)(self.readers.format_of)  # it is asked at every listing
+
     def format_of(self, name: str) -> Format:
         """The format of a file, which a rotated one has from its first name. Raises ConnectException."""
         name = self.offsets.get(name, START).get("of", name)
         try:
-            return self.readers.format_of(name)
+            return self._format_of(name)
         except ConnectException as unknown:
             try:
-                return self.readers.format_of(generation_of(name).base)
+                return self._format_of(generation_of(name).base)
             except ConnectException:
                 raise unknown from None
 
@@ -181,10 +185,10 @@ class Reader:
         content = stream if tail else decompressed(stream)
         text = Text(content.read, name, self.readers.encoding, growing=growing)
         count, checksum, text.line = (skip, tail.checksum, tail.line) if tail else (0, 0, 0)
-        known = {key: value for key, value in (("file", file.identity), ("of", stored.get("of"))) if value}
+        known: Offset = {key: value for key, value in (("file", file.identity), ("of", stored.get("of"))) if value}
         batch: Batch = []
         skipped: Counter[str] = Counter()  # after the last record so far
-        counted = Counter(stored.get("skipped"))
+        counted: Counter[str] = Counter(stored.get("skipped"))
         size, done, offset = 0, context.done, stored
         for entry in self.readers.entries(kind, stream, text, stored):
             if type(entry) is not tuple:
@@ -203,7 +207,8 @@ class Reader:
                 if skipped:
                     self._count(skipped - counted if count == skip + 1 else skipped)
                     skipped.clear()
-                offset = {"records": count, "checksum": checksum, **known}
+                offset = known.copy()  # faster than unpacking it
+                offset["records"], offset["checksum"] = count, checksum
                 if isinstance(item, Record):
                     item.partition, item.offset = name, offset
                     batch.append(item)

@@ -169,10 +169,11 @@ class Renames:
         families = defaultdict(list)
         for name in offsets:
             families[generation_of(name).base].append(name)
-        unknown, vacated = [], {}
+        unknown = []
+        vacated: dict[str, list[str]] = {}
         for file in changed:
             generation = generation_of(file.name)
-            related = [name for name in families.get(generation.base, ()) if _is_rotation(name, file.name)]
+            related = [name for name in families.get(generation.base, ()) if self._may_become(name, file, files)]
             if file.name in changes.renamed or (related and not (yield from self._is_free(file, files))):
                 continue
             vacated[file.name] = []
@@ -182,6 +183,8 @@ class Renames:
                     continue
                 if (yield from self._is_vacated(earlier, files)):
                     vacated[file.name].append(earlier)
+                elif generation_of(earlier).mark not in ("", generation.mark):
+                    continue  # numbers are passed on by renaming, never by copying
                 elif (yield from self._is_copy(file, files[earlier])):
                     break
                 elif not (stored["records"] and self._has_lines(earlier) and not generation_of(earlier).mark):
@@ -205,6 +208,15 @@ class Renames:
             if log and is_later and log.name in taken and file.name not in changes.renamed:
                 yield from self._is_copy(file, log)
         return unknown
+
+    def _may_become(self, name: str, file: File, files: Mapping[str, File]) -> bool:
+        """Whether rotation can have made a file of an earlier one. Without their log, numbers may just count files."""
+        earlier, offsets = generation_of(name), self._reader.offsets
+        if not _is_rotation(name, file.name):
+            return False
+        if earlier.mark == generation_of(file.name).mark or earlier.base in offsets or earlier.base in files:
+            return True
+        return file.modified is not None and offsets[name].get("modified") == file.modified
 
     def _take(self, file: File, earlier: str, offset: Offset, listed: Collection[str], changes: Changes) -> None:
         offset = {key: value for key, value in offset.items() if key not in ("file", "of")}

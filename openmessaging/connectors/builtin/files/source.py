@@ -30,7 +30,7 @@ def read_files(
     follow: bool = False,
     interval: Annotated[float, Meta(gt=0)] = 1.0,
     settle: Annotated[float, Meta(ge=0)] = 5.0,
-    wait_for_line_end: bool = True,
+    wait_for_line_end: bool | None = None,
     on_change: Literal["fail", "reread"] = "fail",
     on_error: Literal["fail", "skip"] = "fail",
     columns: dict[str, ColumnType] | None = None,
@@ -63,8 +63,8 @@ def read_files(
         follow: keep running, and read new files and what is appended.
         interval: the seconds between listings, with `follow`.
         settle: the seconds without a change after which a followed file counts as complete.
-        wait_for_line_end: with `follow`, read a last line only once it has its line end. Otherwise it is read after
-            `settle`, which suits files that arrive whole.
+        wait_for_line_end: read a file's last line only once it has its line end; by default, with `follow`. If it is
+            false there, the line is read after `settle`, which suits files that arrive whole.
         on_change: what to do with a file in which records have changed since they were read, other than by rotation.
         on_error: what to do with a file that cannot be read. `skip` sets it aside with a warning until it is mended.
         columns: the columns that a CSV or a sheet must have, with their types. The types of other columns are
@@ -112,7 +112,8 @@ def read_files(
     reader = Reader(context, location, readers, time.monotonic)
     patterns = [exclude] if isinstance(exclude, str) else exclude or []
     _validate(encoding=encoding, exclude=patterns)
-    watch = Watch(reader, patterns, follow, settle, wait_for_line_end, on_change, on_error)
+    whole_lines = follow if wait_for_line_end is None else wait_for_line_end
+    watch = Watch(reader, patterns, follow, settle, whole_lines, on_change, on_error)
     yield from watch.forever(interval) if follow else watch.once()
 
 

@@ -319,7 +319,7 @@ class Watch:
             return None
         if self.follow:
             self._context.behind_ms = _age_ms(file.modified)
-        whole_lines = self.follow and self.wait_for_line_end and self._location.appends
+        whole_lines = self.wait_for_line_end and self._location.appends
         try:
             outcome = yield from self.reader.read(file, growing=growing, whole_lines=whole_lines, floor=floor)
             if outcome.differs:

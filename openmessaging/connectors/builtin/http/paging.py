@@ -150,6 +150,16 @@ class Pager:
         if position.scroll == "yes":
             self._start_again()
 
+    def _begin(self, position: Position) -> None:
+        self.position = position
+        self._seen = {position.digest} if position.digest and position.page is not None else set()
+        position.digest = position.digest if self._seen else None
+        self._empty = self._repeats = self._unselected = 0
+        """The pages in a row that were empty, had come before, or had no record that `records` selects."""
+        self._is_promised = self._is_resumed = False
+        self._beyond: int | None = None
+        """The page after a repeat. It is not stored, so that a poll whose `param` is corrected skips nothing."""
+
     @property
     def pause(self) -> float:
         """The seconds before the next page: none, unless the API has long had only empty ones."""
@@ -228,15 +238,6 @@ class Pager:
         if not self.rules.counts:
             step += ". If it has forgotten the page, remove `page` from the source's offset, and the poll starts again"
         return ConnectException(f"{self._origin} answered {status} for a page after the first{said}. {step}")
-
-    def _begin(self, position: Position) -> None:
-        self.position = position
-        self._seen = {position.digest} if position.digest and position.page is not None else set()
-        position.digest = position.digest if self._seen else None
-        self._empty = self._repeats = self._unselected = 0
-        self._is_promised = self._is_resumed = False
-        self._beyond: int | None = None
-        """The page after a repeat. It is not stored, so that a poll whose `param` is corrected skips nothing."""
 
     def _end(self) -> None:
         self._begin(Position(works=self.position.works))

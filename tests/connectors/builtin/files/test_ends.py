@@ -44,6 +44,14 @@ def test_a_line_that_waits_is_reported(tmp_path, caplog):
     assert "removed or renamed after record 1" in caplog.text
 
 
+def test_a_single_run_can_leave_a_line_for_the_next(tmp_path):
+    path, context = tmp_path / "a.jsonl", Context()
+    path.write_text("1\n12")
+    assert read(path, context, wait_for_line_end=True) == [1]
+    path.write_text("1\n1250\n")
+    assert read(path, context, wait_for_line_end=True) == [1250]
+
+
 def test_uploads_side_files_and_excluded_files_are_counted(tmp_path):
     names = ["a.log", "b.log.part", "a.log.md5", "a.log~", "up123.TMP", "~$c.xlsx", "old/d.log", "x/notes.md"]
     for name in names:

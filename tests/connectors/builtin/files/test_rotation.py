@@ -180,6 +180,15 @@ def test_a_new_file_with_the_inode_of_a_deleted_one_is_read(tmp_path):
     assert read(tmp_path, context) == [1, 2]
 
 
+def test_numbered_files_without_a_log_are_no_generations(tmp_path):
+    follower = Follower(tmp_path)
+    for number in (1, 2, 3):
+        follower.write(tmp_path / f"batch.jsonl.{number}", "1\n")
+        if number == 2:
+            (tmp_path / "batch.jsonl.1").unlink()
+        assert follower.poll() == [1]
+
+
 def test_an_editor_s_backup_is_no_rotation(tmp_path):
     path, context = tmp_path / "a.jsonl", Context()
     path.write_text("1\n2\n")
