@@ -7,6 +7,7 @@ from uuid import UUID
 
 import pytest
 
+from openmessaging.connectors.converters import plain
 from openmessaging.connectors.interface import BadRecord
 from tests.connectors.databases import samples
 from tests.connectors.databases.capturing import Capture
@@ -25,7 +26,7 @@ class Table:
         execute(url, f"CREATE TABLE t ({self.columns})")
 
     def capture(self, *session):
-        """Write the rows before and after a snapshot, check that all ways of reading agree, and return the log's."""
+        """Write the rows before and after a snapshot, check that all readings agree, and return what a sink gets."""
         count = len(self._rows)
         inserts = [f"INSERT INTO t VALUES ({number}, 0, {', '.join(row)})" for number, row in enumerate(self._rows)]
         execute(self.url, *session, *inserts)
@@ -44,23 +45,30 @@ class Table:
             Task(sql.query, self.url, table="t").run(),
         ):
             self.assert_same(*([record.data for record in each] for each in (copied, records)))
-        return logged[-count:]
+        converter = plain.JsonConverter()
+        queued = [converter.decode(*converter.encode(record, "t"), "t") for record in logged[-count:]]
+        self.assert_same(*([record.data for record in each] for each in (copied, queued)))
+        return queued
 
-    def assert_same(self, expected, found):
+    def assert_same(self, expected, found, but=()):
         expected, found = (sorted(each, key=lambda row: row["id"]) for each in (expected, found))
         # The representation also tells 1 from 1.0 and 1.5 from 1.50, and takes NaN for NaN.
         assert [
             (kind, f"{left[name]!r:.200}", f"{right[name]!r:.200}")
             for left, right in zip(expected, found, strict=True)
             for name, kind in self.types.items()
-            if repr(left[name]) != repr(right[name])
+            if kind.strip() not in but and repr(left[name]) != repr(right[name])
         ] == []
 
-    def assert_copied(self, copy, expression):
+    def assert_copied(self, copy, expression, but=()):
         """Compare with another table by what the server makes of each value, which no code of ours has touched."""
         listed = ", ".join(map(expression.format, self.types))
         both = (execute(self.url, f"SELECT id, {listed} FROM {name}") for name in ("t", copy))
-        self.assert_same(*([dict(zip(["id", *self.types], row, strict=True)) for row in each] for each in both))
+        # A record does not keep the spacing of JSON.
+        self.assert_same(
+            *([dict(zip(["id", *self.types], row, strict=True)) for row in each] for each in both),
+            but=("json", "json[]", *but),
+        )
 
 
 def test_every_type_of_postgres(postgres):
@@ -79,8 +87,10 @@ def test_every_type_of_postgres(postgres):
     execute(postgres, f"CREATE TABLE same ({table.columns})")
     for copy in ("same", "created"):
         write(postgres, records, table=copy)
-        # json keeps the spaces and the order of its text, and a record does not.
-        table.assert_copied(copy, "CASE WHEN num_nulls({0}) = 0 THEN replace(concat({0}), ', ', ',') END")
+        table.assert_same([record.data for record in records], rows(postgres, copy))
+        # A new column for an array of documents holds one document.
+        but = ["jsonb[]"] if copy == "created" else []
+        table.assert_copied(copy, "CASE WHEN num_nulls({0}) = 0 THEN concat({0}) END", but)
 
 
 def test_every_type_of_mysql(mysql, mysql_server):
@@ -99,13 +109,15 @@ def test_every_type_of_mysql(mysql, mysql_server):
     table.assert_same(written, rows(mysql, "same"))
     # A new column for a timestamp has no time zone, and one for a UUID is text.
     table.assert_same(
-        *([{name: _plain(row[name]) for name in row} for row in each] for each in (written, rows(mysql, "created")))
+        *(
+            [{name: _as_created(row[name]) for name in row} for row in each]
+            for each in (written, rows(mysql, "created"))
+        )
     )
-    table.types = {name: kind for name, kind in table.types.items() if kind.strip() != "json"}
     table.assert_copied("same", "HEX(CAST({} AS BINARY))")
 
 
-def _plain(value):
+def _as_created(value):
     return (
         value.replace(tzinfo=None) if isinstance(value, datetime) else str(value) if isinstance(value, UUID) else value
     )

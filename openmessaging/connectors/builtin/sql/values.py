@@ -6,7 +6,6 @@ import struct
 from collections.abc import Callable, Mapping
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
-from functools import partial
 from typing import Any
 from uuid import UUID
 
@@ -32,16 +31,7 @@ def convert_row(row: Mapping[str, Any], conversions: Mapping[str, Convert]) -> R
 
 def conversion(schema: Schema | None) -> Convert:
     """The function that gives a value the Python type of a schema."""
-    if schema and schema.field_type is FieldType.ARRAY:
-        return partial(convert_array, conversion(schema.value_schema))
     return _CONVERSIONS.get(schema.field_type, _same) if schema else _same
-
-
-def convert_array(item: Convert, value: Any) -> Any:
-    """Convert the items of an array with any number of dimensions."""
-    if isinstance(value, list):
-        return [convert_array(item, each) for each in value]
-    return None if value is None else item(value)
 
 
 def _same(value: Any) -> Any:
