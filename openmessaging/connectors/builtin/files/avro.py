@@ -1,32 +1,19 @@
-"""Avro container files."""
+"""The writing of Avro container files."""
 
 from __future__ import annotations
 
 import io
-from collections.abc import Iterator
 from itertools import chain
-from typing import IO, Any
+from typing import Any
 
 import fastavro
 
-from openmessaging.connectors.builtin.files.formats import Compression, Entry
+from openmessaging.connectors.builtin.files.formats import Compression
 from openmessaging.connectors.converters.avro_types import from_avro, to_avro
-from openmessaging.connectors.converters.typed_json import dumps
 from openmessaging.connectors.inference import PLAIN, UNKNOWN, fields_of, fit, with_fields, with_items
-from openmessaging.connectors.record import FieldType, Record, Schema
+from openmessaging.connectors.record import FieldType, Schema
 
 _CODECS: dict[Compression | None, str] = {None: "null", "gzip": "deflate", "bz2": "bzip2", "xz": "xz"}
-
-
-def read_avro(file: IO[bytes]) -> Iterator[Entry]:
-    """Yield a file's records."""
-    if not fastavro.is_avro(file):
-        raise ValueError("this is not an Avro container file")
-    file.seek(0)
-    reader = fastavro.reader(file)
-    mapped = from_avro(fastavro.parse_schema(reader.writer_schema))
-    for data in map(mapped.read, reader):
-        yield dumps(data)[0], Record(data, schema=mapped.schema)
 
 
 def encode_avro(runs: list[tuple[Schema | None, list[dict[str, Any]]]], compression: Compression | None) -> bytes:

@@ -1,4 +1,4 @@
-"""The values that the text of a CSV cell can stand for.
+"""The values that the text of a cell can stand for.
 
 A cell has one reading for each convention under which it is valid. Choosing among them is left to its column.
 """
@@ -12,6 +12,8 @@ from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any
 
+Row = tuple[int, list[str]]
+"""The line on which a row starts, and its cells."""
 ANY = ""
 """The convention of a cell that reads the same under all. The others are decimal marks and orders of a date."""
 DAY_FIRST, MONTH_FIRST = "%d/%m/%Y", "%m/%d/%Y"
@@ -31,12 +33,31 @@ _NUMBERS = {
 }
 # Short cuts for the most common cells.
 _FRACTION = re.compile(r"-?\d+\.(?:\d\d?|\d{4,})")
-_ISO = re.compile(r"\d{4}[-/]\d\d[-/]\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d{1,6})?)?Z?)?")
+ISO = re.compile(r"\d{4}[-/]\d\d[-/]\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d{1,6})?)?Z?)?")
 _NEGATIVE = re.compile(r"[\u2212\u2013](.+)|\((.+)\)|(.+)-")
 _DATE = re.compile(r"(\d{1,4}|[a-z]{3,9})[-/. ] ?(\d\d?|[a-z]{3,9})[-/., ] ?(\d{1,4})(?:(?:t|,? +)(.+))?")
 _TIME = re.compile(r"(\d\d?)(:\d\d(?::\d\d(?:[.,]\d{1,6}0*)?)?) ?([ap]m)? ?(?:(z|utc|gmt)|([-+]\d\d(?::?\d\d)?))?")
 _MONTH_NAMES = "january february march april may june july august september october november december"
+MONTH_FIRST_BY_NAME = rf"(?:{'|'.join(name[:3] for name in _MONTH_NAMES.split())})[a-z]*\W+\d"
+"""The pattern of how a date such as `Jan 5, 2025` starts."""
 _MONTHS = {name[:end]: month for month, name in enumerate(_MONTH_NAMES.split(), 1) for end in (3, 4, None)}
+
+
+class KnownText(str):
+    """A cell that the file itself marks as text, whatever it looks like."""
+
+    __slots__ = ()
+
+
+class Fault(str):
+    """A cell of a sheet that has no value, such as `#DIV/0!`."""
+
+    reason = "is an error of a formula. Correct it, or add the text to `null_values`"
+
+    def because(self, reason: str) -> Fault:
+        """The same, with another cause and next step."""
+        self.reason = reason
+        return self
 
 
 def numbers(text: str) -> dict[str, Any]:
@@ -70,7 +91,7 @@ def dates(text: str, date_format: str | None = None) -> dict[str, Any]:
         if date_format:
             value = datetime.strptime(text, date_format)
             return {ANY: value if re.search("%[HIXc]", date_format) else value.date()}
-        if _ISO.fullmatch(text):
+        if ISO.fullmatch(text):
             return {ANY: (datetime if len(text) > 10 else date).fromisoformat(text.replace("/", "-"))}
     found = _DATE.fullmatch(unicodedata.normalize("NFKC", text).lower())
     if not found:

@@ -1,129 +1,183 @@
-"""The type of a CSV column, and its decimal mark or order of day and month, decided from all of its cells."""
+"""A column of one file: what its cells are like, its decimal mark or order of day and month, and its values."""
 
 from __future__ import annotations
 
-import logging
 import math
 import re
 from collections import Counter
-from collections.abc import Collection
 from datetime import date, datetime, time
 from decimal import Decimal
 from typing import Any, Literal
 
 from openmessaging.connectors.builtin.files import cells
-from openmessaging.connectors.builtin.files.cells import ANY, DAY_FIRST, MONTH_FIRST
+from openmessaging.connectors.builtin.files.cells import ANY, DAY_FIRST, MONTH_FIRST, Fault
+from openmessaging.connectors.builtin.files.column_types import NUMBERS, Settled, common_kind, lossless, traits_of
+from openmessaging.connectors.builtin.files.settings import TableSettings
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.record import FieldType, Schema
 
-_log = logging.getLogger(__name__)
-
-ColumnType = Literal[
-    "string", "int32", "int64", "float64", "decimal", "boolean", "date", "time", "datetime", "timestamp"
-]
-NUMBERS = ("int32", "int64", "float64", "decimal")
+Origin = Literal["csv", "verbatim", "sheet"]
+"""Where cells come from. In the last two, a cell that is not `KnownText` was written by a program, in one way."""
 NO_VALUES = Schema(FieldType.STRING, doc="no values")
 """The schema of an empty column. Parquet leaves its type open, since the next file may have numbers in it."""
+MISSING = frozenset({"NA", "N/A", "n/a", "#N/A", "NULL", "null", "NaN", "nan", "\\N"})
 _DATES = ("date", "datetime", "timestamp")
-_REMEMBERED = 512
-"""The number of distinct cells per column that are not parsed again."""
 _LIMITS = {"int32": 1 << 31, "int64": 1 << 63}
-_MISSING = frozenset({"NA", "N/A", "n/a", "#N/A", "NULL", "null", "NaN", "nan", "\\N"})
+_NOT_FINITE = frozenset({"inf", "-inf", "Inf", "-Inf", "Infinity", "-Infinity", "nan", "NaN"})
 _SHORT_YEAR = re.compile(r"\d\d?([-/.])\d\d?\1\d\d(?: \d\d?(:\d\d)(:\d\d)?( [AP]M)?)?")
 _CODE = re.compile(r"(?:0\d|\+\d{7})\d*|\+\d+ .*")
 """Postal codes, account and phone numbers, which would lose something as numbers."""
+# Short cuts for the most common cells.
+_WHOLE = re.compile(r"0|-?[1-9][0-9]{0,14}")
+_WORDS = re.compile(rf"(?!{cells.MONTH_FIRST_BY_NAME}|true|false|inf|na|n/a|null)[a-z]", re.IGNORECASE | re.ASCII)
+_FRACTION = re.compile(r"-?(?:0|[1-9][0-9]{0,6})\.([0-9]{1,2}|[0-9]{4,6})")
 
 
 class Column:
-    """A column that first observes every cell, then infers its type, and then converts the cells."""
+    """A column that first observes every cell, is then given its type, and then converts the cells.
 
-    def __init__(
-        self,
-        file: str,
-        name: str,
-        declared: ColumnType | None,
-        date_format: str | None,
-        null_values: Collection[str] | None,
-    ) -> None:
-        self._file, self.name, self._declared = file, name, declared
-        self._date_format = None if date_format in cells.EPOCHS and not declared else date_format
-        self._nulls = {"", *(null_values or ())}
-        self._missing = _MISSING if null_values is None else frozenset()
-        self.type: str = declared or "string"
+    Args:
+        place: the start of a message about a cell, up to the number of its line.
+        remembered: the number of distinct cells that are not parsed again.
+    """
+
+    def __init__(self, place: str, name: str, settings: TableSettings, origin: Origin, remembered: int = 0) -> None:
+        self._prefix, self.name, self._origin, self._remembered = place, name, origin, remembered
+        self.declared = settings.columns.get(name)
+        self._decimal = settings.decimal
+        self._date_format = None if settings.date_format in cells.EPOCHS and not self.declared else settings.date_format
+        self._nulls = {"", *(settings.null_values or ())}
+        self._missing = MISSING if settings.null_values is None and origin != "verbatim" else frozenset()
+        self._numeric = self.declared is None or self.declared in NUMBERS
+        self._wordless = not self.declared and not self._date_format
+        """Whether a cell that starts with a word is sure to be text."""
+        self.type: str = self.declared or "string"
         self.counts: Counter[str] = Counter()
-        """The number of cells of each type."""
+        """The number of cells of each kind. `point` and `comma` are numbers such as 1.234, which have two readings."""
+        self.faulty = False
+        """Whether a cell has an error in place of a value. Those have no kind."""
         self.evidence: dict[str, tuple[int, str]] = {}
         """For each convention, the line and text of the first cell that is valid under no other."""
         self._first: dict[str, tuple[int, str]] = {}
+        """For each kind and trait, the first cell that has it."""
         self._ambiguous: tuple[int, str] | None = None
         self._only_zeros = True
         self._convention = ANY
+        self._settled: Settled | None = None
         self._kinds: dict[str, str] = {}
         self._values: dict[str, Any] = {}
 
-    def _interpretations(self, text: str, kind: str | None) -> dict[str, Any]:
-        if kind in NUMBERS:
-            return cells.numbers(text)
-        if kind in _DATES:
-            return cells.dates(text, self._date_format)
-        if kind == "time":
+    def _readings(self, cell: str, kind: str | None) -> dict[str, Any]:
+        """What a cell can mean as a value of a type, or of any."""
+        text = cell.strip()
+        by_program = self._origin != "csv" and type(cell) is str
+        in_sheet = by_program and self._origin == "sheet"
+        if kind == "string" or (kind is None and _CODE.fullmatch(text)):
+            return {}
+        if kind == "time" or (kind is None and in_sheet and text[2:3] == ":"):
             return cells.times(text)
         if kind == "boolean" or (kind is None and text.lower() in ("true", "false")):
             return cells.booleans(text)
-        if kind == "string" or _CODE.fullmatch(text):
-            return {}
-        return cells.numbers(text) or cells.dates(text, self._date_format)
+        if kind not in _DATES and (kind or not cells.ISO.fullmatch(text)):
+            if text in _NOT_FINITE and (kind or by_program) and text not in self._missing:
+                return {ANY: float(text)}
+            if in_sheet or (by_program and not self._decimal):  # without separators of thousands
+                found = cells.numbers(text.replace(",", "."))
+                found = {ANY: found["."]} if "." in found else found if ANY in found else {}
+            else:
+                found = cells.numbers(text)
+            if found or kind:
+                return found
+        own_format = in_sheet and self._date_format not in cells.EPOCHS
+        return cells.dates(text, None if own_format else self._date_format) if len(text) <= 100 else {}
 
     def observe(self, text: str, line: int) -> None:
         """Take note of a cell."""
         if text in self._nulls:
             return
-        if known := self._kinds.get(text):
-            self.counts[known] += 1
+        if type(text) is not str:
+            if isinstance(text, Fault):
+                self.faulty = True
+            elif not text.isspace():
+                self.counts[self._classify(text, line)] += 1
             return
-        readings = self._interpretations(text.strip(), self._declared)
-        if not readings:
-            kind = "missing" if text in self._missing else "code" if _CODE.fullmatch(text) else "string"
+        kind = self._kinds.get(text)
+        if kind is None:
+            if text.isspace():
+                return
+            kind = self._classify(text, line)
+            if len(self._kinds) < self._remembered and len(text) < 40:
+                self._kinds[text] = kind
+        self.counts[kind] += 1
+
+    def _classify(self, text: str, line: int) -> str:
+        plain = type(text) is str
+        traits: list[str] = []
+        if plain and self._numeric and _WHOLE.fullmatch(text):
+            if "int64" in self._first and "ungrouped" in self._first:
+                return "int64"
+            kind, traits = "int64", ["ungrouped"]
+        elif plain and self._numeric and (found := _FRACTION.fullmatch(text)):
+            kind, traits = "float64", ["ungrouped", f"scale {len(found[1])}"]
+            if text[-1] == "0" and found[1] != "0":
+                traits.append("padded")
+            if not self.evidence.get(".") and self._origin != "sheet":
+                self.evidence["."] = (line, text)
+        elif "string" in self._first and (self.declared == "string" or (self._wordless and _WORDS.match(text))):
+            return "string"
+        elif not (readings := self._readings(text, self.declared) if plain or self.declared else {}):
+            kind = "missing" if text.strip() in self._missing else "code" if _CODE.fullmatch(text) else "string"
         elif len(readings) == 1:
             [(convention, value)] = readings.items()
             kind = _type_of(value, text)
+            if kind in NUMBERS and not self.declared and type(value) is not float:
+                traits = traits_of(value, text.strip())
+                if self._decimal or not (traits and traits[-1].startswith("grouped")):
+                    traits.append("ungrouped")
             if convention:
                 self.evidence.setdefault(convention, (line, text))
         else:
             kind = _type_of(readings[DAY_FIRST], text) if DAY_FIRST in readings else "point" if "." in text else "comma"
+            if DAY_FIRST not in readings:
+                traits = ["ungrouped", f"{kind} padded"] if text.rstrip(" )-").endswith("0") else ["ungrouped"]
             self._ambiguous = self._ambiguous or (line, text)
             self._only_zeros &= "000" in text
-        self.counts[kind] += 1
-        if len(self._kinds) < _REMEMBERED and len(text) < 40:
-            self._kinds[text] = kind
-        if kind not in self._first:
-            self._first[kind] = (line, text)
+        for trait in (kind, *traits):
+            if trait not in self._first:
+                self._first[trait] = (line, text[:60])
+        return kind
 
-    def infer(self) -> str:
-        """The type of the cells so far. Numbers such as 1.234 count as whole until the decimal mark is known."""
-        kinds = self.counts.keys() - {"missing"}
-        if self._declared == "datetime" and self.counts["timestamp"] > self.counts["datetime"]:
+    def forget(self) -> None:
+        """Free the memory of the cells that were parsed."""
+        self._kinds, self._values = {}, {}
+
+    def kind(self) -> str:
+        """The type of the values so far. Numbers such as 1.234 count as whole until the decimal mark is known."""
+        if self.declared == "datetime" and self.counts["timestamp"] > self.counts["datetime"]:
             return "timestamp"
-        if self._declared or not kinds:
-            return self._declared or "string"
-        if kinds <= {*NUMBERS, "point", "comma"}:
-            return next((kind for kind in ("decimal", "float64") if kind in kinds), "int64")
-        if kinds == {"date", "datetime"}:
-            return "datetime"
-        return kinds.pop() if len(kinds) == 1 and "code" not in kinds else "string"
+        return self.declared or common_kind({"int64" if kind in ("point", "comma") else kind for kind in self.counts})
 
-    def infer_type(self, in_file: set[str], decimal: str | None, delimiter: str) -> None:
-        """Decide how cells are converted, given the conventions that the file's columns have evidence for."""
-        self.type = self.infer()
+    def traits(self, in_file: set[str], delimiter: str) -> set[str]:
+        """What the cells are like, given the conventions that the file's columns have evidence for."""
+        traits = set(self._first)
+        for kind, mark in (("point", "."), ("comma", ",")):
+            if kind in traits:
+                try:
+                    fraction = self._decimal_mark(in_file, delimiter) == mark
+                except ConnectException:  # which is raised again if the column does get a type of numbers
+                    fraction = True
+                traits |= {"float64", "scale 3"} if fraction else {"int64"}
+                if fraction and f"{kind} padded" in traits:
+                    traits.add("padded")
+                    self._first.setdefault("padded", self._first[f"{kind} padded"])
+        return traits
+
+    def settle(self, settled: Settled | None, in_file: set[str], delimiter: str) -> None:
+        """Decide how cells are converted: to the declared type, or else to the one given."""
+        self._settled = None if self.declared else settled
+        self.type = self.kind() if self.declared else settled.type if settled else "string"
         if self.type in NUMBERS:
-            usual = "." if delimiter == "," and not self.counts["comma"] else None
-            if self._declared in _LIMITS and not self._only_zeros:
-                # At worst this makes a fraction of a whole number, which is then refused.
-                usual = {",": ".", ";": ","}.get(delimiter)
-            self._convention = decimal or self._choose("decimal", (".", ","), in_file, usual)
-            fractions = self.counts["point" if self._convention == "." else "comma"]
-            if fractions and self.type == "int64" and not self._declared:
-                self.type = "float64"
+            self._convention = self._decimal_mark(in_file, delimiter)
         elif self.type in _DATES:
             day, month = ((self._date_format or "").find(code) for code in ("%d", "%m"))
             if min(day, month) == 0:
@@ -132,16 +186,40 @@ class Column:
                 dotted = self._ambiguous and re.match(r"\d+\.", self._ambiguous[1])  # nowhere month first
                 usual = DAY_FIRST if dotted else None
                 self._convention = self._choose("date_format", (DAY_FIRST, MONTH_FIRST), in_file, usual)
-        elif not self._declared and 0 < self.counts["string"] * 2 < self.counts.total() - self.counts["missing"]:
-            line, text = self._first["string"]
-            _log.warning("%s makes the whole column text. Give it a type in `columns`", self._place(line, text))
+
+    def warning(self) -> str | None:
+        """What a user may not expect of the inferred type, with the first cell that shows it."""
+        if not self._settled or self._origin == "verbatim":
+            return None
+        first, cure = self._first, "Give it a type in `columns`"
+        if self.type == "string":
+            if 0 < self.counts["string"] * 2 < self.counts.total() - self.counts["missing"]:
+                return f"{self._place(*first['string'])} makes the whole column text. {cure}"
+            if self.kind() in NUMBERS and lossless(first.keys()) == Settled("string"):
+                grouped = (cell for trait, cell in first.items() if trait.startswith("grouped"))
+                cell = first.get("odd") or first.get("padded") or next(grouped)
+                return f"{self._place(*cell)} could be a code, so the column stays text. {cure}"
+        elif self._settled.lenient and "odd" in first:
+            return f"{self._place(*first['odd'])} becomes a number, as it did before the upgrade. {cure}"
+        elif self.type == "float64" and "padded" in first and (self._settled.lenient or self._settled.scale):
+            return f"{self._place(*first['padded'])} loses its last zeros, as the column is float64 already. {cure}"
+        return None
+
+    def _decimal_mark(self, in_file: set[str], delimiter: str) -> str:
+        usual = "." if delimiter == "," and not self.counts["comma"] else None
+        if self.declared in _LIMITS and not self._only_zeros:
+            # At worst this makes a fraction of a whole number, which is then refused.
+            usual = {",": ".", ";": ","}.get(delimiter)
+        return self._decimal or self._choose("decimal", (".", ","), in_file, usual)
 
     def _choose(self, setting: str, options: tuple[str, str], in_file: set[str], usual: str | None) -> str:
         cure = f'Set `{setting}: "{options[0]}"` or `{setting}: "{options[1]}"`'
-        if len(self.evidence) > 1:
-            (line, text), other = self.evidence.values()
-            raise ConnectException(f"{self._place(*other)} is not written like {text!r} in line {line}. {cure}")
-        shown = set(self.evidence) or in_file.intersection(options)
+        evidence = {convention: cell for convention, cell in self.evidence.items() if convention in options}
+        if len(evidence) > 1:
+            (line, text), other = evidence.values()
+            unit = self._prefix.rpartition(" ")[2]
+            raise ConnectException(f"{self._place(*other)} is not written like {text!r} in {unit} {line}. {cure}")
+        shown = set(evidence) or in_file.intersection(options)
         if len(shown) == 1:
             return shown.pop()
         if self._ambiguous and (shown or not usual):
@@ -150,31 +228,63 @@ class Column:
         return usual or ANY
 
     def schema(self) -> Schema:
-        """The schema of the inferred type."""
-        return Schema(FieldType(self.type)) if self.counts or self._declared else NO_VALUES
+        """The schema of the type."""
+        return Schema(FieldType(self.type)) if self.declared or self._settled else NO_VALUES
 
     def convert(self, text: str, line: int) -> Any:
-        """The value of a cell. Raises ValueError if it is not of the column's type."""
+        """The value of a cell. Raises ValueError if it is not of the column's type, or would change in it."""
         kind = self.type
+        if type(text) is not str:
+            return self._convert_marked(text, line)
         if text in self._nulls:
             return None
         if kind == "string":
             return text
         if text in self._values:
             return self._values[text]
-        if text in self._missing:
+        value = int(text) if kind == "int64" and _WHOLE.fullmatch(text) else self._parse(text, line)
+        if len(self._values) < self._remembered and len(text) < 40:
+            self._values[text] = value
+        return value
+
+    def _convert_marked(self, text: str, line: int) -> Any:
+        if text and text in self._nulls:
             return None
-        readings = self._interpretations(text.strip(), kind)
-        value = readings.get(ANY, readings.get(self._convention))
-        if value is not None and (value := _exactly(value, kind)) is not None:
-            if text in self._kinds:
-                self._values[text] = value
-            return value
+        if isinstance(text, Fault):
+            if text in self._missing:
+                return None
+            raise ValueError(f"{self._place(line, text)} {text.reason}")
+        return str(text) if self.type == "string" else self._parse(text, line)
+
+    def _parse(self, text: str, line: int) -> Any:
+        kind, settled = self.type, self._settled
+        if kind == "float64" and self._convention == "." and text[-1:] != "0" and _FRACTION.fullmatch(text):
+            return float(text)
+        bare = text.strip()
+        if not bare or bare in self._missing:
+            return None
+        readings = self._readings(text, kind)
+        reading = readings.get(ANY, readings.get(self._convention))
+        value = None if reading is None else _exactly(reading, kind)
+        if settled and (value is None or _changes(reading, bare, settled)):
+            own = lossless(self._first.keys() | ({"float64"} if self.counts["point"] + self.counts["comma"] else set()))
+            better = own.type if own and own.type != kind else "string"
+            raise ValueError(
+                f"{self._place(line, text)} {'is not a valid' if value is None else 'would change as'} {kind}, the "
+                f"type that the pipeline has inferred for this column from other rows. Correct it, or set "
+                f"`columns: {{{self.name}: {better}}}`"
+            )
+        if value is None:
+            raise ValueError(f"{self._place(line, text)} {self._fault(bare, readings)}")
+        return value
+
+    def _fault(self, text: str, readings: dict[str, Any]) -> str:
+        kind = self.type
         if kind in _DATES and not self._date_format and (short := _SHORT_YEAR.fullmatch(text)):
             mark, minutes, seconds, half = short.groups()
             clock = (" %I:%M" if half else " %H:%M") * bool(minutes) + ":%S" * bool(seconds) + " %p" * bool(half)
-            raise ValueError(
-                f"{self._place(line, text)} has a year of two digits, so its order and century are unknown. "
+            return (
+                "has a year of two digits, so its order and century are unknown. "
                 f'Set `date_format`, such as "%d{mark}%m{mark}%y{clock}" or "%m{mark}%d{mark}%y{clock}"'
             )
         if kind in _DATES and not readings:
@@ -186,13 +296,24 @@ class Column:
         else:
             cure = "change the type in `columns`, or add the text to `null_values`"
         what = {"datetime": "datetime (without a time zone)", "timestamp": "timestamp (with a time zone)"}
-        raise ValueError(
-            f"{self._place(line, text)} is not a valid {what.get(kind, kind) if readings else kind}. "
-            f"Correct it, or {cure}"
-        )
+        return f"is not a valid {what.get(kind, kind) if readings else kind}. Correct it, or {cure}"
 
     def _place(self, line: int, text: str) -> str:
-        return f"{self._file}, line {line}, column {self.name}: {text[:60]!r}"
+        return f"{self._prefix} {line}, column {self.name}: {text[:60]!r}"
+
+
+def _changes(reading: Any, text: str, settled: Settled) -> bool:
+    """Whether a cell that can be read as an inferred type would lose something in it."""
+    if settled.type == "boolean":
+        return text.lower() not in ("true", "false")
+    if settled.type not in NUMBERS or type(reading) is float:
+        return False
+    if _CODE.fullmatch(text) or (settled.type == "float64" and _type_of(reading, text) == "decimal"):
+        return True
+    traits = [] if settled.lenient else traits_of(reading, text)
+    return "odd" in traits or (
+        settled.type == "float64" and "padded" in traits and f"scale {settled.scale}" not in traits
+    )
 
 
 def _type_of(value: Any, text: str) -> str:
@@ -203,11 +324,13 @@ def _type_of(value: Any, text: str) -> str:
         return "float64" if exact else "decimal"
     if isinstance(value, datetime):
         return "timestamp" if value.tzinfo else "datetime"
-    return {bool: "boolean", date: "date", time: "time"}[type(value)]
+    return {float: "float64", bool: "boolean", date: "date", time: "time"}[type(value)]
 
 
 def _exactly(value: Any, kind: str) -> Any:
     """A reading as a value of a type, or None if that would change it."""
+    if type(value) is float:  # infinite, or not a number
+        return value if kind == "float64" else None
     if kind in _LIMITS:
         return int(value) if -_LIMITS[kind] <= value < _LIMITS[kind] and value == int(value) else None
     if kind == "float64":

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import importlib
 import io
-from typing import IO, Any, Literal, NamedTuple, cast
+import zipfile
+from dataclasses import dataclass
+from typing import IO, Any, Literal, cast
 
 from openmessaging.connectors.interface import BadRecord, ConnectException
 from openmessaging.connectors.record import Record
 
-Format = Literal["jsonl", "json", "text", "csv", "parquet", "avro"]
+Format = Literal["jsonl", "json", "text", "csv", "parquet", "avro", "xlsx"]
 Compression = Literal["gzip", "bz2", "xz", "zstd", "lz4"]
 Entry = tuple[bytes, Record | BadRecord]
 """What a reader yields: the bytes that stand for a record in the file's checksum, and the record."""
@@ -17,12 +19,19 @@ Entry = tuple[bytes, Record | BadRecord]
 MAX_RECORD_BYTES = 16 << 20
 
 
-class Skipped(NamedTuple):
+class Unreadable(ConnectException):
+    """A refusal by code that does not know the file's name. The text goes on from the name: "is ...", "has ..."."""
+
+
+@dataclass(frozen=True)
+class Skipped:
     """Input that a reader passes over on purpose, as `Context.skip` counts it."""
 
     reason: str
     times: int = 1
 
+
+EMPTY_ROW = Skipped("empty rows")
 
 _FORMATS: dict[str, Format] = {
     "jsonl": "jsonl",
@@ -34,7 +43,10 @@ _FORMATS: dict[str, Format] = {
     "tsv": "csv",
     "parquet": "parquet",
     "avro": "avro",
+    "xlsx": "xlsx",
+    "xlsm": "xlsx",
 }
+OTHER_SPREADSHEETS = ("xls", "xlsb", "ods")
 _COMPRESSIONS = {  # suffix, module, first bytes
     "gzip": ("gz", "gzip", (b"\x1f\x8b",)),
     "bz2": ("bz2", "bz2", tuple(b"BZh%d1AY" % level for level in range(1, 10))),
@@ -52,16 +64,18 @@ def require(module: str, extra: str) -> Any:
         raise ConnectException(f'{error}. Run: pip install "openmessaging[{extra}]"') from error
 
 
-def format_of(name: str) -> Format:
-    """The format that one of a file's last two suffixes names."""
+def format_of(name: str, *, table: bool = False) -> Format:
+    """The format that one of a file's last two suffixes names. For a `table`, all text counts as CSV."""
     suffixes = name.lower().partition("?")[0].split(".")[1:]
     for suffix in reversed(suffixes[-2:]):
         if suffix in _FORMATS:
-            return _FORMATS[suffix]
-        if suffix in ("xlsx", "xls", "ods"):
-            raise ConnectException(f"{name} is a spreadsheet. Save the sheet as CSV first")
+            return "csv" if table and _FORMATS[suffix] in ("jsonl", "json", "text") else _FORMATS[suffix]
+        if suffix in OTHER_SPREADSHEETS and not table:  # many programs call their CSV so
+            raise ConnectException(f"{name}: spreadsheets of the kind .{suffix} are not read. Save it as .xlsx or CSV")
+    if table:
+        return "csv"
     raise ConnectException(
-        f"{name}: the name does not tell the format. Set `format` to jsonl, json, text, csv, parquet or avro, "
+        f"{name}: the name does not tell the format. Set `format` to jsonl, json, text, csv, parquet, avro or xlsx, "
         "or leave the file out with a `path` such as data/*.csv"
     )
 
@@ -82,6 +96,8 @@ def decompressed(file: IO[bytes]) -> IO[bytes]:
     file.seek(0)
     start = file.read(8)
     file.seek(0)
+    if start.startswith(b"PK\x03\x04"):
+        return _unzipped(file)
     for name, (_, module, signs) in _COMPRESSIONS.items():
         if start.startswith(signs):
             library = require(module, "compression")
@@ -89,6 +105,27 @@ def decompressed(file: IO[bytes]) -> IO[bytes]:
                 return io.BufferedReader(_Zstandard(file, library.ZstdDecompressor()))
             return cast("IO[bytes]", library.open(file, "rb"))
     return file
+
+
+def _unzipped(file: IO[bytes]) -> IO[bytes]:
+    try:
+        archive = zipfile.ZipFile(file)
+    except zipfile.BadZipFile:
+        raise EOFError("a ZIP archive or spreadsheet without its end") from None
+    members = [each for each in archive.infolist() if not each.is_dir() and not each.filename.startswith("__MACOSX/")]
+    if {"[Content_Types].xml", "_rels/.rels", "mimetype"}.intersection(archive.namelist()):  # a workbook or the like
+        file.seek(0)
+        return file
+    if len(members) != 1:
+        raise Unreadable(f"is a ZIP archive of {len(members)} files, and only one of a single file is read. Unpack it")
+    return open_member(archive, members[0])
+
+
+def open_member(archive: zipfile.ZipFile, member: zipfile.ZipInfo) -> IO[bytes]:
+    """A file in a ZIP archive. With methods other than Deflate, the library would unpack it without bounds."""
+    if member.flag_bits & 1 or member.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED):
+        raise Unreadable("is a ZIP archive with a password, or with a method other than Deflate. Unpack it")
+    return archive.open(member)
 
 
 class _Zstandard(io.RawIOBase):

@@ -1,118 +1,134 @@
-"""The settings for CSV, and the detection of a file's delimiter and header from its first lines."""
+"""The detection of a table's delimiter and header from its first rows."""
 
 from __future__ import annotations
 
-import csv
-import logging
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 
 from openmessaging.connectors.builtin.files import cells
-from openmessaging.connectors.builtin.files.columns import ColumnType
-from openmessaging.connectors.builtin.files.formats import MAX_RECORD_BYTES
+from openmessaging.connectors.builtin.files.cells import Row
+from openmessaging.connectors.builtin.files.formats import Skipped
+from openmessaging.connectors.builtin.files.settings import TableSettings
+from openmessaging.connectors.builtin.files.splitting import MAX_COLUMNS, split
 from openmessaging.connectors.interface import ConnectException
 
-_log = logging.getLogger(__name__)
-
-Row = tuple[int, list[str]]
-"""The line on which a row starts, and its cells."""
-_SET_HEADER = "Set `header` to the line of the column names (0 if there are none), or set `delimiter`"
-
-
-@dataclass(frozen=True)
-class TableSettings:
-    """The settings of `read_files` that concern rows and columns."""
-
-    columns: dict[str, ColumnType]
-    delimiter: str | None
-    quote: str
-    header: int | None
-    footer: int | None
-    decimal: str | None
-    date_format: str | None
-    null_values: list[str] | None
-    trim: bool
-    all_text: bool = False
-    comment: str | None = None
-    escape: str | None = None
-    verbatim: bool | None = None
-    sheet: str | int | None = None
-    nanoseconds: Literal["fail", "cut"] = "fail"
-    folder_columns: bool = True
+SAMPLE_ROWS, SAMPLE_BYTES = 200, 4 << 20
+"""How much of a table is looked at."""
+_DELIMITERS = "\t;,|"
+_Lines = list[tuple[int, str]]
 
 
 class Layout(NamedTuple):
     """The shape of a table."""
 
     delimiter: str
+    """Empty for a sheet."""
     header: int
     """The last line on which a row starts that is not data."""
     names: list[str]
     """The columns in the file's order; empty for one without a name."""
     width: int
     """The number of fields in most rows."""
+    warning: str | None = None
 
 
-def split(lines: Iterable[str], delimiter: str, settings: TableSettings, *, strict: bool = True) -> Iterator[Row]:
-    """Yield the rows that are not empty. Raises csv.Error, which starts with the line."""
-    csv.field_size_limit(max(csv.field_size_limit(), MAX_RECORD_BYTES))
-    reader = csv.reader(
-        lines,
-        delimiter=delimiter,
-        quotechar=settings.quote or None,
-        quoting=csv.QUOTE_MINIMAL if settings.quote else csv.QUOTE_NONE,
-        skipinitialspace=settings.trim and delimiter != " ",
-        strict=strict,
-    )
-    line = 1
-    try:
-        for row in reader:
-            trimmed = list(map(str.strip, row))
-            if any(trimmed):
-                yield line, trimmed if settings.trim else row
-            line = reader.line_num + 1
-    except csv.Error as error:
-        raise csv.Error(f"line {line}: the quotes do not match ({error})") from None
-
-
-def detect(file: str, lines: list[str], settings: TableSettings) -> Layout | None:
-    """The layout of a file that starts with these lines; None if they are empty."""
-    hint = re.match(r'"?sep=(.)', lines[0], re.IGNORECASE) if lines else None
+def detect(file: str, lines: _Lines, settings: TableSettings) -> Layout | None:
+    """The layout of a CSV that starts with these numbered lines; None if they are empty."""
+    if not lines:
+        return None
+    hint = re.match(r'"?sep=(.)', lines[0][1], re.IGNORECASE) if lines[0][0] == 1 and not settings.verbatim else None
     first = settings.header or (2 if hint else 1)
-    tables = {
-        delimiter: [row for row in split(lines, delimiter, settings, strict=False) if row[0] >= first]
-        for delimiter in settings.delimiter or (hint[1] if hint else "\t;,|")
-    }
-    delimiter = max(tables, key=lambda delimiter: _score(tables[delimiter], delimiter, settings))
-    rows = tables[delimiter]
-    if settings.header and any(lines) and (not rows or rows[0][0] != settings.header):
-        raise ConnectException(f"{file}, line {settings.header} has no column names. {_SET_HEADER}")
+    lines = [line for line in lines if line[0] >= first]
+    delimiters = settings.delimiter or (hint[1] if hint else _DELIMITERS)
+    if settings.verbatim and not settings.delimiter:
+        # The first line decides. A single column gets a delimiter that no text has.
+        unquoted = re.sub(r'"[^"]*"', "", "".join(text for _, text in lines)).partition("\n")[0]
+        delimiters = next((mark for mark in ",;\t|" if mark in unquoted), "\x1f")
+    comments = 0
+    if settings.header is None and not settings.comment and not settings.verbatim:
+        comments = _comments(lines, delimiters, settings)
+    delimiter, rows = _best(lines[comments:], delimiters, settings)
+    if wide := next((line for line, row in rows if len(row) > MAX_COLUMNS), None):
+        raise ConnectException(f"{file}, line {wide} has more than {MAX_COLUMNS:,} fields. Correct it, or `delimiter`")
+    if settings.header and not rows:
+        raise ConnectException(f"{file}, line {settings.header} has no column names. {_set_header(delimiter)}")
     if not rows:
         return None
+    layout = arrange(file, rows, delimiter, settings)
+    if settings.header == 0:
+        return layout._replace(header=first - 1)
+    cure = 'Set `comment: "#"` or `header` to confirm it'
+    if comments:
+        return layout._replace(warning=f"{file}: skipped the lines above the header in line {layout.header}. {cure}")
+    if settings.header is None and layout.names[0].startswith("# "):
+        cure = 'Set `header` to confirm it, or `comment: "#"` to skip it'
+        return layout._replace(warning=f"{file}: took line {layout.header} for the header, not a comment. {cure}")
+    return layout
+
+
+def arrange(file: str, rows: list[Row], delimiter: str, settings: TableSettings) -> Layout:
+    """The layout of a table with these first rows, of which none is above a `header` that is set."""
+    place, cure = f"{file}, {'line' if delimiter else 'row'}", _set_header(delimiter)
+    if settings.header and rows[0][0] != settings.header:
+        raise ConnectException(f"{place} {settings.header} has no column names. {cure}")
     width = Counter(len(row) for _, row in reversed(rows)).most_common(1)[0][0]
     if settings.header == 0:
-        return Layout(delimiter, first - 1, [*settings.columns, *[""] * (width - len(settings.columns))], width)
-    if settings.header:
+        return Layout(delimiter, 0, [*settings.columns, *[""] * (width - len(settings.columns))], width)
+    if settings.header or settings.verbatim:
         line, names = rows[0]
     elif settings.columns:
         line, names = max(rows, key=lambda row: _declared_in(row[1], settings))
     else:
-        line, names = _header(file, rows)
+        line, names = _header(place, rows, cure)
     declared = {_plain(name): name for name in settings.columns}
-    names = [name if name in settings.columns else declared.get(_plain(name), name.strip()) for name in names]
+    names = [
+        name if name in settings.columns else declared.get(_plain(name), name if settings.verbatim else name.strip())
+        for name in map(str, names)
+    ]
     if missing := [name for name in settings.columns if name not in names]:
         raise ConnectException(
-            f"{file}, line {line}: the header lacks {', '.join(missing)}; it has {str(names)[:200]}. "
-            f"Correct it or `columns`. {_SET_HEADER}"
+            f"{place} {line}: the header lacks {', '.join(missing)}; it has {str(names)[:200]}. "
+            f"Correct it or `columns`. {cure}"
         )
     if twice := [name for name, count in Counter(names).items() if name and count > 1]:
-        raise ConnectException(f"{file}, line {line}: two columns are named {twice[0]!r}. Rename one, or set `header`")
-    if line > rows[0][0]:
-        _log.warning("%s: skipped the lines above the header in line %d. Set `header` to confirm it", file, line)
-    return Layout(delimiter, line, names, width)
+        raise ConnectException(f"{place} {line}: two columns are named {twice[0]!r}. Rename one, or set `header`")
+    unit = place.rpartition(" ")[2]
+    warning = f"{file}: skipped the {unit}s above the header in {unit} {line}. Set `header` to confirm it"
+    return Layout(delimiter, line, names, len(names) if settings.verbatim else width, warning * (line > rows[0][0]))
+
+
+def _set_header(delimiter: str) -> str:
+    if not delimiter:
+        return "Set `header` to the row of the column names (0 if there are none)"
+    return "Set `header` to the line of the column names (0 if there are none), or set `delimiter` or `comment`"
+
+
+def _rows(lines: _Lines, delimiter: str, settings: TableSettings) -> list[Row]:
+    return [row for row in split(lines, delimiter, settings, strict=False) if not isinstance(row, Skipped)]
+
+
+def _best(lines: _Lines, delimiters: str, settings: TableSettings) -> tuple[str, list[Row]]:
+    tables = ((delimiter, _rows(lines, delimiter, settings)) for delimiter in delimiters)
+    return max(tables, key=lambda table: _score(table[1], table[0], settings))
+
+
+def _comments(lines: _Lines, delimiters: str, settings: TableSettings) -> int:
+    """The number of lines at the start that begin with `#` and are not split like the rows below, as `#id,name` is."""
+    count = next((index for index, (_, text) in enumerate(lines) if text.strip() and not text.startswith("#")), 0)
+    if not any(text.startswith("#") for _, text in lines[:count]):
+        return 0
+    delimiter, rows = _best(lines[count:], delimiters, settings)
+    if not rows:
+        return 0
+    first = rows[0][1]
+    widths = {len(first), len(first) - (not first[-1])}
+    while count:
+        above = _rows(lines[count - 1 : count], delimiter, settings)
+        if above and (len(above[0][1]) not in widths or (widths == {1} and lines[count - 1][1].startswith("# "))):
+            break
+        count -= 1
+    return count
 
 
 def _plain(name: str) -> str:
@@ -120,7 +136,9 @@ def _plain(name: str) -> str:
 
 
 def _declared_in(row: list[str], settings: TableSettings) -> int:
-    return len(set(map(_plain, settings.columns)).intersection(map(_plain, row))) if settings.columns else 0
+    if not settings.columns:
+        return 0
+    return len(set(map(_plain, settings.columns)).intersection(_plain(cell) for cell in set(row) if len(cell) < 1000))
 
 
 def _score(rows: list[Row], delimiter: str, settings: TableSettings) -> tuple[int, int, bool]:
@@ -131,7 +149,7 @@ def _score(rows: list[Row], delimiter: str, settings: TableSettings) -> tuple[in
     return declared, alike, not alike and delimiter == ","
 
 
-def _header(file: str, rows: list[Row]) -> Row:
+def _header(place: str, rows: list[Row], cure: str) -> Row:
     """The first row that names most columns, if what stands above it cannot be part of the table."""
     filled = [sum(map(bool, row)) for _, row in rows]
     usual = Counter(filled).most_common(1)[0][0]
@@ -142,9 +160,9 @@ def _header(file: str, rows: list[Row]) -> Row:
             break
     line, names = rows[index]
     if index and max(filled[:index]) > 1 and line == rows[index - 1][0] + 1:
-        raise ConnectException(f"{file}: the header may be line {line - 1} or line {line}. {_SET_HEADER}")
-    if value := next((name for name in names if cells.numbers(name) or cells.dates(name)), None):
-        raise ConnectException(f"{file}, line {line}: {value!r} looks like data, not a column name. {_SET_HEADER}")
+        raise ConnectException(f"{place} {line - 1} or {line} may be the header. {cure}")
+    if value := next((name for name in names if len(name) <= 100 and (cells.numbers(name) or cells.dates(name))), None):
+        raise ConnectException(f"{place} {line}: {value!r} looks like data, not a column name. {cure}")
     if filled[index] + (not names[0]) < usual:  # the index of a data frame has no name
-        raise ConnectException(f"{file}, line {line} names only {filled[index]} of {usual} columns. {_SET_HEADER}")
+        raise ConnectException(f"{place} {line} names only {filled[index]} of {usual} columns. {cure}")
     return line, names

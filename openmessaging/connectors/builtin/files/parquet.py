@@ -1,9 +1,8 @@
-"""Parquet files, and the conversion between records and Arrow tables."""
+"""The writing of Parquet files: records as Arrow tables, whose columns widen as the records ask for."""
 
 from __future__ import annotations
 
-import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import suppress
 from itertools import chain
 from typing import IO, Any
@@ -12,12 +11,12 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from openmessaging.connectors.builtin.files.columns import NO_VALUES
-from openmessaging.connectors.builtin.files.formats import Compression, Entry
+from openmessaging.connectors.builtin.files.formats import Compression
 from openmessaging.connectors.converters.typed_json import dumps
 from openmessaging.connectors.inference import fields_of
-from openmessaging.connectors.record import Field, FieldType, Record, Schema
+from openmessaging.connectors.record import FieldType, Schema
 
-_ARROW = {
+ARROW_TYPES = {
     FieldType.INT8: pa.int8(),
     FieldType.INT16: pa.int16(),
     FieldType.INT32: pa.int32(),
@@ -34,58 +33,8 @@ _ARROW = {
     FieldType.UUID: pa.uuid(),
     FieldType.JSON: pa.json_(),
 }
-_FIELD_TYPES = {str(kind): name for name, kind in _ARROW.items()} | {
-    "large_string": FieldType.STRING,
-    "string_view": FieldType.STRING,
-    "uint8": FieldType.INT16,
-    "uint16": FieldType.INT32,
-    "uint32": FieldType.INT64,
-}
 _UNFIT = (pa.ArrowException, ValueError, TypeError, OverflowError)
 _CAST = "Give it one type with a `cast` transform"
-
-
-def read_parquet(file: IO[bytes]) -> Iterator[Entry]:
-    """Yield a file's rows. At most one row group is in memory."""
-    parquet = pq.ParquetFile(file, buffer_size=1 << 20, pre_buffer=False)
-    stored = parquet.schema_arrow
-    if len(set(stored.names)) < len(stored):
-        raise ValueError("two columns have the same name")
-    schema = _schema(pa.struct(stored))
-    texts = [field.name for field in stored if field.type == pa.json_()]
-    # Python has no nanoseconds. The cast raises if there are any, where a conversion through pandas would not.
-    coarse = pa.schema(
-        field.with_type(pa.timestamp("us", field.type.tz)) if pa.types.is_timestamp(field.type) else field
-        for field in stored
-    )
-    for group in range(parquet.num_row_groups):
-        for batch in parquet.iter_batches(1000, [group], use_threads=False):
-            for row in (batch if coarse == stored else batch.cast(coarse)).to_pylist(maps_as_pydicts="strict"):
-                for name in texts:
-                    row[name] = row[name] and json.loads(row[name])
-                yield dumps(row)[0], Record(row, schema=schema)
-
-
-def _schema(kind: Any) -> Schema:
-    if pa.types.is_struct(kind):
-        return Schema(FieldType.STRUCT, tuple(Field(field.name, _schema(field.type)) for field in kind))
-    if pa.types.is_map(kind):
-        return Schema(FieldType.MAP, key_schema=_schema(kind.key_type), value_schema=_schema(kind.item_type))
-    if pa.types.is_dictionary(kind):
-        return _schema(kind.value_type)
-    if pa.types.is_nested(kind):
-        return Schema(FieldType.ARRAY, value_schema=_schema(kind.value_type))
-    if pa.types.is_decimal(kind):
-        return Schema(FieldType.DECIMAL, parameters={"precision": str(kind.precision), "scale": str(kind.scale)})
-    if pa.types.is_uint64(kind):
-        return _schema(pa.decimal128(20))
-    if pa.types.is_timestamp(kind):
-        return Schema(FieldType.TIMESTAMP if kind.tz else FieldType.DATETIME)
-    if pa.types.is_time(kind):
-        return Schema(FieldType.TIME)
-    if pa.types.is_null(kind):
-        return NO_VALUES
-    return Schema(_FIELD_TYPES.get(str(kind), FieldType.BYTES if "binary" in str(kind) else FieldType.JSON))
 
 
 def to_table(runs: Iterable[tuple[Schema | None, list[dict[str, Any]]]], earlier: Any = None) -> Any:
@@ -126,8 +75,8 @@ def _array(values: list[Any], schema: Schema | None, path: str) -> Any:
         if True in zoned and names == ["time"]:  # Parquet has no such type
             return pa.array([value and value.isoformat() for value in values])
         if True in zoned:
-            return pa.array(values, _ARROW[FieldType.TIMESTAMP])
-    declared = _ARROW.get(wanted) if wanted and wanted != "json" else None
+            return pa.array(values, ARROW_TYPES[FieldType.TIMESTAMP])
+    declared = ARROW_TYPES.get(wanted) if wanted and wanted != "json" else None
     if schema and wanted == "decimal" and int(schema.parameters.get("precision", 99)) <= 38:
         declared = pa.decimal128(int(schema.parameters["precision"]), int(schema.parameters.get("scale", 0)))
     if declared is not None:

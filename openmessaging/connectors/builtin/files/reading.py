@@ -25,7 +25,7 @@ from typing import IO, Any, NamedTuple
 import google_crc32c
 
 from openmessaging.connectors.builtin.files.failures import detail_of, is_outage
-from openmessaging.connectors.builtin.files.formats import Format, Skipped, decompressed
+from openmessaging.connectors.builtin.files.formats import Format, Skipped, Unreadable, decompressed
 from openmessaging.connectors.builtin.files.location import File, Local, Remote
 from openmessaging.connectors.builtin.files.names import generation_of
 from openmessaging.connectors.builtin.files.readers import Readers
@@ -274,6 +274,8 @@ def _parsing(name: str, kind: Format, stream: IO[bytes]) -> Iterator[None]:
             causes.append(cause)
         if outage := next((cause for cause in causes if isinstance(cause, RetriableException)), None):
             raise outage from None
+        if isinstance(error, Unreadable):
+            raise ConnectException(f"{name} {error}") from None
         is_worded = isinstance(error, ConnectException)
         if not is_worded and (getattr(error, "errno", None) or is_outage(error)):
             raise  # of the disk

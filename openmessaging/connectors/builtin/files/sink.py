@@ -8,13 +8,19 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import accumulate, chain, groupby
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 from urllib.parse import quote
 
 from msgspec import Meta
 
-from openmessaging.connectors.builtin.files.delimited import encode_csv
-from openmessaging.connectors.builtin.files.formats import Compression, Format, compress, require, suffix_of
+from openmessaging.connectors.builtin.files.delimited import CsvWriter
+from openmessaging.connectors.builtin.files.formats import (
+    OTHER_SPREADSHEETS,
+    Compression,
+    compress,
+    require,
+    suffix_of,
+)
 from openmessaging.connectors.builtin.files.location import Local, Remote, accessing, locate
 from openmessaging.connectors.builtin.files.text import encode_lines
 from openmessaging.connectors.interface import ConnectException, Context
@@ -65,6 +71,10 @@ class FileSink:
         format: the format of the files.
         compression: by default none, and Snappy for Parquet.
         storage_options: the settings of the URL's file system, such as `key`, `secret` and `endpoint_url`.
+        delimiter: the character between CSV fields. Excel expects `;` where the decimal mark is a comma.
+        decimal: the decimal mark of a CSV.
+        bom: start a CSV with a byte order mark, without which Excel does not take it for UTF-8.
+        escape_formulas: put `'` before text in a CSV that a spreadsheet would run, such as `=1+1`.
     """
 
     batch = {"count": 50_000, "bytes": 4 << 20, "seconds": 5}  # noqa: RUF012
@@ -73,10 +83,24 @@ class FileSink:
         self,
         *,
         path: Annotated[str, Meta(min_length=1)],
-        format: Format = "jsonl",
+        format: Literal["jsonl", "json", "text", "csv", "parquet", "avro"] = "jsonl",
         compression: Compression | None = None,
         storage_options: dict[str, Any] | None = None,
+        delimiter: Literal[",", ";", "\t", "|"] = ",",
+        decimal: Literal[".", ","] = ".",
+        bom: bool = False,
+        escape_formulas: bool = True,
     ) -> None:
+        if "." in path and path.lower().rpartition(".")[2] in ("xlsx", "xlsm", *OTHER_SPREADSHEETS):
+            raise ValueError(
+                "`path` names a directory, and workbooks are not written. "
+                "For files that Excel opens, name a directory and set `format: csv` and `bom: true`"
+            )
+        if format != "csv" and (delimiter, decimal, bom) != (",", ".", False):
+            raise ValueError("`delimiter`, `decimal` and `bom` are for CSV. Set `format: csv`")
+        if delimiter == decimal:
+            raise ValueError('the decimal comma needs another delimiter. Set `delimiter: ";"`')
+        self._csv = CsvWriter(delimiter, decimal, bom, escape_formulas)
         if compression in {"parquet": ("bz2", "xz"), "avro": ("zstd", "lz4")}.get(format, ()):
             raise ValueError(f"{format} cannot be written with {compression}. Set `compression: gzip`")
         if (suffix := path.rpartition(".")[2]) != path and suffix in {"csv", "parquet", "avro"} - {format}:
@@ -155,7 +179,7 @@ class FileSink:
         if self._format == "csv":
             rows = list(map(_row, records))
             dataset.columns = list(dict.fromkeys(chain(dataset.columns or (), *rows)))
-            return compress(encode_csv(rows, dataset.columns), self._compression)
+            return compress(self._csv.encode(rows, dataset.columns), self._compression)
         values = [_row(record) if record.operation else record.data for record in records]
         content = encode_lines(values, as_json=self._format != "text")
         if self._format == "json":

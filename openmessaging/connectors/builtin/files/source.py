@@ -9,12 +9,11 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta
 
-from openmessaging.connectors.builtin.files.columns import ColumnType
 from openmessaging.connectors.builtin.files.formats import Format
-from openmessaging.connectors.builtin.files.layout import TableSettings
 from openmessaging.connectors.builtin.files.location import locate
 from openmessaging.connectors.builtin.files.readers import Readers
 from openmessaging.connectors.builtin.files.reading import Batch, Reader
+from openmessaging.connectors.builtin.files.settings import ColumnType, TableSettings
 from openmessaging.connectors.builtin.files.watch import Watch
 from openmessaging.connectors.interface import Context
 
@@ -49,6 +48,7 @@ def read_files(
     sheet: str | Annotated[int, Meta(ge=1)] | None = None,
     nanoseconds: Literal["fail", "cut"] = "fail",
     folder_columns: bool = True,
+    fill_merged: bool | None = None,
 ) -> Iterator[Batch]:
     """Read files on disk or in an object store, in the order of their names. Compression is detected.
 
@@ -87,6 +87,7 @@ def read_files(
         sheet: the name of a workbook's sheet, or its number from 1. It is needed if several have data.
         nanoseconds: what to do with a time in Parquet that is finer than a microsecond.
         folder_columns: add the columns that folders such as `country=DE` name.
+        fill_merged: repeat the value of a sheet's merged cells. By default all but the first are null, with a warning.
     """
     csv = TableSettings(
         columns or {},
@@ -105,9 +106,10 @@ def read_files(
         sheet,
         nanoseconds,
         folder_columns,
+        fill_merged,
     )
     location = locate(path, storage_options)
-    readers = Readers(context, format, encoding, csv, location)
+    readers = Readers(context, format, encoding, csv, location, follow)
 
     reader = Reader(context, location, readers, time.monotonic)
     patterns = [exclude] if isinstance(exclude, str) else exclude or []

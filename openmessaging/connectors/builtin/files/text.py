@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import json
+import math
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
@@ -23,6 +24,7 @@ _CHUNK_BYTES = 1 << 18
 _NOT_SPACE = re.compile(r"[^ \t\r\n]")
 _UNFINISHED = re.compile(r"[\w.+\\-]{0,6}")
 """What is left of JSON that ends in the middle of a word, a number or an escape."""
+_NOT_FINITE = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")
 _ENCODER = msgspec.json.Encoder()
 _RAW = msgspec.json.Decoder(msgspec.Raw)
 SET_ENCODING = "Set `encoding` (cp1252 for Western Windows), or save the file as UTF-8"
@@ -232,9 +234,28 @@ class _Scanner:
 def encode_lines(values: Iterable[Any], *, as_json: bool) -> bytes:
     """A line of JSON for each value. Without `as_json`, text and bytes are written as they are."""
     if as_json:
-        return _ENCODER.encode_lines(values)
+        return _json_lines(list(values))
     lines = [
-        value.encode() if isinstance(value, str) else value if isinstance(value, bytes) else _ENCODER.encode(value)
+        value.encode() if isinstance(value, str) else value if isinstance(value, bytes) else _json_lines([value])[:-1]
         for value in values
     ]
     return b"\n".join([*lines, b""])
+
+
+def _json_lines(values: list[Any]) -> bytes:
+    """NaN and the infinities are written as text, where the encoder would write null."""
+    content = _ENCODER.encode_lines(values)
+    if b"null" not in content:
+        return content
+    with suppress(OverflowError):  # MessagePack shows such floats many times faster than a walk does
+        if not _NOT_FINITE.search(msgspec.msgpack.encode(values)):
+            return content
+    return _ENCODER.encode_lines(map(_finite, values))
+
+
+def _finite(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _finite(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return list(map(_finite, value))
+    return json.dumps(value) if isinstance(value, float) and not math.isfinite(value) else value

@@ -1,0 +1,135 @@
+"""The types of a pipeline's columns: chosen once from what the cells are like, and kept with the offsets.
+
+What cells are like is a set of traits. Each has a kind, which is a type, `code` or `missing`. A number may also be:
+
+    odd          written as codes are: -0500, 008.45, 12E3, (1), 2-, +49, 192.168.100.200
+    grouped 11   whole, with dots or spaces between its digits, and of that length; else `ungrouped`
+    long         whole, and too large for a float
+    scale 2      with that many digits after the decimal mark; `scale e` has an exponent
+    padded       with zeros at the end of its fraction
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import re
+from collections.abc import Mapping, Set
+from decimal import Decimal
+from typing import Any, NamedTuple
+
+import google_crc32c
+
+from openmessaging.connectors.builtin.files.settings import TableSettings
+from openmessaging.connectors.interface import Checkpoint, Context
+
+_log = logging.getLogger(__name__)
+
+NUMBERS = ("int32", "int64", "float64", "decimal")
+_KINDS = frozenset({*NUMBERS, "string", "code", "boolean", "date", "time", "datetime", "timestamp"})
+_ODD = re.compile(
+    r"[-+(\u2212\u2013]?(?:0\d.*|\d+[eE]\d+|\d\d+[eE].*)|\+\d+|\(\d+\)|\d+-|[-\u2212\u2013]0|.*(?![0-9])\d.*"
+    r"|(?:(?:1\d\d|2[0-4]\d|25[0-5]|\d\d?)(?:\.|$)){4}"
+)
+_FRACTION = re.compile(r"[.,](\d+)\D?$")
+_PARTITION = re.compile(r"columns( \d+)?")
+
+
+class Settled(NamedTuple):
+    """The type of a column that `columns` does not name."""
+
+    type: str
+    scale: int | None = None
+    """For `float64`, the digits after the decimal mark, if all cells had the same number of them."""
+    lenient: bool = False
+    """Whether a release chose it that took codes such as -0500 for numbers, so that they remain numbers."""
+
+
+def traits_of(value: int | Decimal, text: str) -> list[str]:
+    """The traits of a number, beside its kind."""
+    traits = ["odd"] if _ODD.fullmatch(text) else []
+    if isinstance(value, int):
+        if abs(value) > 1 << 53:
+            traits.append("long")
+        if re.search(r"[.\s]", text):
+            traits.append(f"grouped {len(text)}")
+    elif found := _FRACTION.search(text):
+        digits = found[1]
+        traits.append(f"scale {len(digits)}")
+        if digits.endswith("0") and digits != "0":
+            traits.append("padded")
+    else:
+        traits.append("scale e")
+        if not math.isfinite(number := float(value)) or (value and not number):
+            traits.append("odd")
+    return traits
+
+
+def common_kind(traits: Set[str]) -> str:
+    """The type that holds the values of all cells, however they are written."""
+    kinds = traits & _KINDS
+    if kinds and kinds <= set(NUMBERS):
+        return next((kind for kind in ("decimal", "float64") if kind in kinds), "int64")
+    if kinds == {"date", "datetime"}:
+        return "datetime"
+    return next(iter(kinds)) if len(kinds) == 1 and "code" not in kinds else "string"
+
+
+def lossless(traits: Set[str]) -> Settled | None:
+    """The type in which no cell loses anything; None if there are no cells."""
+    if not traits:
+        return None
+    kind = common_kind(traits)
+    if kind not in NUMBERS:
+        return Settled(kind)
+    scales = [trait.removeprefix("scale ") for trait in traits if trait.startswith("scale ")]
+    scale = int(scales[0]) if len(scales) == 1 and scales != ["e"] else None
+    all_alike = "ungrouped" not in traits and sum(trait.startswith("grouped ") for trait in traits) == 1
+    if "odd" in traits or all_alike or ("padded" in traits and scale is None):  # 1.10 beside 1.9 is a version
+        return Settled("string")
+    if "padded" in traits or ("long" in traits and kind == "float64"):
+        return Settled("decimal")
+    return Settled(kind, scale if kind == "float64" else None)
+
+
+class ColumnTypes:
+    """The settled types by the columns' names. Each task stores its own, and starts from those of all."""
+
+    def __init__(self, context: Context, settings: TableSettings) -> None:
+        self._context = context
+        self._partition = f"columns {context.task}" if context.task else "columns"
+        self.settled: dict[str, Settled] = {}
+        self.stored = False
+        """Whether an earlier run has stored types."""
+        reading = (settings.decimal, settings.date_format, settings.null_values, settings.header, settings.footer)
+        self._settings = google_crc32c.value(ascii(reading).encode())
+        for partition in sorted(filter(_PARTITION.fullmatch, context.offsets)):
+            if isinstance(offset := context.offsets[partition], dict) and "types" in offset:
+                self._load(offset, settings)
+
+    def _load(self, offset: Mapping[str, Any], settings: TableSettings) -> None:
+        inferred = set() if settings.all_text else offset["types"].keys() - settings.columns.keys()
+        if inferred and not self.stored and offset.get("settings", self._settings) != self._settings:
+            _log.warning(
+                "The columns keep the types that were inferred under the earlier settings. "
+                "To change one, name it in `columns`; to infer all again, reset the offsets"
+            )
+        self.stored = True
+        lenient = set(offset.get("lenient", ()))
+        for name, kind in offset["types"].items():
+            first = self.settled.setdefault(name, Settled(kind, offset.get("scales", {}).get(name), name in lenient))
+            if first.type != kind and name in inferred:
+                _log.warning(
+                    "Tasks have read the column %s as %s and as %s. It is %s from now on; name it in `columns`",
+                    *(name, first.type, kind, first.type),
+                )
+
+    def checkpoint(self) -> Checkpoint | None:
+        """What stores the types, unless they are stored."""
+        offset = {
+            "types": {name: each.type for name, each in self.settled.items()},
+            "scales": {name: each.scale for name, each in self.settled.items() if each.scale},
+            "lenient": sorted(name for name, each in self.settled.items() if each.lenient),
+            "settings": self._settings,
+        }
+        return None if self._context.offsets.get(self._partition) == offset else Checkpoint(self._partition, offset)
