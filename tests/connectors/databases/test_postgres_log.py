@@ -105,12 +105,14 @@ def test_another_cluster_is_refused(db, backup):
 
 
 @pytest.mark.system("postgres")
-def test_a_server_without_room_for_the_slots_keeps_nothing(backup):
-    with restored(backup, "--max_replication_slots=2") as server:
+def test_settings_of_the_server_that_are_in_the_way(backup, caplog):
+    settings = "--max_replication_slots=2", "--synchronous_standby_names=*", "--synchronous_commit=local"
+    with restored(backup, *settings) as server:
         url = server.create_database()
         execute(url, *TABLE)
         fails(Capture(url), "raise max_replication_slots")
         assert not left_behind(url)
+    assert "List the standbys by name" in caplog.text
 
 
 def test_a_failover_needs_no_new_snapshot(db, backup):

@@ -49,10 +49,11 @@ def test_what_cannot_be_captured_is_refused_and_left_alone(db, since, statements
 
 
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_a_generated_column_in_the_identity(db, when):
+def test_a_generated_column_in_the_identity(db, caplog, when):
     task = capturing(db, GENERATED, *[FULL][: when == "before"])
     execute(db, FULL, *WRITES)
     assert task.run(2)[1].data == {"id": 7, "n": 8} | ({"twice": 16} if version(db) >= 18 else {})
+    assert ("generated columns of public.t: twice" in caplog.text) == (version(db) < 18)
 
 
 def test_a_generated_column_in_the_key(db):

@@ -95,6 +95,7 @@ def test_the_warning_is_repeated_until_the_table_is_copied_again(db, caplog):
         with task:
             catch_up(task)
         assert caplog.text.count("oms connect recopy NAME public.t") == 1
+        assert task.context.skipped == {"changes to public.t that the log lacks": 1}
     caplog.clear()
     recopy(task, "public.t")
     with task:

@@ -83,6 +83,11 @@ class Table(msgspec.Struct):
         return f"{self.schema}.{self.name}"
 
     @property
+    def lineage(self) -> list[Table | Ancestor]:
+        """Itself, and the tables of which it is a partition."""
+        return [self, *self.ancestors]
+
+    @property
     def quoted(self) -> str:
         """Its name in a statement."""
         return f"{quote(self.schema)}.{quote(self.name)}"

@@ -57,13 +57,13 @@ class Publication(msgspec.Struct):
 
     def has(self, table: Table) -> bool:
         """Whether it has a table, by itself or as a part of something."""
-        return any(self._covers(each.oid, each.namespace) for each in (table, *table.ancestors))
+        return any(self._covers(each.oid, each.namespace) for each in table.lineage)
 
     def membership(self, table: Table) -> list[int]:
         """Numbers that change when the options do, or a table leaves and comes back, or gets another filter."""
-        lineage = (table, *table.ancestors)
-        entries = [self.tables[each.oid].oid for each in lineage if each.oid in self.tables]
-        return [self.oid, self.altered_by, *entries, *filter(None, (self.schemas.get(x.namespace) for x in lineage))]
+        entries = [self.tables[each.oid].oid for each in table.lineage if each.oid in self.tables]
+        entries += [self.schemas[each.namespace] for each in table.lineage if each.namespace in self.schemas]
+        return [self.oid, self.altered_by, *entries]
 
     def columns(self, table: Table) -> list[Attribute]:
         """The columns that it sends."""
@@ -236,6 +236,10 @@ def plan(publication: Publication, tables: Collection[Table], captured: Collecti
             if table in missing:
                 raise ConnectException(f"{risk} or, if you see to each new partition, run: {'; '.join(statements)}")
             log.warning("%s", risk)
+        sent = result.columns(table)
+        unsent = ", ".join(each.name for each in table.columns if each.generated and each not in sent)
+        if unsent and table.label not in captured:
+            log.warning("PostgreSQL does not send the generated columns of %s: %s", table.label, unsent)
         if table.heir:
             log.warning(
                 "Tables that inherit from %s, such as %s, are not captured unless listed", table.label, table.heir

@@ -141,7 +141,7 @@ def _backlog(
     database = _database(url, password)
     with database.errors(), connect(database) as cursor:
         found = slots.read_slot(cursor, slot or slot_name(context.pipeline))
-        end, _ = wal.now(cursor)
+        end = wal.now(cursor)[0]
     if found is None or found.loss or not found.restart_lsn:
         return Backlog(retained_bytes=0)
     behind = end - Position.of(offset).lsn if (offset := context.offsets.get(STREAM)) else -1

@@ -50,8 +50,9 @@ class Position(NamedTuple):
     @property
     def offset(self) -> dict[str, Any]:
         """The position as it is stored."""
-        last = [format_lsn(self.last.lsn), self.last.timestamp, self.last.xid]
-        return {"lsn": format_lsn(self.lsn), "changes": self.changes, "last": last}
+        lsn, (last, timestamp, xid) = format_lsn(self.lsn), self.last
+        place = lsn if last == self.lsn else format_lsn(last)
+        return {"lsn": lsn, "changes": self.changes, "last": [place, timestamp, xid]}
 
 
 class Log(NamedTuple):

@@ -25,6 +25,7 @@ log = logging.getLogger(__name__)
 
 TABLE = "table:"
 """With a table's name, the partition whose offset is its `Definition`."""
+_UNSENT = "changes to {} that the log lacks"
 _TEXT = (25, 1043)  # text and varchar
 _REASONS = 5
 """The number of reasons that a warning gives."""
@@ -109,7 +110,7 @@ class Watch:
     """The captured tables of a run, and their stored definitions."""
 
     def __init__(self, context: Context, cursor: Any, publication: str) -> None:
-        self._cursor, self._publication = cursor, publication
+        self._context, self._cursor, self._publication = context, cursor, publication
         self._known = {
             name: msgspec.convert(offset, Definition, str_keys=True)
             for partition, offset in context.offsets.items()
@@ -145,6 +146,8 @@ class Watch:
         for name, definition in self._known.items():
             if definition.differs:
                 _warn(name, definition.differs)
+                if _UNSENT.format(name) not in self._context.skipped:
+                    self._context.skip(_UNSENT.format(name))
         return [self._checkpoint(name) for name in tables if name not in known]
 
     def look(self) -> None:
@@ -243,6 +246,7 @@ class Watch:
             more = [f"{len(reasons) - _REASONS} more"] if len(reasons) > _REASONS else []
             self._known[name].differs = "; ".join(reasons[:_REASONS] + more)
             _warn(name, self._known[name].differs)
+            self._context.skip(_UNSENT.format(name), len(reasons))
         return self._checkpoint(name)
 
     def _checkpoint(self, name: str) -> Checkpoint:
