@@ -9,7 +9,7 @@ import json
 import math
 import re
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from functools import partial
@@ -27,6 +27,7 @@ _INTEGER = re.compile(r"0|-?[1-9][0-9]*")
 _NUMBER = re.compile(r"-?((0|[1-9][0-9]*)(\.[0-9]*)?|\.[0-9]+)(e[-+]?[0-9]{1,4})?|nan|[-+]?inf(inity)?", re.IGNORECASE)
 _FRACTION = re.compile(r"[.,]([0-9]+)")
 _DURATION = re.compile(r"-?[0-9]{1,3}:[0-9]{2}(:[0-9]{2}(\.[0-9]+)?)?")
+_INFINITY = re.compile(r"-?infinity")
 _LONG_DIGITS = re.compile(r"[0-9]{19}")
 _NUL_IN_JSON = re.compile(r"(?<!\\)(\\\\)*\\u0000")
 _FLOAT32 = struct.Struct("<f")
@@ -88,12 +89,14 @@ def _for_postgres(name: str, sizes: list[int], declared: str) -> Convert:
         case "bytea":
             return _bytes
         case "date":
-            return partial(_or_text, ("infinity", "-infinity"), _date)
+            return partial(_or_text, _INFINITY, _date)
         case "timestamp":
             moment = _timestamp if "with time zone" in declared else _datetime
-            return partial(_or_text, ("infinity", "-infinity"), partial(moment, places))
+            return partial(_or_text, _INFINITY, partial(moment, places))
         case "time":
-            return partial(_or_text, ("24:00:00",), partial(_time, places, "with time zone" in declared))
+            has_zone = "with time zone" in declared
+            end_of_day = re.compile("24:00:00" + r"([-+][\d:]+)?" * has_zone)
+            return partial(_or_text, end_of_day, partial(_time, places, has_zone))
         case "interval":
             return partial(_interval, places, _BELOW_FIELD.get(declared.split()[-1]))
         case "money":
@@ -177,8 +180,9 @@ def _other(value: Any) -> Any:
     return value if isinstance(value, bytes) else as_text(value)
 
 
-def _or_text(texts: Sequence[str], convert: Convert, value: Any) -> Any:
-    return value if type(value) is str and value in texts else convert(value)
+def _or_text(pattern: re.Pattern[str], convert: Convert, value: Any) -> Any:
+    """Convert a value, unless it is the text of one that PostgreSQL has and Python lacks."""
+    return value if type(value) is str and pattern.fullmatch(value) else convert(value)
 
 
 def _number(value: Any) -> Decimal:
