@@ -276,7 +276,7 @@ class Reclaimer:
                 yield group
                 group, size = [], 0
             of = label
-            group.append((placed, data))
+            group.append((placed, memoryview(bytes(data))))  # a view would keep all of its entry in memory
             size += len(data)
         if group:
             yield group
