@@ -186,6 +186,7 @@ class Reader:
         text = Text(content.read, name, self.readers.encoding, growing=growing)
         count, checksum, text.line = (skip, tail.checksum, tail.line) if tail else (0, 0, 0)
         known: Offset = {key: value for key, value in (("file", file.identity), ("of", stored.get("of"))) if value}
+        identity = "of" not in known and file.identity
         batch: Batch = []
         skipped: Counter[str] = Counter()  # after the last record so far
         counted: Counter[str] = Counter(stored.get("skipped"))
@@ -207,8 +208,10 @@ class Reader:
                 if skipped:
                     self._count(skipped - counted if count == skip + 1 else skipped)
                     skipped.clear()
-                offset = known.copy()  # faster than unpacking it
-                offset["records"], offset["checksum"] = count, checksum
+                if identity:  # the usual case, without the cost of unpacking
+                    offset = {"records": count, "checksum": checksum, "file": identity}
+                else:
+                    offset = {"records": count, "checksum": checksum, **known}
                 if isinstance(item, Record):
                     item.partition, item.offset = name, offset
                     batch.append(item)
