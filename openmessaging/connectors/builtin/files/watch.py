@@ -279,13 +279,13 @@ class Watch:
                 )
         gone = self._states.keys() - files.keys()
         names = {file.identity: name for name, file in files.items() if file.identity} if gone else {}
-        rotated = [generation_of(name) for name in files if generation_of(name).base != name] if gone else []
+        arrived = [generation_of(name) for name in files.keys() - self._states.keys()] if gone else []
         times = {file.modified for file in files.values() if file.modified} if gone else set()  # a rename keeps it
         for name in gone:
             state, stored = self._states.pop(name), self._offsets.get(name, START)
             file = (self._files or {})[name]
             is_unread = (state.problem or not state.looked) and stored.get("version") != state.version
-            is_unread = is_unread and not any(each.follows(generation_of(name)) for each in rotated)
+            is_unread = is_unread and not any(each.follows(generation_of(name)) for each in arrived)
             self._differing.pop(name, None)
             self.reader.forget(name)
             if (other := names.get(stored.get("file", ""))) and not self._owns(other) and stored["records"]:

@@ -44,6 +44,15 @@ def test_a_line_that_waits_is_reported(tmp_path, caplog):
     assert "removed or renamed after record 1" in caplog.text
 
 
+def test_skipped_rows_are_counted_once_however_often_their_file_is_parsed(tmp_path):
+    follower = Follower(tmp_path)
+    for content in ("id,v\n1,a\nid,v\n", "id,v\n", "2,b\nid,v\n3,c\n", "4,d\n"):
+        follower.write(tmp_path / "a.csv", content)
+        follower.poll()
+        follower.restart()
+    assert list(follower.context.skipped.values()) == [3]
+
+
 def test_a_single_run_can_leave_a_line_for_the_next(tmp_path):
     path, context = tmp_path / "a.jsonl", Context()
     path.write_text("1\n12")
