@@ -57,7 +57,11 @@ nav:
   - Connectors:
       - how-to/connect.md
       - how-to/connect-files.md
+      - how-to/file-formats.md
       - how-to/connect-databases.md
+      - how-to/capture-changes.md
+      - how-to/connect-postgres.md
+      - how-to/connect-mysql.md
       - how-to/connect-http.md
       - how-to/connect-dlt.md
       - how-to/transform-records.md
@@ -66,6 +70,7 @@ nav:
       - how-to/come-from-kafka-connect.md
       - how-to/schemas.md
       - reference/connectors.md
+      - reference/database-types.md
       - reference/connect-rest.md
       - reference/schema-compatibility.md
   - Operate:

@@ -59,7 +59,7 @@ _TABLES = {"transform": "builtin.transforms:TRANSFORMS", "converter": "converter
 _EXTRAS = {
     "connect": ("yaml", "jmespath", "fsspec", "pyarrow", "fastavro", "sqlalchemy"),
     "postgres": ("psycopg2",),
-    "mysql": ("pymysql", "pymysqlreplication"),
+    "mysql": ("pymysql", "backports"),
     "http": ("aiohttp", "httpcore", "httptools"),
     "schemas": ("jsonschema_rs", "referencing", "grpc_tools"),
     "dlt": ("dlt",),
