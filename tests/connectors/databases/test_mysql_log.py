@@ -15,6 +15,7 @@ statements = LazyModule("openmessaging.connectors.builtin.mysql.statements")
 
 UUID = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
 GIB = 1 << 30
+WORDS = "ALTER CREATE DROP RENAME UPDATE DELETE SET STATEMENT TABLE ADD TO t , . ( ) ` ' /*"
 
 
 @pytest.mark.parametrize(
@@ -43,6 +44,7 @@ GIB = 1 << 30
         ("ALTER TABLE t ADD (a int, b decimal(5, 2) DEFAULT 1)", "FILLED db.t"),
         ("ALTER TABLE t DROP a, ADD COLUMN b int NOT NULL", "FILLED db.t"),
         ("ALTER TABLE t ADD b int AS (n + 1)", "FILLED db.t"),
+        ("ALTER TABLE t ADD period int DEFAULT 1", "FILLED db.t"),
         ("ALTER TABLE t CHANGE a b int", "FILLED db.t"),
         ("ALTER TABLE t RENAME COLUMN a TO b", "FILLED db.t"),
         ("ALTER TABLE t CHANGE COLUMN a a bigint", "ALTERED db.t"),
@@ -71,11 +73,7 @@ def test_a_backslash_may_be_an_ordinary_character():
     assert [each.kind.name for each in statements.effects_of(query)] == ["ALTERED"]
 
 
-@given(
-    st.lists(
-        st.sampled_from("ALTER CREATE DROP RENAME UPDATE DELETE SET STATEMENT TABLE ADD TO t , . ( ) ` ' /*".split())
-    )
-)
+@given(st.lists(st.sampled_from(WORDS.split())))
 def test_every_statement_comes_to_an_end(words):
     statements.effects_of(events.Query(" ".join(words)))
 

@@ -24,18 +24,7 @@ _TOKENS = {
     for escapes, escape in ((True, r"\\.|"), (False, ""))
 }
 _MODIFIERS = ("LOW_PRIORITY", "HIGH_PRIORITY", "DELAYED", "QUICK", "IGNORE", "HISTORY")
-_NOT_COLUMNS = (
-    "INDEX",
-    "KEY",
-    "UNIQUE",
-    "FULLTEXT",
-    "SPATIAL",
-    "VECTOR",
-    "FOREIGN",
-    "CHECK",
-    "CONSTRAINT",
-    "PARTITION",
-)
+_NOT_COLUMNS = ("INDEX", "KEY", "UNIQUE", "FULLTEXT", "SPATIAL", "FOREIGN", "CHECK", "CONSTRAINT", "PARTITION")
 _FILLING = {"DEFAULT", "AS", "AUTO_INCREMENT", "SERIAL", "PRIMARY", "KEY"}
 
 
@@ -252,7 +241,7 @@ def _alter(reader: _Reader) -> Iterator[Effect]:
 def _clause(verb: str, clause: _Reader) -> Kind | None:
     """What a clause of ALTER TABLE does to the rows; None for indexes, defaults, options and the like."""
     match verb:
-        case "ADD" if clause.next.word not in (*_NOT_COLUMNS, "PRIMARY", "PERIOD"):
+        case "ADD" if clause.next.word not in (*_NOT_COLUMNS, "PRIMARY"):
             words = [token.word for token in clause.until()]
             pairs = set(pairwise([*words, ""]))
             fills = ("NOT", "NULL") in pairs or any(
