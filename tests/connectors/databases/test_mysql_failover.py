@@ -174,6 +174,8 @@ def test_a_log_that_was_reset_and_has_grown_again(primary):
     execute(url, *(f"UPDATE t SET n = {number}" for number in range(20)))
     assert end_of_log(url)[1] > task.context.offsets["stream"]["position"]
     fails(task, "its log was reset.*recopy NAME --all")
+    del task.context.offsets["stream"]["created"]  # as if both files had been begun in the same second
+    fails(task, "its log was reset")
 
 
 def test_a_log_that_is_reset_under_a_running_task(primary):
@@ -204,4 +206,6 @@ def test_a_server_that_was_restored_from_a_copy_of_its_disk(primary):
     primary.start()
     execute(url, *(f"INSERT INTO t VALUES ({number}, 0)" for number in range(2, 9)))
     fails(ahead, "was restored.*recopy NAME --all")
+    del ahead.context.offsets["stream"]["created"]
+    fails(ahead, "was restored")
     assert up_to_mark(behind) == [("create", number) for number in range(2, 9)]

@@ -40,7 +40,7 @@ def follow(context: Context, server: Server, replica_id: int, changes: Changes, 
             elif event.type == FORMAT_DESCRIPTION and offset.file:
                 if place_of(event.file, 0) > offset.place:
                     check_unchanged(server, offset)
-                elif (event.file, event.timestamp) != (offset.file, offset.created):
+                elif (event.file, event.start, event.timestamp) != (offset.file, offset.position, offset.created):
                     raise went_back(server, offset)
             for records, more in changes.read(event):
                 batch += records

@@ -153,8 +153,8 @@ class Changes:
         elif self._gtids is not None:
             self._gtids.add(transaction.gtid)
         self._advance(last)
-        if offset.file:
-            offset.anchor = [first.start, first.fingerprint]
+        if offset.file and first.type in BEGINNINGS:
+            offset.anchor = transaction.anchor
 
     def _id(self, transaction: Transaction) -> str:
         if (gtid := transaction.gtid) is None:
@@ -205,7 +205,7 @@ class Changes:
 
     def _records(self, transaction: Transaction, commit: Transaction) -> Iterator[Piece]:
         """Yield the records of a transaction. `commit` is the same one, but for XA."""
-        progress = _Progress(self._id(commit), commit.first, self.offset, self.checkpoint)
+        progress = _Progress(self._id(commit), commit.anchor, self.offset, self.checkpoint)
         first, removed = transaction.first, set(self.offset.removed)
         if transaction.is_held:
             yield from self._steps(transaction.committed(), commit, progress, removed)
@@ -315,8 +315,8 @@ class Changes:
 class _Progress:
     """Counts the changes of one transaction, of which an earlier run may have read some."""
 
-    def __init__(self, name: str, first: Event, offset: Offset, stored: Callable[[], dict[str, Any]]) -> None:
-        self._name, self._first, self._offset, self._stored = name, first, offset, stored
+    def __init__(self, name: str, anchor: list[int], offset: Offset, stored: Callable[[], dict[str, Any]]) -> None:
+        self._name, self._anchor, self._offset, self._stored = name, anchor, offset, stored
         self._seen: Counter[str] = Counter()
         self._read = dict(offset.rows.get(name, ()))
         self._base: dict[str, Any] | None = None
@@ -328,7 +328,7 @@ class _Progress:
             return None
         if self._base is None:
             if self._offset.file:
-                self._offset.anchor = [self._first.start, self._first.fingerprint]
+                self._offset.anchor = self._anchor
             self._base = self._stored()
         self._read[table] = number
         return {**self._base, "rows": {**self._offset.rows, self._name: self._read.copy()}}

@@ -54,7 +54,7 @@ class Offset(Position, omit_defaults=True, kw_only=True):
     """The position from which a pipeline goes on, and what it must remember of the log before."""
 
     anchor: list[int] = []
-    """The position and the fingerprint of the first event of the last transaction that was read in the file."""
+    """The position and a checksum of the last transaction that was read in the file."""
     rows: dict[str, dict[str, int]] = {}
     """For a transaction that was read in part, the number of changes of each table. Unlike positions, these are the
     same in a replica's log, and do not depend on which other tables are captured."""

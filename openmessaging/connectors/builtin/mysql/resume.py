@@ -20,6 +20,7 @@ from openmessaging.connectors.builtin.mysql.events import (
 from openmessaging.connectors.builtin.mysql.gtids import MariaDbGtids, MySqlGtids
 from openmessaging.connectors.builtin.mysql.offsets import Offset, Position, place_of
 from openmessaging.connectors.builtin.mysql.server import LAST_POSITION, Server
+from openmessaging.connectors.builtin.mysql.transactions import anchor_of
 from openmessaging.connectors.builtin.sql.cdc import START_OVER, copy_again
 from openmessaging.connectors.builtin.sql.rows import Batch
 from openmessaging.connectors.interface import Backlog, ConnectException
@@ -127,7 +128,7 @@ def _has(server: Server, position: Position) -> bool:
         return True
     try:
         with closing(server.read(position.file, position.anchor[0])) as events:
-            return [[each.start, each.fingerprint] for each in islice(events, 1, 2)] == [position.anchor]
+            return anchor_of(islice(events, 1, None)) == position.anchor
     except Unavailable:
         return False
 

@@ -5,7 +5,9 @@ The log has rows that were rolled back if their transaction also did something t
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
 from typing import NamedTuple
 
 from openmessaging.connectors.builtin.mysql.events import (
@@ -27,6 +29,8 @@ HELD_BYTES = 4 << 20
 """How much of a transaction is held until its end. A larger one is then read from the server again."""
 _STEP_BYTES = 400
 """What the objects of a step take."""
+_ANCHORED = 3
+"""The events after the first that are part of an anchor, which reach to the first rows."""
 
 
 class Step(NamedTuple):
@@ -60,6 +64,8 @@ class Transaction:
         """The bytes that its steps take."""
         self.xa, self.xid = "", ""
         """PREPARE, COMMIT or ROLLBACK if it is that phase of an XA transaction, and the id of that."""
+        self.anchor = [first.start, first.fingerprint]
+        """Its position, and a checksum of its first events by which it is known when it is read again."""
         self._count = 0
         self._steps: list[Step] = []
         self._maps: dict[int, tuple[str, bytes]] = {}
@@ -73,7 +79,11 @@ class Transaction:
 
     def add(self, event: Event) -> Step | None:
         """Take the next event."""
-        self._count += event.type != HEARTBEAT  # which a second reading would not have
+        if event.type == HEARTBEAT:  # which a second reading would not have
+            return None
+        self._count += 1
+        if self._count <= _ANCHORED:
+            self.anchor[1] = zlib.crc32(event.body, self.anchor[1])
         if (step := self._step(event)) is not None:
             self.has_statements |= not step.table
             self.size += len(event.body) + len(step.table_map) + _STEP_BYTES
@@ -158,3 +168,15 @@ class Transaction:
         while self._undone and self._undone[-1].start >= start:
             self._undone.pop()
         self._undone.append(range(start, self._count))
+
+
+def anchor_of(events: Iterator[Event]) -> list[int] | None:
+    """The anchor of the transaction with which some events begin."""
+    if (first := next(events, None)) is None:
+        return None
+    transaction = Transaction(first, lambda *_: None)
+    for event in islice(events, _ANCHORED):
+        transaction.add(event)
+        if transaction.last:
+            break
+    return transaction.anchor
