@@ -124,8 +124,10 @@ def test_a_pipeline_goes_on_at_its_offsets(then: Path, tmp_path: Path) -> None:
     assert moved(then) == [1, 2, 3]
     command(then, "apply", "applied.yaml")
     assert verify(str(tmp_path / "store")).whole
-    for question in (("offsets", "orders.yaml", "--json"), ("list", "--json")):
-        assert command(ROOT, *question) == command(then, *question)
+    assert command(ROOT, "offsets", "orders.yaml", "--json") == command(then, "offsets", "orders.yaml", "--json")
+    [now], [before] = (json.loads(command(sources, "list", "--json")) for sources in (ROOT, then))
+    added = {"behind_bytes": None, "retained_bytes": None}
+    assert now == before | added | {"tasks": [task | {"skipped": {}, "behind_ms": None} for task in before["tasks"]]}
 
     (folder / "a.csv").write_text("id,item\n1,pizza\n2,salad\n4,soup\n")
     (folder / "b.jsonl").write_text('{"id": 3}\n{"id": 5}\n')
