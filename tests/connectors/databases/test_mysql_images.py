@@ -6,6 +6,10 @@ from openmessaging.connectors.interface import BadRecord
 from tests.connectors.databases.capturing import Capture, fails, started
 from tests.connectors.databases.servers import execute
 from tests.connectors.databases.tasks import rows
+from tests.connectors.lazy import LazyModule
+
+images = LazyModule("openmessaging.connectors.builtin.mysql.images")
+tablemap = LazyModule("openmessaging.connectors.builtin.mysql.tablemap")
 
 
 @pytest.fixture
@@ -172,3 +176,25 @@ def test_a_value_that_cannot_be_read_fails_only_its_row(mysql):
     assert isinstance(bad, BadRecord)
     assert "column 'word'" in str(bad.error)
     assert good.data["word"] == "a"
+
+
+TABLE_MAP = bytes(8) + b"\x01d\0\x01t\0" + b"\x02\x03\x0f" + b"\x02\x09\x00" + b"\x03"
+"""d.t, with an INT and a VARBINARY(9)."""
+METADATA = b"\x01\x01\x00" + b"\x02\x01\x3f" + b"\x04\x04\x01a\x01b"
+INSERT = bytes(8) + b"\x02\x03" + b"\x00" + b"\xff\xff\xff\xff" + b"\x02hi"
+
+
+def test_a_description_that_is_cut_or_unknown_is_unreadable():
+    whole = TABLE_MAP + METADATA
+    assert [column.name for column in tablemap.parse(whole + b"\x63\x01x", False).columns] == ["a", "b"]
+    for body in [*(whole[:size] for size in range(14, len(whole))), whole.replace(b"\x03\x0f", b"\x03\x63")]:
+        with pytest.raises(tablemap.Unreadable, match=r"d\.t"):
+            tablemap.parse(body, False)
+
+
+def test_rows_that_are_cut_or_of_another_table_are_unreadable():
+    decoder = images.RowDecoder(tablemap.parse(TABLE_MAP + METADATA, False), images.Definition(), {})
+    assert decoder.changes(23, INSERT) == [(None, {"a": -1, "b": b"hi"})]
+    for body in [*(INSERT[:size] for size in range(11, len(INSERT))), INSERT.replace(b"\x02\x03", b"\x03\x07")]:
+        with pytest.raises(tablemap.Unreadable, match="unknown format"):
+            decoder.changes(23, body)

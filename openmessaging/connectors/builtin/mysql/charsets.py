@@ -57,7 +57,7 @@ def decoder(table: Mapping[bytes, str]) -> Decode:
     characters, lengths = _Characters(table), set(map(len, table))
     if lengths == {1}:
         single = "".join(characters[bytes([byte])] for byte in range(256))
-        return lambda text: codecs.charmap_decode(text, "strict", single)[0]  # type: ignore[arg-type]
+        return lambda text: codecs.charmap_decode(text, "strict", single)[0]
     trails: dict[int, set[int]] = defaultdict(set)
     for code in table:
         if len(code) == 2:
