@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections.abc import Mapping
 from hashlib import sha256
+from typing import Any
 
 from openmessaging.cli.connect.common import counted, note
 from openmessaging.connectors import ConnectException, Pipeline, RetriableException, plugins
@@ -55,7 +57,7 @@ async def prepare_target(mq: AccessPoint, state: AccessPoint | None, pipeline: P
         )
     if has_files and last:
         note(f"{pipeline.name}: {directory} keeps the files of earlier runs")
-    set_by_hand = any(not isinstance(offset, dict) or "checksum" not in offset for offset in offsets.values())
+    set_by_hand = any(not isinstance(offset, dict) or "checksum" not in offset for offset in _of_files(offsets))
     if is_new and offsets and not set_by_hand:
         left = await queues.lag_of(mq, pipeline.queues, queues.group_of(pipeline, name))
         if mq.is_own or left == 0:  # not every system can skip what is left
@@ -69,5 +71,10 @@ async def prepare_target(mq: AccessPoint, state: AccessPoint | None, pipeline: P
 
 async def require_empty_input(control: Connect, pipeline: Pipeline) -> None:
     """Raise ConnectException if a run from the start read nothing because it waited for another that read it all."""
-    if any(offset["records"] for offset in (await control.offsets(pipeline)).source.values()):
+    if any(offset["records"] for offset in _of_files((await control.offsets(pipeline)).source)):
         raise ConnectException(f"another run of {pipeline.name} has read the input meanwhile. Run this one again")
+
+
+def _of_files(offsets: Mapping[str, Any]) -> list[Any]:
+    """The offsets of files, without the column types that the source stores among them."""
+    return [offset for offset in offsets.values() if not (isinstance(offset, dict) and "types" in offset)]
