@@ -144,6 +144,15 @@ def test_many_small_batches_are_copied_in_groups(tmp_path):
     client.close()
 
 
+def test_a_small_batch_that_is_copied_does_not_keep_its_entry_in_memory(client):
+    client.send(b"small")
+    fill(client)
+    oldest, following = client.runner.storage.segments()[:2]
+    limits = dict.fromkeys(client.runner.engine.partitions, 0)
+    group = next(client.store.maintenance._reclaimer._live(oldest.base_index, following.base_index, limits))
+    assert all(len(data.obj) == len(data) for _, data in group)
+
+
 def test_what_is_needed_in_full_stays(client):
     client.join()
     fill(client)

@@ -11,8 +11,9 @@ from openmessaging.connectors.builtin.sql import canonical
 from openmessaging.connectors.builtin.sql.database import reflect
 from openmessaging.connectors.builtin.sql.exact import ExactTable
 from openmessaging.connectors.builtin.sql.ledger import SOURCE, Entry
+from openmessaging.connectors.builtin.sql.naming import TableName
 from openmessaging.connectors.builtin.sql.origins import Origin
-from openmessaging.connectors.builtin.sql.sink import SqlSink, TableName
+from openmessaging.connectors.builtin.sql.sink import SqlSink
 from openmessaging.connectors.builtin.sql.types import schema_of_values
 from openmessaging.connectors.builtin.sql.values import Row
 from openmessaging.connectors.record import FieldType, Record, Schema
