@@ -345,3 +345,12 @@ def test_the_summary_counts_skipped_input_and_the_status_asks_for_the_backlog(om
     assert "source behind 2.0 KiB of log log kept for it 3.0 GiB skipped empty rows: 2" in shown
     assert oms_cli.json("connect", "status", file)["retained_bytes"] == 3 << 30
     assert oms_cli.json("connect", "status", "p")["retained_bytes"] is None
+
+
+def test_a_copy_of_csv_starts_over_with_its_column_types(oms_cli: Oms):
+    Path("a.csv").write_text("id,price\n1,2.5\n")
+    for target in ("one", "two"):
+        oms_cli(
+            "connect", "run", write(source={"type": "file", "path": "a.csv"}, sink={"type": "file", "path": target})
+        )
+        assert [json.loads(each.read_text()) for each in Path(target).glob("*.jsonl")] == [{"id": 1, "price": 2.5}]
