@@ -36,7 +36,7 @@ COMMANDS = {
     "backup": "Back up a store into a directory, while it is in use.",
     "restore": "Restore a backup into a new store.",
     "connect": "Move data between queues and files, databases or HTTP, with pipelines of connectors.",
-    "schema": "Register and list schemas, and check that a change is compatible.",
+    "schema": "Register, list and copy schemas, and check that a change is compatible.",
     "cluster": "Show the nodes of a cluster, add and remove them, and move the leadership.",
     "ledger": "Prove and verify the entries of a log, and read or convert the files of DLedger.",
     "chaos": "Inject faults into a local cluster under load, and check what clients saw.",
