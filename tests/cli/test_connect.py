@@ -354,3 +354,10 @@ def test_a_copy_of_csv_starts_over_with_its_column_types(oms_cli: Oms):
             "connect", "run", write(source={"type": "file", "path": "a.csv"}, sink={"type": "file", "path": target})
         )
         assert [json.loads(each.read_text()) for each in Path(target).glob("*.jsonl")] == [{"id": 1, "price": 2.5}]
+
+
+def test_replay_says_why_unreadable_input_stays(oms_cli: Oms):
+    Path("a.jsonl").write_text('{"n": 1}\nnonsense\n')
+    file = write(source={"type": "file", "path": "a.jsonl"}, errors={"tolerance": "all"})
+    assert "has to be read again" in oms_cli("connect", "run", file).stderr
+    assert "1 of those left cannot be replayed" in oms_cli("connect", "replay", file, code=1).stderr

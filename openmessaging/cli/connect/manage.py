@@ -332,7 +332,14 @@ async def replay(pipeline: str, force: bool, url: str | None, state: str | None,
         replayed, left = result = await control.replay(given, force=force)
     dropped = f", {result.outdated:,} dropped because their rows have changed again" if result.outdated else ""
     text = f"{counted(replayed, 'dead letter')} replayed{dropped}, {left:,} left"
-    _print_result(as_json, text, replayed=replayed, left=left, outdated=result.outdated, unknown=result.unknown)
+    kinds = {"outdated": result.outdated, "unknown": result.unknown, "unreadable": result.unreadable}
+    _print_result(as_json, text, replayed=replayed, left=left, **kinds)
+    if result.unreadable and not as_json:
+        note(
+            f"{result.unreadable:,} of those left cannot be replayed: the source could not read them, or they were too "
+            "large to keep. Read that input again with `oms connect run --from-start`, `offsets --reset` or `recopy`, "
+            "and purge the dead-letter queue."
+        )
     if result.unknown and not as_json:
         note(
             f"{result.unknown:,} of those left might undo a later change of their rows. Copy their tables again with "

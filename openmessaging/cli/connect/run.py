@@ -164,6 +164,8 @@ def _summary(status: PipelineStatus, file: str, seconds: float, resumed: bool, s
             yield from (f"    skipped {kind}" for kind in left_out)
     if any(each.dead_letters for each in connectors.values()):
         yield f"Once their cause is removed, `oms connect replay {file}` processes the dead letters again."
+        if source and source.dead_letters:
+            yield "Input that the source could not read is not replayed; it has to be read again."
     if stopped:
         yield "The next run resumes from here."
     elif resumed:

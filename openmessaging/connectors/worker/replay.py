@@ -46,6 +46,8 @@ class Replayed(tuple[int, int]):
     """Letters that were dropped, because their row has changed again."""
     unknown = 0
     """Those of the staying letters that might undo a later change."""
+    unreadable = 0
+    """Those of them that hold no whole record: input that the source could not read, or a record that was cut."""
 
 
 class Replay:
@@ -83,8 +85,10 @@ class Replay:
                 for letter in self._held.values():
                     with suppress(OMSRuntimeException):
                         await letter.nack(0)
-        result = Replayed((self._replayed, sum(map(self._is_ours, self._held.values()))))
+        left = list(filter(self._is_ours, self._held.values()))
+        result = Replayed((self._replayed, len(left)))
         result.outdated, result.unknown = self._outdated, self._unknown
+        result.unreadable = sum(map(_is_unreadable, left))
         return result
 
     async def _read(self) -> None:
@@ -111,10 +115,9 @@ class Replay:
 
     def _owner(self, letter: Message) -> str:
         """The name of the source or sink that can replay a letter, or an empty string."""
-        facts = letter.properties
-        if not self._is_ours(letter) or INCOMPLETE in facts or facts.get(f"{PREFIX}stage") == STAGES["poll"]:
+        if not self._is_ours(letter) or _is_unreadable(letter):
             return ""
-        name = str(facts.get(f"{PREFIX}task.id")).rpartition("-")[0]
+        name = str(letter.properties.get(f"{PREFIX}task.id")).rpartition("-")[0]
         return name if name in self._pipeline.sinks or (name == queues.SOURCE and self._pipeline.source) else ""
 
     async def _check_and_process(self, owner: str, letters: list[ReceivedMessage]) -> None:
@@ -192,6 +195,10 @@ class Replay:
         await self._sender.settle(self._consumer, letters, messages)
         for letter in letters:
             del self._held[letter.message_id]
+
+
+def _is_unreadable(letter: Message) -> bool:
+    return INCOMPLETE in letter.properties or letter.properties.get(f"{PREFIX}stage") == STAGES["poll"]
 
 
 def _original(letter: Message) -> Message:
