@@ -25,11 +25,12 @@ class _AnyQuery(msgspec.Struct):
 
 async def _at_root(choices: list[tuple[Api, Operation]], request: Request) -> Response:
     """Answer in the API whose media type the request names, or else in the first that has the path."""
+    as_problem = choices[0][1].path.startswith("/v1/")  # as every error there; it has the API's fields too
     for api, operation in choices:
         if request.content_type == api.media_type or request.accepts(api.media_type):
-            return await _serve(api, operation, request, as_problem=False)
+            return await _serve(api, operation, request, as_problem)
     scoped = [each for each in choices if each[0] is OPENSCHEMA and _is_scoped(request)]
-    return await _serve(*(scoped or choices)[0], request, as_problem=False)
+    return await _serve(*(scoped or choices)[0], request, as_problem)
 
 
 def _is_scoped(request: Request) -> bool:
