@@ -1,8 +1,13 @@
 """The dlt sink gives columns the types of the records' schema, and refuses what dlt would change."""
 
 import json
+import logging
+import os
+import subprocess
+import sys
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
+from pathlib import Path
 from uuid import UUID
 
 import pytest
@@ -98,6 +103,90 @@ def test_what_dlt_would_change_is_refused(start):
     start(table="{schema}_{table}").put([row(2, origin="us")])
     assert select("id") + select("id", "us_t") == [(1,), (2,)]
     assert sink.row_of(row(1)) == ("t", (1,))
+
+
+MARKED = ["\uf02612", "\uf0272020-01-01T00:00:00", "\uf02aabcd", "\uf02babcd"]
+
+
+def test_text_that_dlt_takes_for_another_type_is_refused(start):
+    sink = start()
+    for text in MARKED:
+        for record in row(1, note=("string", text)), Record({"note": text}), Record({"note": [{"a": text}]}):
+            with pytest.raises(ValueError, match=r"column 'note' .* set DLT_JSON_TYPED_PUA_START"):
+                sink.put([record])
+    kept = ["\uf028 555 0100", "\uf026", "a\uf02612"]
+    sink.put([row(number, note=("string", text)) for number, text in enumerate(kept)])
+    assert [text for (text,) in select("note")] == kept
+
+
+def test_other_marks_load_such_text_and_keep_older_offsets(start):
+    program = f"""
+import datetime, dlt
+from openmessaging.connectors.builtin.dlt import DltSink, extract
+from openmessaging.connectors.interface import Context
+from openmessaging.connectors.record import Record
+
+@dlt.resource
+def ticks():
+    assert dlt.current.source_state()["at"] == datetime.date(2020, 1, 2)
+    yield [{{"id": number, "note": text}} for number, text in enumerate({MARKED!a})]
+
+context = Context()
+context.offsets = {{"state": {{"resource": {{"at": "\\uf0282020-01-02"}}}}}}
+sink = DltSink(destination="duckdb", arguments={{"credentials": "lake.db"}}, table="t")
+sink.start(context)
+sink.put(list(extract(context, source="__main__:ticks"))[0])
+sink.stop()
+"""
+    Path("program.py").write_text(program)
+    subprocess.run([sys.executable, "program.py"], env=os.environ | {"DLT_JSON_TYPED_PUA_START": "0xfdd0"}, check=True)
+    assert [text for (text,) in select("note")] == MARKED
+
+
+def test_documents_arrive_as_they_are(start):
+    documents = [{"wei": [2 * 10**19 + 1, -(2**63) - 1]}, 10**30 + 1, {"icons": [*MARKED, "\uf026 x"]}, MARKED[0]]
+    sink = start()
+    sink.put([row(number, doc=("json", doc)) for number, doc in enumerate(documents)])
+    assert [json.loads(doc) for (doc,) in select("doc")] == documents
+    for record in row(9, doc=("json", [float("nan")])), Record({"n": 2**63}), Record({"n": {"m": [10**30]}}):
+        with pytest.raises(ValueError, match=r"column '(doc|n)' .* cannot hold"):
+            sink.put([record])
+    with pytest.raises(ValueError, match="surrogates"):
+        sink.put([row(9, doc=("json", ["\ud800"]))])
+
+
+def test_a_destination_of_json_lines_refuses_what_it_would_change(start, tmp_path):
+    sink = dlt.DltSink(destination="filesystem", arguments={"bucket_url": str(tmp_path / "lake")})
+    sink.start(Context())
+    try:
+        for doc, message in ([10**30], "64 bits"), (10**30, "64 bits"), (MARKED, "U.F026|U.F02B"):
+            with pytest.raises(ValueError, match=message):
+                sink.put([row(1, doc=("json", doc))])
+    finally:
+        sink.stop()
+
+
+def test_a_table_without_a_key_gets_one_of_its_own(start, caplog):
+    def change(operation, number):
+        return Record({"id": number}, operation=operation, extensions={"table": "log"}, schema=row(1).schema)
+
+    sink = start()
+    sink.put([change("create", 1), change("create", 2)])
+    with pytest.raises(ConnectException, match=r"`primary_key: \{log: \[COLUMN"):
+        sink.put([change("delete", 1)])
+    assert caplog.text.count("log has no key") == 1
+    sink.stop()
+    sink = start(primary_key={"log": ["id"]})
+    sink.put([change("delete", 1), row(1), row(1)])
+    assert (select("id", "log"), select("id")) == ([(2,)], [(1,)])
+    said = []
+    logging.getLogger("dlt").addFilter(keep := said.append)
+    try:
+        sink.put([change("truncate", 0)])
+    finally:
+        logging.getLogger("dlt").removeFilter(keep)
+    assert select("id", "log") == []
+    assert not [record for record in said if "hard_delete" in record.getMessage()]
 
 
 def test_a_table_whose_types_dlt_guessed_goes_on(start):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 import shutil
 import tempfile
@@ -21,6 +22,8 @@ from openmessaging.connectors.converters.typed_json import dumps
 from openmessaging.connectors.interface import Context
 from openmessaging.connectors.record import Record
 
+log = logging.getLogger(__name__)
+
 _DELETED = "_deleted"
 _ORIGIN = "x-oms-origin"
 """The hint in which dlt's schema keeps the source table of a table, also over a restart."""
@@ -38,6 +41,7 @@ class DltSink:
         table: its name, which may contain `{queue}`, and the `{table}` and `{schema}` that a row came from. By default
             `{table}`, which is the queue for records that came from no table.
         primary_key: the columns that identify a row; by default those of the record's key. `[]` appends all rows.
+            A list holds for all tables, and a mapping such as `{visits: [day, page]}` for those that it names.
     """
 
     batch = {"count": 50_000, "bytes": 16 << 20, "seconds": 5}  # noqa: RUF012
@@ -49,13 +53,15 @@ class DltSink:
         arguments: dict[str, Any] | None = None,
         dataset: str | None = None,
         table: str | None = None,
-        primary_key: list[str] | None = None,
+        primary_key: list[str] | dict[str, list[str]] | None = None,
     ) -> None:
         self._table = table or "{table}"
         check_template(self._table)
         self._name, self._arguments = destination, arguments or {}
         self._dataset, self._primary_key = dataset, primary_key
         self._pipeline_name = ""
+        self._keyless: set[str] = set()
+        """The captured tables without a key that have been warned of."""
         self._pipeline: Any = None
         self._directory: tempfile.TemporaryDirectory[str] | None = None
 
@@ -126,15 +132,33 @@ class DltSink:
         if self._pipeline.config.restore_from_destination:
             self._pipeline.sync_destination()
 
+    def _set_key(self, record: Record) -> list[str] | None:
+        """The key that the settings give to a record's table."""
+        if isinstance(self._primary_key, dict):
+            return self._primary_key.get(fill(self._table, record, self._pipeline_name))
+        return self._primary_key
+
+    def _how_to_key(self, record: Record) -> str:
+        name = fill(self._table, record, self._pipeline_name)
+        return (
+            f"If some columns identify its rows and are never null, set `primary_key: {{{name}: [COLUMN, ...]}}`. "
+            "Otherwise use the sql sink"
+        )
+
     def _key_of(self, records: list[Record]) -> list[str]:
-        if self._primary_key is not None:
-            return self._primary_key
+        if records and (key := self._set_key(records[0])) is not None:
+            return key
         return next((list(record.key) for record in records if isinstance(record.key, dict)), [])
 
     def _resource(self, table: Table, records: list[Record], origin: Origin | None) -> Any:
         truncated = records[0].operation == "truncate"
+        is_own_key = self._set_key(records[0]) is None
+        key = self._key_of(records[truncated:] or records)
         records = records[truncated:]
-        key = self._key_of(records)
+        if is_own_key and not key and records and records[0].operation and table.name not in self._keyless:
+            self._keyless.add(table.name)
+            step = self._how_to_key(records[0])
+            log.warning("%s has no key, so an update or delete at its source will stop the sink. %s", table.name, step)
         primary_key = [table.column_name(name) for name in key]
         deletes = any(record.operation == "delete" for record in records)
         is_marked = deletes or table.existing.get(_DELETED, {}).get("hard_delete")
@@ -142,10 +166,12 @@ class DltSink:
         rows: dict[Any, dict[str, Any]] = {}
         for number, record in enumerate(records):
             row = _fields(record) if key else _data(record)
-            if self._primary_key is None and is_table_row(record) and (is_new_key or self._key_of([record]) != key):
+            if is_own_key and is_table_row(record) and (is_new_key or self._key_of([record]) != key):
                 raise TableFault(f"The source of {table.name} has another key than before. {START_ANEW}", record)
             if missing := [name for name in key if row.get(name) is None]:
                 reason = f"A row of {table.name} has no {missing[0]}. Check `primary_key`"
+                if isinstance(self._primary_key, list) and missing[0] not in row:
+                    reason += ": a list holds for all tables, and `{TABLE: [COLUMN, ...]}` for one"
                 raise ValueError(reason) if missing[0] in row else refusal(record, reason)
             if is_marked and _DELETED in row:
                 raise refusal(record, f"The field {_DELETED} would delete its row of {table.name}. Rename it")
@@ -154,7 +180,8 @@ class DltSink:
             elif key:
                 row = table.row(record, {name: row[name] for name in key}) | {_DELETED: True}
             else:
-                raise refusal(record, f"A row of {table.name} cannot be deleted without a key. Set `primary_key`")
+                reason = f"A row of {table.name} cannot be deleted without a key"
+                raise refusal(record, f"{reason}. {self._how_to_key(record)}")
             # Of several rows with one key, dlt would keep any.
             rows[dumps([row[name] for name in key]) if key else number] = row
         columns: Any = table.new | ({_DELETED: {"data_type": "bool", "hard_delete": True}} if deletes else {})

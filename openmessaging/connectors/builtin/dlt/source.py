@@ -6,14 +6,17 @@ import copy
 import datetime
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Annotated, Any
 
 import msgspec
 from dlt.common import json
 from dlt.common.configuration.container import Container
 from dlt.common.configuration.resolve import inject_section
+from dlt.common.json import DECODERS
 from dlt.common.pipeline import StateInjectableContext
 from dlt.common.schema import Schema
+from dlt.common.utils import map_nested_values_in_place
 from dlt.extract import DltResource, DltSource, Incremental
 from dlt.extract.pipe_iterator import PipeIterator
 from dlt.extract.source import SourceInjectableContext, SourceSchemaInjectableContext
@@ -25,6 +28,7 @@ from openmessaging.connectors.record import Record
 
 _PARTITION = "state"
 _BATCH_RECORDS = 1000
+_USUAL_MARKS = {chr(0xF026 + number): decode for number, decode in enumerate(DECODERS)}
 _SHORT_NAMES = {
     "rest_api": "dlt.sources.rest_api:rest_api_source",
     "sql_database": "dlt.sources.sql_database:sql_database",
@@ -53,7 +57,7 @@ def extract(
     offset = context.offsets.get(_PARTITION) or {}
     while True:
         try:
-            state = {"sources": json.typed_loads(json.dumps(offset))}
+            state = {"sources": map_nested_values_in_place(_typed, json.typed_loads(json.dumps(offset)))}
             # dlt keeps these contexts by thread, and this generator has a thread of its own.
             with Container().injectable_context(StateInjectableContext(state=state)):
                 factory = plugins.load(_SHORT_NAMES.get(source, source), context.directory)
@@ -70,6 +74,14 @@ def extract(
         while (left := deadline - time.monotonic()) > 0:
             time.sleep(min(left, 0.25))
             yield []
+
+
+def _typed(value: Any) -> Any:
+    """A value of an offset that may have been stored before DLT_JSON_TYPED_PUA_START gave dlt other marks for types."""
+    if isinstance(value, str) and value[1:] and (decode := _USUAL_MARKS.get(value[0])):
+        with suppress(ValueError, ArithmeticError):
+            return decode(value[1:])
+    return value
 
 
 def _select(source: Any, resources: list[str] | None, cursors: dict[str, str]) -> Any:

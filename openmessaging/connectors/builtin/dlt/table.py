@@ -1,20 +1,21 @@
 """The columns of one table of a dlt destination: their types from the records' schema, and the values that fit them.
 
-Left to itself, dlt guesses types from first values, rounds what does not fit, and keeps one of two fields whose names
-it normalizes alike.
+Left to itself, dlt guesses types from first values, rounds what does not fit, keeps one of two fields whose names it
+normalizes alike, and takes some private-use characters at the start of a text for the marks of its own types.
 """
 
 from __future__ import annotations
 
 import json
 import math
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import datetime
 from decimal import Decimal
 from functools import lru_cache
 from typing import Any
 
 from dlt.common.data_types import coerce_value, py_type_to_sc_type
+from dlt.common.json import custom_encode, custom_pua_decode, custom_pua_remove
 
 from openmessaging.connectors.builtin.sql.faults import TableFault, is_table_row, refusal
 from openmessaging.connectors.builtin.sql.fit import REFUSALS, fit
@@ -42,6 +43,10 @@ _TYPES: dict[FieldType, Column] = {
 _AS_POSTGRES = {"bool": "boolean", "binary": "bytea", "timestamp": "timestamp with time zone"}
 """dlt's types that PostgreSQL has under another name."""
 _NUMBERS = ("bigint", "double", "decimal", "bool")
+_MARKED = (
+    "dlt would take U+{:04X} for the mark of a type. To load such text, set DLT_JSON_TYPED_PUA_START=0xfdd0 in the "
+    "environment"
+)
 
 
 class Table:
@@ -128,10 +133,7 @@ class Table:
     def _fitted(self, column: Column, value: Any) -> Any:
         kind = column["data_type"]
         if kind == "json":
-            if isinstance(value, dict | list):
-                return value
-            # dlt parses text for such a column. Most of its formats then take a string for JSON once more.
-            return json.dumps(value if "jsonl" in self._format else json.dumps(value, default=str), default=str)
+            return self._document(value)
         if kind in ("decimal", "wei"):
             precision, scale = column.get("precision", self._decimal[0]), column.get("scale", self._decimal[1])
             kind = f"numeric({precision},{scale})"
@@ -146,11 +148,34 @@ class Table:
         self._check_text(value)
         return value
 
+    def _document(self, value: Any) -> Any:
+        """A value for a JSON column. dlt parses text for one, and most formats then take a string for JSON again."""
+        is_nested, takes_text = isinstance(value, dict | list), "jsonl" not in self._format
+        harm = None
+        for item in _leaves(value):
+            if isinstance(item, str):
+                if is_nested and custom_pua_remove(item) is not item:
+                    harm = _MARKED.format(ord(item[0]))
+            elif isinstance(item, int):
+                if not -(1 << 63) <= item < 1 << 64:
+                    harm = "dlt loads no integer beyond 64 bits into this destination. Make it text at the source"
+            elif isinstance(item, float) and not math.isfinite(item):
+                raise ValueError("dlt loads only finite numbers")
+        if harm and not takes_text:
+            raise ValueError(harm)
+        if is_nested and not harm:
+            return value
+        text = json.dumps(value, default=custom_encode if is_nested else str)
+        return json.dumps(text) if takes_text else text
+
     def _inferred(self, record: Record, column: Column | None, value: Any) -> Any:
         """A value whose type dlt infers. One that it cannot convert gets a variant column, which loses nothing."""
         if isinstance(value, dict | list):
-            if not column or column["data_type"] != "json":
-                self._check_nested(record, value)
+            if column and column["data_type"] == "json":
+                return self._document(value)
+            self._check_nested(record, value)
+        elif isinstance(value, int) and not -(1 << 63) <= value < 1 << 63:
+            return self._fitted(column or _TYPES[FieldType.INT64], value)
         elif column is None and isinstance(value, Decimal):
             self._fitted({"data_type": "decimal"}, value)
         elif column and column["data_type"] in _NUMBERS and _converts(column["data_type"], value):
@@ -166,8 +191,12 @@ class Table:
             self._inferred(record, None, item)
 
     def _check_text(self, value: Any) -> None:
-        if isinstance(value, str) and "\0" in value and self._format == "insert_values":
+        if not isinstance(value, str):
+            return
+        if "\0" in value and self._format == "insert_values":
             raise ValueError("dlt would drop its NUL characters")
+        if custom_pua_decode(value) is not value:
+            raise ValueError(_MARKED.format(ord(value[0])))
 
     def _misfit(self, record: Record, name: str, schema: Schema | None, value: Any, cause: Exception) -> Exception:
         reason = f"column {name!r} of {self.name} cannot hold {value!r:.60}: {cause}"
@@ -178,6 +207,17 @@ class Table:
                 return ValueError(reason)
             return TableFault(f"The {reason}. The source has another type, and dlt alters none. {START_ANEW}", record)
         return ValueError(reason)
+
+
+def _leaves(value: Any) -> Iterator[Any]:
+    pending = [value]
+    while pending:
+        if isinstance(item := pending.pop(), dict):
+            pending += item.values()
+        elif isinstance(item, list):
+            pending += item
+        else:
+            yield item
 
 
 @lru_cache(256)
