@@ -221,7 +221,8 @@ def test_apply_shows_a_diff_and_refuses_written_secrets(oms_cli: Oms):
 def test_delete_warns_of_a_replication_slot(oms_cli: Oms):
     oms_cli("connect", "create", "p", "--source", "postgres_cdc")
     oms_cli("connect", "apply", "p.yaml")
-    assert "pg_drop_replication_slot" in oms_cli("connect", "delete", "p", "--yes").stderr
+    said = oms_cli("connect", "delete", "p", "--yes").stderr
+    assert "pg_drop_replication_slot('oms_p'); DROP PUBLICATION \"oms_p\"" in " ".join(said.split())
 
 
 @pytest.mark.slow

@@ -257,9 +257,20 @@ def delete(pipeline: str, yes: bool, url: str | None, state: str | None, as_json
             await control.delete(name)
         _print_result(as_json, f"{name}: deleted", name=name, deleted=True)
         if source and source.type == "postgres_cdc":
-            note("Its replication slot keeps WAL. Find it in pg_replication_slots, and call pg_drop_replication_slot.")
+            note(_left_in_postgres(name, source.settings))
 
     return remove()
+
+
+def _left_in_postgres(pipeline: str, settings: dict[str, Any]) -> str:
+    """What a deleted `postgres_cdc` pipeline leaves on the server, and how to remove it."""
+    try:
+        from openmessaging.connectors.builtin.postgres.source import slot_name
+    except ImportError:  # only its workers need the driver
+        return "Its replication slot keeps WAL. Find it in pg_replication_slots, and call pg_drop_replication_slot."
+    slot = settings.get("slot") or slot_name(pipeline)
+    publication = "" if settings.get("publication") else f'; DROP PUBLICATION "{slot}"'
+    return f"Its replication slot keeps WAL. To clean up, run: SELECT pg_drop_replication_slot('{slot}'){publication}"
 
 
 @click.command("offsets", cls=Command)

@@ -167,6 +167,30 @@ def test_a_new_slot_says_what_it_waits_for_and_can_be_stopped(db, caplog):
     assert len(task.snapshot()) == 2
 
 
+def test_the_wait_for_the_slot_of_a_snapshot_can_be_stopped(db, caplog):
+    task = capturing(db, *TABLE)
+    recopy(task, "public.t")
+    with closing(psycopg2.connect(db)) as slow:
+        slow.cursor().execute("INSERT INTO t VALUES (2, 2)")
+        with task:
+            assert not task.until(lambda _: "waits for" in caplog.text)
+        slots = "SELECT 1 FROM pg_replication_slots WHERE temporary AND database = current_database()"
+        until(lambda: execute(db, slots), lambda found: not found)
+        slow.commit()
+    assert [record.operation for record in task.snapshot()] == ["truncate", "create", "create"]
+
+
+def test_row_security_that_comes_later_is_named(db):
+    user = f"owner_{Capture(db).context.pipeline}"
+    execute(db, *TABLE, f"CREATE USER {user} REPLICATION PASSWORD 'secret'", f"ALTER TABLE t OWNER TO {user}")
+    execute(db, "ALTER TABLE t ADD big text, ALTER big SET STORAGE EXTERNAL", "UPDATE t SET big = repeat('x', 9000)")
+    execute(db, "CREATE PUBLICATION p FOR TABLE t")
+    task = Capture(db.replace("postgres@", f"{user}:secret@"), publication="p")
+    task.snapshot()
+    execute(db, "ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY", "UPDATE t SET n = 2")
+    fails(task, "BYPASSRLS")
+
+
 def test_a_start_that_is_cut_off_takes_its_tables_out_of_a_publication(db, caplog):
     execute(db, *TABLE, "CREATE PUBLICATION theirs")
     with closing(psycopg2.connect(db)) as slow, Capture(db, publication="theirs") as task:

@@ -87,6 +87,25 @@ def test_changes_of_partitions(db, caplog):
             assert [expected in each and ";" not in each for each in said] == [True][: bool(expected)], statements
 
 
+@pytest.mark.parametrize("kind", ["int", "text"])
+def test_a_table_that_was_unlogged_for_a_while(db, caplog, kind):
+    unlogged = "ALTER TABLE t SET UNLOGGED; INSERT INTO t SELECT count(*) FROM t; ALTER TABLE t SET LOGGED"
+    setup = f"CREATE TABLE t (id int PRIMARY KEY, n {kind})", "CREATE PUBLICATION p FOR ALL TABLES"
+    with capturing(db, *setup, publication="p") as task:
+        for statements, is_warned in [
+            ([unlogged], True),
+            (["TRUNCATE t"], False),
+            (["TRUNCATE t", unlogged], True),
+            (["VACUUM FULL t"], kind == "int"),
+        ]:
+            said = warnings(task, caplog, *statements)
+            assert ["SET UNLOGGED" in each for each in said] == [True][:is_warned], statements
+        warnings(task, caplog, "TRUNCATE t")
+    execute(db, unlogged, "VACUUM FULL t")
+    with task:
+        assert ["SET UNLOGGED" in each for each in warnings(task, caplog, "SELECT")] == [True]
+
+
 def test_the_warning_is_repeated_until_the_table_is_copied_again(db, caplog):
     task = capturing(db, *TABLE)
     execute(db, "ALTER TABLE t ADD a int DEFAULT 5")

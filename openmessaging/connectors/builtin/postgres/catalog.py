@@ -44,6 +44,8 @@ class Part(msgspec.Struct):
     """The columns to which ADD COLUMN has given a value in the rows that were there."""
     file: int
     """The number of its file, which TRUNCATE and every rewrite change."""
+    toast: int
+    """The oid of its table of large values, or 0. A rewrite by ALTER TABLE changes it; VACUUM FULL does not."""
     altered_by: int
     created_by: int
     attached_by: int
@@ -117,8 +119,8 @@ _PARTS = f"""WITH RECURSIVE tree (oid, attached_by, attached_at) AS (
     SELECT c.oid, c.oid::regclass AS name, relkind = 'r' AND relpersistence = 'p' AS is_logged,
         relreplident = 'f' AS is_full, {_KEY} AS key,
         ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND atthasmissing) AS filled,
-        relfilenode AS file, c.xmin AS altered_by, (SELECT xmin FROM pg_type WHERE oid = reltype) AS created_by,
-        attached_by, attached_at
+        relfilenode AS file, reltoastrelid AS toast, c.xmin AS altered_by,
+        (SELECT xmin FROM pg_type WHERE oid = reltype) AS created_by, attached_by, attached_at
     FROM tree JOIN pg_class c USING (oid) WHERE relkind <> 'p' ORDER BY c.oid"""  # noqa: S608 - constants
 _ANCESTORS = """SELECT a.oid, a.relnamespace AS namespace, a.oid::regclass AS name
     FROM pg_partition_ancestors(c.oid) JOIN pg_class a ON a.oid = relid WHERE a.oid <> c.oid"""

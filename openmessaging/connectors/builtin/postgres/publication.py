@@ -237,9 +237,12 @@ def plan(publication: Publication, tables: Collection[Table], captured: Collecti
                 raise ConnectException(f"{risk} or, if you see to each new partition, run: {'; '.join(statements)}")
             log.warning("%s", risk)
         sent = result.columns(table)
-        unsent = ", ".join(each.name for each in table.columns if each.generated and each not in sent)
+        unsent = [each for each in table.columns if each.generated and each not in sent]
         if unsent and table.label not in captured:
-            log.warning("PostgreSQL does not send the generated columns of %s: %s", table.label, unsent)
+            names = ", ".join(each.name for each in unsent)
+            if result.version >= 18_00_00 and any(each.generated == "s" for each in unsent):
+                names += f". It sends stored ones if the publication has {_GENERATED}, or them in its column list"
+            log.warning("PostgreSQL does not send the generated columns of %s: %s", table.label, names)
         if table.heir:
             log.warning(
                 "Tables that inherit from %s, such as %s, are not captured unless listed", table.label, table.heir

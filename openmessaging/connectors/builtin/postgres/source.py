@@ -7,7 +7,7 @@ import logging
 import re
 import secrets
 from collections.abc import Generator, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import nullcontext
 from functools import partial
 from typing import Annotated, Any
 
@@ -33,6 +33,7 @@ from openmessaging.connectors.builtin.sql.cdc import (
     take_snapshots,
 )
 from openmessaging.connectors.builtin.sql.database import Database, wrong_settings
+from openmessaging.connectors.builtin.sql.reader import TableReader
 from openmessaging.connectors.builtin.sql.rows import Batch
 from openmessaging.connectors.interface import (
     Backlog,
@@ -42,7 +43,7 @@ from openmessaging.connectors.interface import (
     RetriableException,
     Secret,
 )
-from openmessaging.connectors.recopy import SNAPSHOT
+from openmessaging.connectors.recopy import RECOPY, SNAPSHOT
 
 log = logging.getLogger(__name__)
 
@@ -93,9 +94,9 @@ def changes(
             existing = slots.find_slot(cursor, slot, position.lsn if position else None)
         watch = Watch(context, cursor, publication)
         found, planned = _plan(context, cursor, watch, tables, publication, is_own=is_own, snapshot=snapshot)
-        begin = partial(_snapshot, database, cursor, reader, found, publication)
+        snapshots = partial(_snapshots, context, database, cursor, reader, found, publication, initial=snapshot)
         if context.dry_run:
-            yield from take_snapshots(context, list(found), begin, initial=snapshot)
+            yield from snapshots()
             return
         if existing and not position and (existing.loss or is_recopy(context)):
             slots.drop_slot(cursor, slot)  # nothing is needed from it, and it may be what went wrong
@@ -118,7 +119,7 @@ def changes(
         if not server.is_standby and (current := slots.read_slot(cursor, slot)) and current.failover is False:
             with connect(database, reader, replication=True) as replication:
                 slots.enable_failover(replication, slot)
-        since = yield from take_snapshots(context, list(found), begin, initial=snapshot)
+        since = yield from snapshots()
         with connect(database, reader, replication=True) as replication:
             if wal.identify(replication).identity != server.identity:
                 raise RetriableException("The server has changed since the start of this run")
@@ -207,33 +208,51 @@ def _adopt(slot: str, planned: Plan, *, snapshot: bool) -> None:
     if snapshot:
         log.warning(
             "The replication slot %s exists, but the pipeline has no offsets, so it takes a new snapshot. "
-            "Rows that were deleted since its last run stay in a target that you have not emptied",
+            "Rows that were deleted since its last run stay in a target that you have not emptied. If the slot "
+            "is that of a pipeline of this name in another store, that one will fail and need another `slot`",
             slot,
         )
 
 
-@contextmanager
-def _snapshot(
-    database: Database, other: Any, reader: str, tables: Mapping[str, Table], publication: str, names: list[str]
-) -> Iterator[Snapshot]:
-    """A snapshot of some tables; without a `reader`, a preview. `other` is a connection for queries meanwhile."""
+def _snapshots(
+    context: Context,
+    database: Database,
+    other: Any,
+    reader: str,
+    tables: Mapping[str, Table],
+    publication: str,
+    *,
+    initial: bool,
+) -> Generator[Batch, None, dict[str, Any]]:
+    """Take the snapshots that are due; without a `reader`, a preview. `other` is a connection for queries meanwhile."""
+    offsets = [context.offsets.get(SNAPSHOT + name) or {} for name in tables]
     with connect(database, reader) as cursor:
         cursor.execute("BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY")
         position = 0
-        if reader:
+        if reader and any(not offset.get("done") and (initial or RECOPY in offset) for offset in offsets):
             # Only a new slot gives a snapshot together with its position in the log.
             with connect(database, reader, replication=True) as replication:
                 slot = f"oms_snapshot_{replication.connection.info.backend_pid}"
-                position, exported = _result(slots.create_slot(other, replication, slot, temporary=True))
+                position, exported = yield from slots.create_slot(other, replication, slot, temporary=True)
                 cursor.execute("SET TRANSACTION SNAPSHOT %s", [exported])
-        found = read_tables(cursor, (tables[name].oid for name in names))
-        published, readers = read_publication(cursor, publication), {}
-        for name in names:
-            if (table := found.get(tables[name].oid)) is None or table.label != name or not _hold(cursor, table):
-                raise RetriableException(f"{name} was altered while its snapshot began")
-            form = row_format(cursor, table, published.columns(table), published.key(table))
-            readers[name] = table_reader(cursor, table.sql, table.oid, form, published.row_filter(cursor, table))
-        yield Snapshot(position, readers)
+
+        def begin(names: list[str]) -> nullcontext[Snapshot]:
+            assert position or not reader
+            return nullcontext(Snapshot(position, _readers(cursor, [tables[name] for name in names], publication)))
+
+        return (yield from take_snapshots(context, list(tables), begin, initial=initial))
+
+
+def _readers(cursor: Any, tables: list[Table], publication: str) -> dict[str, TableReader]:
+    """The readers of some tables in the cursor's open transaction."""
+    found = read_tables(cursor, (table.oid for table in tables))
+    published, readers = read_publication(cursor, publication), {}
+    for oid, name in ((table.oid, table.label) for table in tables):
+        if (table := found.get(oid)) is None or table.label != name or not _hold(cursor, table):
+            raise RetriableException(f"{name} was altered while its snapshot began")
+        form = row_format(cursor, table, published.columns(table), published.key(table))
+        readers[name] = table_reader(cursor, table.sql, table.oid, form, published.row_filter(cursor, table))
+    return readers
 
 
 def _hold(cursor: Any, table: Table) -> bool:
@@ -242,12 +261,3 @@ def _hold(cursor: Any, table: Table) -> bool:
     statement = """SELECT to_regclass(%s) = %s::oid AND NOT EXISTS (
         SELECT FROM pg_class WHERE oid = ANY(%s::oid[]) AND relfilenode IS DISTINCT FROM pg_relation_filenode(oid))"""
     return bool(select(cursor, statement, table.quoted, table.oid, [part.oid for part in table.parts])[0][0])
-
-
-def _result(steps: Generator[Batch, None, tuple[int, str]]) -> tuple[int, str]:
-    while True:
-        try:
-            next(steps)
-        except StopIteration as end:
-            result: tuple[int, str] = end.value
-            return result

@@ -53,6 +53,9 @@ def read_current(cursor: Any, table: Table, columns: Sequence[str], key: Row, xi
     condition = " AND ".join(f"{quote(name)} = {rows.mogrify('%s', [value]).decode()}" for name, value in key.items())
     try:
         found = select(rows, _query(table, columns, condition))
+    except errors.InsufficientPrivilege:
+        check_readable(cursor, table, [each for each in table.columns if each.name in columns or each.name in key])
+        raise
     except errors.UndefinedColumn:
         remaining = {column.name for now in read_tables(cursor, [table.oid]).values() for column in now.columns}
         columns = [name for name in columns if name in remaining]

@@ -49,6 +49,7 @@ class Partition(NamedTuple):
     name: str
     file: int
     attached_by: int
+    toast: int = 0
 
 
 class Definition(msgspec.Struct, omit_defaults=True):
@@ -76,7 +77,7 @@ def define(table: Table, publication: Publication) -> Definition:
         )
         for each in publication.columns(table)
     }
-    partitions = {part.oid: Partition(part.name, part.file, part.attached_by) for part in table.parts}
+    partitions = {part.oid: Partition(part.name, part.file, part.attached_by, part.toast) for part in table.parts}
     width = max((column.number for column in table.columns), default=0)
     return Definition(table.oid, publication.membership(table), publication.key(table), width, columns, partitions)
 
@@ -116,7 +117,7 @@ class Watch:
             for partition, offset in context.offsets.items()
             if partition.startswith(TABLE) and offset and is_captured(context, name := partition.removeprefix(TABLE))
         }
-        self._pending: dict[str, tuple[int, Table, Definition]] = {}
+        self._pending: dict[str, tuple[int, Table, Publication]] = {}
         """Looks at tables, each with the end of the log at that time."""
         self._warned: set[str] = set()
 
@@ -168,7 +169,7 @@ class Watch:
                 raise ConnectException(f"{reason}. Then {copy_again(name)}")
             if reason := publication.why_harmful(table) or publication.why_unidentified(table):
                 warnings.add(reason)
-            self._pending.setdefault(name, (end, table, define(table, publication)))
+            self._pending.setdefault(name, (end, table, publication))
         for reason in sorted(warnings - self._warned):
             log.warning("%s", reason)
         self._warned = warnings
@@ -180,11 +181,12 @@ class Watch:
         """
         batch: Batch = []
         for name in [name for name, (end, _, _) in self._pending.items() if end <= lsn]:
-            (_, table, new), old = self._pending.pop(name), self._known[name]
+            _, table, publication = self._pending.pop(name)
+            old, new = self._known[name], define(table, publication)
             new.truncated_by, new.differs = old.truncated_by, old.differs
             if new != old:
                 self._known[name] = new
-                batch.append(self._differs(name, list(self._changes(table, old, new))))
+                batch.append(self._differs(name, list(self._changes(table, publication, old, new))))
         return batch
 
     def truncated(self, name: str, xid: int) -> Checkpoint:
@@ -206,7 +208,7 @@ class Watch:
             return [self._checkpoint(name)]
         return [self._differs(name, [f"the partition {partition} was detached or dropped"])]
 
-    def _changes(self, table: Table, old: Definition, new: Definition) -> Iterator[str]:
+    def _changes(self, table: Table, publication: Publication, old: Definition, new: Definition) -> Iterator[str]:
         if new.membership != old.membership:
             yield f"its place in the publication {self._publication} changed, which may have left out changes"
         kept = {oid: was for oid, was in old.partitions.items() if was.file}
@@ -215,8 +217,14 @@ class Watch:
             for part in table.parts
             if part.oid in kept and part.file != kept[part.oid].file and part.altered_by != old.truncated_by
         ]
-        yield from column_changes(old, new, was_rewritten=bool(rewritten))
+        altered = list(column_changes(old, new, was_rewritten=bool(rewritten)))
+        yield from altered
         if not table.is_partitioned:
+            # PostgreSQL refuses SET UNLOGGED only for a table that a publication lists by name.
+            if not altered and table.oid not in publication.tables:
+                toast = kept[table.oid].toast
+                if table.parts[0].toast != toast if toast else rewritten:
+                    yield "it was rewritten, as by SET UNLOGGED and back, between which no changes are logged"
             return
         for oid, was in old.partitions.items():
             if oid not in new.partitions:
@@ -255,8 +263,8 @@ class Watch:
 
 def _warn(name: str, reason: str) -> None:
     log.warning(
-        "The copy of %s may differ from it, since PostgreSQL logs no rows for this: %s. `oms connect verify` compares "
-        "them. To mend it, %s",
+        "The copy of %s may differ from it, since PostgreSQL logs no rows for this: %s. With an sql sink, "
+        "`oms connect verify` compares them. To mend it, %s",
         name,
         reason,
         copy_again(name),
