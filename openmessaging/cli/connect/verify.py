@@ -23,7 +23,7 @@ from openmessaging.connectors.worker import Connect
 
 if TYPE_CHECKING:
     from openmessaging.connectors.builtin.sql.ledger import Difference
-    from openmessaging.connectors.builtin.sql.verify import Verdict
+    from openmessaging.connectors.builtin.sql.verify import Comparison, Verdict
 
 tables_argument = click.argument("tables", metavar="[TABLE]...", nargs=-1)
 _NOTE_EVERY = 10.0
@@ -100,11 +100,24 @@ def _print(verdict: Verdict, pipeline: str) -> None:
         note(f"The transforms fail on {counted(count, 'row')} of {name}.")
     if changing := sum(each.changing for each in verdict.tables):
         note(f"{counted(changing, 'row')} kept changing on both sides, and could not be compared.")
-    if wrong := [name for it in verdict.tables if it.missing or it.extra or it.changed for name in it.sources]:
+    for table in verdict.tables:
+        if table.lossy:
+            options = shlex.join(part for name in table.lossy for part in ("--ignore", name))
+            note(
+                f"{', '.join(table.sources)} has values in {', '.join(table.lossy)} that no copy keeps, such as a zero "
+                f"date or an array's bounds. Change them at the source, or leave them out with `{options}`."
+            )
+    if wrong := [name for it in verdict.tables if _may_be_mended(it) for name in it.sources]:
         command = shlex.join(["oms", "connect", "recopy", pipeline, *dict.fromkeys(wrong)])
         note(f"The copy differs. If the pipeline is only behind, raise --wait. If not, run `{command}`.")
     elif verdict.equal and verdict.tables:
         note("The copy equals the source.")
+
+
+def _may_be_mended(table: Comparison) -> bool:
+    """Whether a table has differences that may be gone after it is copied again."""
+    lost = sum(each.kind == "changed" and each.columns.keys() <= set(table.lossy) for each in table.differences)
+    return table.missing + table.extra + table.changed > lost
 
 
 def _describe(difference: Difference) -> str:

@@ -198,6 +198,8 @@ def changed_columns(url, cases):
 def test_values_that_a_conversion_would_change_alike_differ_in_postgres(postgres):
     cases = [
         ("text", "'01234'", "int", "1234"),
+        ("text", "'[1]'", "jsonb", "to_jsonb('[1]'::text)"),
+        ("text", f"'{'AAAAAAAA-AAAA-AAAA-AAAA-' + 'A' * 12}'", "uuid", f"'{'a' * 32}'"),
         ("float8", "1234567.891", "real", "1234567.891"),
         ("bigint", "1152921504606847000", "float8", "1152921504606847000"),
         ("time", "'24:00'", "time", "'00:00'"),
@@ -337,3 +339,37 @@ def test_only_copying_everything_gives_up_the_log():
 def test_a_truncate_that_could_lose_rows_is_refused(arguments, message):
     with pytest.raises(OMSRuntimeException, match=message):
         plan(**arguments)
+
+
+def test_verify_needs_the_rights_of_the_capture_and_all_rows(postgres, copy):
+    if int(execute(postgres, "SHOW server_version_num")[0][0]) < 15_00_00:
+        pytest.skip("column lists came with PostgreSQL 15")
+    name = postgres.rpartition("/")[2]
+    execute(postgres, *TABLE, "ALTER TABLE t ADD secret text", f"CREATE PUBLICATION oms_{name} FOR TABLE t (id, n)")
+    execute(postgres, f"CREATE ROLE {name}_reader", f"GRANT SELECT (id, n) ON t TO {name}_reader")
+    execute(copy, *TABLE)
+    pipeline = definition(postgres, copy)
+    pipeline["source"]["url"] += f"?options=-crole={name}_reader"
+    assert verify(pipeline).equal
+    execute(postgres, "ALTER TABLE t ENABLE ROW LEVEL SECURITY")
+    with pytest.raises(ConnectException, match="BYPASSRLS"):
+        verify(pipeline)
+
+
+def test_a_column_of_another_kind_is_named(sqlite, copy):
+    execute(sqlite, "CREATE TABLE t (id int PRIMARY KEY, doc text)", "INSERT INTO t VALUES (1, '[1]')")
+    execute(copy, "CREATE TABLE t (id bigint PRIMARY KEY, doc json)")
+    copied(sqlite, copy)
+    verdict = verify(definition(sqlite, copy))
+    assert listed(verdict) == [("changed", "1", ("doc", "[1]", '"[1]"'))]
+    assert "in doc (JSON), so" in verdict.notes[0]
+
+
+@pytest.mark.parametrize("more", ["0", "1"])
+def test_no_recopy_is_advised_for_what_no_copy_keeps(oms_cli, sqlite, copy, tmp_path, more):  # noqa: F811
+    execute(sqlite, "CREATE TABLE t (id int PRIMARY KEY, doc json, n int)", "INSERT INTO t VALUES (1, 'null', 0)")
+    copied(sqlite, copy)
+    execute(copy, f"UPDATE t SET n = {more}")
+    (tmp_path / "p.json").write_text(json.dumps(definition(sqlite, copy)))
+    advice = oms_cli("connect", "verify", str(tmp_path / "p.json"), "--wait", "0", code=4).stderr
+    assert ("--ignore doc" in advice, "recopy" in advice) == (True, more == "1")

@@ -10,8 +10,12 @@ from typing import Any
 import sqlalchemy as sa
 
 from openmessaging.connectors.builtin.sql.database import MYSQL
-from openmessaging.connectors.builtin.sql.definition import EXACT_COLLATIONS, Column, Definition
+from openmessaging.connectors.builtin.sql.definition import EXACT_COLLATIONS, Column, Definition, column_type, kind_of
 from openmessaging.connectors.builtin.sql.fit import type_name
+from openmessaging.connectors.record import FieldType, Schema
+
+_CONVERTIBLE = {("boolean", "number"), ("text", "bytes")}
+"""The changes of kind that keep every value, besides those to text and JSON."""
 
 
 class Alter:
@@ -40,8 +44,29 @@ class Alter:
         update = f"UPDATE {self._table} SET {self._quote(new)} = {self._quote(old)} WHERE {self._quote(new)} IS NULL"
         return f"{update}; {self.drop(old)}"
 
+    def can_retype(self, name: str, kind: str) -> bool:
+        """Whether the values of a column can be converted to a type."""
+        declared = self._definition.columns[name].declared
+        if kind_of(declared) == kind_of(kind) == "array":
+            declared, kind = declared[:-2], kind[:-2]
+            return kind_of(kind) in (kind_of(declared), "text")
+        old, new = kind_of(declared), kind_of(kind)
+        return new in (old, "text") or (old, new) in _CONVERTIBLE or (new == "json" and self._system not in MYSQL)
+
+    def replace(self, name: str, kind: str) -> str:
+        """Give a column another type without its values. If it cannot be NULL, all rows go."""
+        column, quoted = self._definition.columns[name], self._quote(name)
+        is_nullable = bool(column.reflected.nullable) and name not in self._definition.primary_key
+        clear = f"UPDATE {self._table} SET {quoted} = NULL" if is_nullable else f"DELETE FROM {self._table}"
+        if self._system == "sqlite":
+            return f"{clear}; {self.retype(name, kind)}"
+        if self._system in MYSQL:
+            return f"{clear}; {self._start} MODIFY {quoted} {kind} {'NULL' if is_nullable else 'NOT NULL'}"
+        default = f"ALTER COLUMN {quoted} DROP DEFAULT, " if _default(column) else ""
+        return f"{clear}; {self._start} {default}ALTER COLUMN {quoted} TYPE {kind} USING NULL"
+
     def retype(self, name: str, kind: str) -> str:
-        """Give a column another type."""
+        """Give a column another type, and convert its values."""
         if self._system == "sqlite":
             return self._rebuild(self._definition.primary_key, types={name: kind})
         if self._system in MYSQL:
@@ -52,6 +77,10 @@ class Alter:
             value = f"to_json({value})"
         elif old == "boolean" and type_name(kind) != "text":
             value += "::integer"  # the only number that it can be cast to
+        elif type_name(kind) == "bytea" and old != "bytea":
+            value = f"convert_to({value}, 'UTF8')"  # a cast would read backslashes as escapes
+        elif "with time zone" in kind.lower() and "with time zone" not in self._definition.columns[name].declared:
+            value = f"({value}::timestamp AT TIME ZONE 'UTC')"  # a cast would take the session's zone
         return f"{self._start} ALTER COLUMN {self._quote(name)} TYPE {kind} USING {value}::{kind}"
 
     def unfold(self, name: str) -> str:
@@ -77,9 +106,20 @@ class Alter:
                 changes += [f"ALTER COLUMN {self._quote(name)} DROP NOT NULL"] if name in nullable else []
             elif name in nullable:
                 changes.append(self._modify(column, column.declared, True))
+            elif name in key and set(key) != set(old) and (indexable := self._indexable(column, len(key))):
+                changes.append(self._modify(column, indexable, False))
             elif column.reflected.autoincrement is True and name in old and name not in key[:1]:
                 changes.append(f"ADD INDEX ({self._quote(name)})")  # AUTO_INCREMENT needs one
         return f"{self._start} {', '.join(changes)}"
+
+    def _indexable(self, column: Column, key_columns: int) -> str | None:
+        """The type that a column needs to be part of a key in MySQL; None if it can keep its own."""
+        field_type = {"text": FieldType.STRING, "bytes": FieldType.BYTES}.get(kind_of(column.declared) or "")
+        if field_type is None:
+            return None
+        needed: Any = column_type(Schema(field_type), self._definition.dialect, key_columns)
+        size = re.search(r"\((\d+)\)", column.declared)
+        return None if size and int(size[1]) <= needed.length else needed.compile(self._definition.dialect)
 
     def _modify(self, column: Column, kind: str, is_nullable: bool) -> str:
         """MySQL's clause for a changed column, which forgets whatever it does not repeat."""

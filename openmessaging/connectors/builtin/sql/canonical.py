@@ -28,7 +28,7 @@ _BEYOND_PYTHON = re.compile(r"[.,][0-9]{6}0*[1-9]|(^|[T ])24:")
 _UNROUNDED = decimal.Context(prec=decimal.MAX_PREC, Emax=decimal.MAX_EMAX, Emin=decimal.MIN_EMIN)
 _BOOLEANS = {"1": "true", "t": "true", "0": "false", "f": "false"}
 _FLOATS = (FieldType.FLOAT32, FieldType.FLOAT64)
-_NOT_TEXT = (FieldType.DATE, FieldType.TIME, FieldType.DATETIME, FieldType.TIMESTAMP, FieldType.UUID, FieldType.BOOLEAN)
+_NOT_TEXT = (FieldType.DATE, FieldType.TIME, FieldType.DATETIME, FieldType.TIMESTAMP, FieldType.BOOLEAN)
 
 
 class Dimension(list[Any]):

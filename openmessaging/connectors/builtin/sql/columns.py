@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Any
 
 import sqlalchemy as sa
@@ -40,13 +41,18 @@ _DRIVER_READS = {
 
 
 def describe(
-    connection: sa.Connection, source: sa.FromClause
+    connection: sa.Connection, source: sa.FromClause, only: Collection[str] | None = None
 ) -> tuple[dict[str, tuple[Schema, Convert]], list[_Expression]]:
-    """Find the schema and conversion of each column of a table or subquery, and the expressions that select them."""
-    with connection.execute(sa.select(sa.text("*")).select_from(source).where(sa.false())) as result:
+    """Find the schema and conversion of each column of a table or subquery, and the expressions that select them.
+
+    With `only`, the user needs no right to read the other columns.
+    """
+    named = [sa.column(sa.quoted_name(each.name, quote=True)) for each in source.c if each.name in (only or ())]
+    selected: list[Any] = named or [sa.text("*")]
+    with connection.execute(sa.select(*selected).select_from(source).where(sa.false())) as result:
         described: list[tuple[str, Any]] = list(zip(result.keys(), result.cursor.description, strict=True))
     if connection.dialect.name in MYSQL and isinstance(source, sa.Table):
-        described = [(column.name, None) for column in source.c]  # `*` leaves out invisible columns
+        described = [(column.name, None) for column in named or source.c]  # `*` leaves out invisible columns
     columns: dict[str, tuple[Schema, Convert]] = {}
     expressions: list[_Expression] = []
     for name, description in described:

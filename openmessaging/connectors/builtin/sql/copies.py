@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
 from openmessaging.connectors.builtin.sql import canonical
-from openmessaging.connectors.builtin.sql.database import reflect
+from openmessaging.connectors.builtin.sql.definition import Definition
 from openmessaging.connectors.builtin.sql.exact import ExactTable
 from openmessaging.connectors.builtin.sql.ledger import SOURCE, Entry
 from openmessaging.connectors.builtin.sql.naming import TableName
@@ -38,7 +39,11 @@ class Copy:
         """Whether every row so far can be found again by its key, on both sides."""
         self._fields: dict[str, Schema | None] = {}
         self._texts: dict[str, canonical.Text] = {}
+        self._declared: dict[str, Schema] = {}
+        self.lossy: set[str] = set()
+        """The fields in which the source has a value that no record can hold."""
         self.table: ExactTable | None = None
+        self._definition: Definition | None = None
         self.open()
 
     def open(self) -> None:
@@ -46,8 +51,8 @@ class Copy:
         database = self._sink.database
         if not database.is_missing_file():
             with database.errors(), database.engine.connect() as connection:
-                found = reflect(connection, *self._name)
-            self.table = None if found is None else ExactTable(database, found, utc=self._utc)
+                found = self._definition = Definition.find(connection, *self._name)
+            self.table = None if found is None else ExactTable(database, found.table, utc=self._utc)
         names = list(self.table.schemas) if self.table else []
         self._columns = {name.lower(): name for name in names} | {name: name for name in names}
 
@@ -58,6 +63,16 @@ class Copy:
     def absent(self) -> list[str]:
         """The fields that have values but no column."""
         return [name for name, schema in self._fields.items() if schema and not self.column_of(name)]
+
+    def converted(self) -> list[str]:
+        """The columns, with their types, that hold another kind of value than the source's."""
+        if (definition := self._definition) is None:
+            return []
+        return [
+            f"{column} ({definition.columns[column].declared})"
+            for name, schema in self._declared.items()
+            if (column := self.column_of(name)) and definition.converts(column, schema)
+        ]
 
     def expected(self, record: Record, row: Row, origin: Origin) -> Entry:
         """What the copy should hold of a record that was made of a source's row."""
@@ -77,6 +92,11 @@ class Copy:
                 declared = {field.name: field.schema for field in record.schema.fields} if record.schema else {}
                 schema = self._fields[name] = declared.get(name) or schema_of_values([value])
                 self._texts[name] = canonical.text_of(schema or Schema(FieldType.STRING), self._schema_of(name))
+                if name in declared:
+                    self._declared[name] = declared[name]
+            # A value stays the database's text if its type in a record would change it.
+            if type(value) is canonical.JsonNull or (type(value) is str and self._is_never_text(name)):
+                self.lossy.add(name)
         return self._entry(data)
 
     def read(self, keys: Sequence[list[Any]] | None) -> Iterator[list[Entry]]:
@@ -98,6 +118,13 @@ class Copy:
             if (schema := self._fields[name]) and canonical.is_structure(schema)
             if (held := self._schema_of(name)) and not canonical.is_structure(held)
         ]
+        # In a JSON column, text has become a JSON string: a query finds none of the members that it may spell.
+        quoted = [
+            name
+            for name, schema in self._declared.items()
+            if schema.field_type is FieldType.STRING
+            if (held := self._schema_of(name)) and held.field_type is FieldType.JSON
+        ]
         for rows in batches:
             entries = []
             for row in rows:
@@ -105,6 +132,9 @@ class Copy:
                 for name in as_json:
                     with suppress(ValueError, TypeError):
                         data[name] = canonical.parse_json(data[name])
+                for name in quoted:
+                    if isinstance(data[name], str):
+                        data[name] = json.dumps(data[name], ensure_ascii=False)
                 entries.append(self._entry(data))
             yield entries
 
@@ -125,6 +155,10 @@ class Copy:
         fields = {self.column_of(name): name for name in data}
         key = self.table.key if self.table else []
         return [fields[column] for column in key] if fields.keys() >= set(key) else []
+
+    def _is_never_text(self, field: str) -> bool:
+        schema = self._declared.get(field)
+        return schema is not None and schema.field_type not in (FieldType.STRING, FieldType.JSON)
 
     def _schema_of(self, field: str) -> Schema | None:
         column = self.column_of(field)

@@ -42,6 +42,19 @@ _MYSQL_COLUMNS: dict[FieldType, ColumnType] = {
     FieldType.DATETIME: mysql.DATETIME(fsp=6),
     FieldType.TIMESTAMP: mysql.DATETIME(fsp=6),
 }
+_POSTGRES = postgresql.dialect()  # type: ignore[no-untyped-call]
+_KINDS = {
+    "array": r".*\[\]$",
+    "boolean": r"bool",
+    "number": r"(tiny|small|medium|big)?int(eger)?\b|real|float|double|numeric|decimal",
+    "text": r"(tiny|medium|long|ci)?text|n?(var)?char",
+    "bytes": r"bytea|(tiny|medium|long)?blob|(var)?binary",
+    "moment": r"date|timestamp",
+    "time": r"time\b",
+    "uuid": r"uuid",
+    "json": r"json",
+}
+"""Patterns for the types that differ only in size or precision."""
 _RELATION = "to_regclass(concat_ws('.', quote_ident(:schema), quote_ident(:name)))"
 _POSTGRES_TYPES = f"""WITH RECURSIVE steps (name, type, modifier, is_array, collate_id, depth) AS (
         SELECT attname, atttypid, atttypmod, false, attcollation, 0 FROM pg_attribute
@@ -108,6 +121,20 @@ class Definition:
         """Whether it has such a constraint, or is at either end of a foreign key."""
         self.has_upsert = self.system in KNOWN and not self._finds(connection, _NO_UPSERT)
 
+    def type_for(self, name: str, schema: Schema) -> str:
+        """The type that the sink would give a column."""
+        key_columns = len(self.primary_key) if name in self.primary_key else 0
+        return column_type(schema, self.dialect, key_columns).compile(self.dialect)
+
+    def converts(self, name: str, schema: Schema) -> bool:
+        """Whether a column makes another kind of value of a field's, as `jsonb` does of text."""
+        held = kind_of(self.columns[name].declared)
+        if held is None or held == kind_of(self.type_for(name, schema)):
+            return False
+        # PostgreSQL has a type for each kind. MySQL's BOOL is a number.
+        own = kind_of(column_type(schema, _POSTGRES).compile(_POSTGRES))
+        return held != own and not (self.system in MYSQL and (own, held) == ("boolean", "number"))
+
     @classmethod
     def find(cls, connection: sa.Connection, schema: str | None, name: str) -> Definition | None:
         """Read the definition of a table or view; None if there is none."""
@@ -144,6 +171,11 @@ class Definition:
         return {
             each.name: (each.type.compile(self.dialect), folds and isinstance(each.type, sa.String)) for each in typed
         }
+
+
+def kind_of(declared: str) -> str | None:
+    """What a type holds, such as `number` or `text`; None for a type that no field has."""
+    return next((kind for kind, pattern in _KINDS.items() if re.match(pattern, declared, re.IGNORECASE)), None)
 
 
 def system_of(dialect: sa.Dialect) -> str:

@@ -42,9 +42,12 @@ class ExactTable:
         database: where it is.
         source: its definition.
         utc: whether PostgreSQL writes times within text, as in a range, in UTC and not in the server's zone.
+        columns: those to read; by default all.
     """
 
-    def __init__(self, database: Database, source: sa.FromClause, *, utc: bool) -> None:
+    def __init__(
+        self, database: Database, source: sa.FromClause, *, utc: bool, columns: Sequence[str] | None = None
+    ) -> None:
         self._database, self._source, self._utc = database, source, utc
         self._columns: dict[str, tuple[_Expression, Convert]] = {}
         self.schemas: dict[str, Schema] = {}
@@ -55,7 +58,9 @@ class ExactTable:
         """Whether the rows of tables that inherit from it are left out."""
         with self._connect() as connection:
             self._order, self.estimate = KeyOrder.of(connection, source), estimate_rows(connection, source)
-            for name, (schema, _) in describe(connection, source)[0].items():
+            self.has_row_security = _has_row_security(connection, source)
+            """Whether policies may hide rows from this user."""
+            for name, (schema, _) in describe(connection, source, columns)[0].items():
                 declared = source.c[name].type if name in source.c else None
                 if isinstance(declared, mysql.FLOAT) and declared.scale is None:
                     schema = Schema(FieldType.FLOAT32)
@@ -115,6 +120,13 @@ class ExactTable:
         return [
             {name: _parsed(parse, value) for (name, parse), value in zip(parsers, row, strict=False)} for row in rows
         ]
+
+
+def _has_row_security(connection: sa.Connection, source: sa.FromClause) -> bool:
+    if connection.dialect.name != "postgresql" or not isinstance(source, sa.Table):
+        return False
+    query = "SELECT row_security_active(to_regclass(concat_ws('.', quote_ident(:schema), quote_ident(:name))))"
+    return bool(connection.scalar(sa.text(query), {"schema": source.schema, "name": str(source.name)}))
 
 
 def _parsed(parse: Convert, value: Any) -> Any:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import re
+import shlex
 import sqlite3
 from collections.abc import Collection, Sequence
 from contextlib import suppress
@@ -17,11 +18,11 @@ import sqlalchemy as sa
 
 from openmessaging.connectors.builtin.sql.alter import Alter
 from openmessaging.connectors.builtin.sql.database import error_code
-from openmessaging.connectors.builtin.sql.definition import KNOWN, Definition, column_type, declared_schemas
+from openmessaging.connectors.builtin.sql.definition import KNOWN, Definition, declared_schemas
 from openmessaging.connectors.builtin.sql.fit import REFUSALS, fit, type_name
 from openmessaging.connectors.builtin.sql.types import schema_of_values
 from openmessaging.connectors.interface import ConnectException
-from openmessaging.connectors.record import FieldType, Record
+from openmessaging.connectors.record import FieldType, Record, Schema
 
 log = logging.getLogger(__name__)
 
@@ -47,6 +48,13 @@ def refusal(record: Record, reason: str) -> Exception:
     return TableFault(reason, record) if is_table_row(record) else ValueError(reason)
 
 
+def copy_again(record: Record) -> str:
+    """The next step when the rows that a record's table already has in the target are wrong."""
+    extensions = record.extensions or {}
+    name = ".".join(extensions[part] for part in ("schema", "table") if extensions.get(part))
+    return f"copy the table again with `oms connect recopy NAME {shlex.quote(name) if name else '--all'}`"
+
+
 class Faults:
     """The exceptions for the records that one table refuses. Columns are given by their names."""
 
@@ -59,23 +67,40 @@ class Faults:
         definition, value = self._definition, record.data[field]
         declared = definition.columns[column].declared
         shown = repr(value[:61] if isinstance(value, str | bytes) else value)
-        reason = f"column {column!r} ({declared or 'untyped':.60}) of {self._name} cannot hold {shown:.60}: {cause}"
+        reason = f"column {column!r} ({declared or 'untyped':.60}) of {self._name} cannot hold {shown:.60}"
+        if isinstance(record.key, dict) and record.key and field not in record.key:
+            reason += f" (row {', '.join(f'{name}={part!s:.40}' for name, part in record.key.items())})"
+        reason += f": {cause}"
         schema = declared_schemas([record]).get(field) or schema_of_values([value])
         if schema is None or definition.system not in KNOWN:
             return ValueError(reason)
-        key_columns = len(definition.primary_key) if column in definition.primary_key else 0
-        wider = column_type(schema, definition.dialect, key_columns).compile(definition.dialect)
+        wider = definition.type_for(column, schema)
         # A schema states no length for text, so it does not show that more than this one value is too long.
         is_text = schema.field_type is FieldType.STRING
         is_length = is_text and re.search("char|text|enum|set", type_name(declared)) is not None
         with suppress(*REFUSALS):
             fit(wider, definition.system)(value)
+            if not self._alter.can_retype(column, wider):
+                if not is_table_row(record):
+                    return ValueError(reason)
+                step = self._replace(record, column, wider)
+                return TableFault(
+                    f"The {reason}. Its values cannot be converted to the source's type, so {step}", record
+                )
             statement = self._alter.retype(column, wider)
             if is_table_row(record) and not is_length:
                 return TableFault(f"The {reason}. Its type at the source is wider. Run: {statement}", record)
             if is_length or not is_text:
                 return ValueError(f"{reason}. To keep such values, run: {statement}")
         return ValueError(reason)
+
+    def conversion(self, record: Record, column: str, schema: Schema) -> str:
+        """The warning for a column that takes a field's values, but as another kind."""
+        declared, wanted = self._definition.columns[column].declared, self._definition.type_for(column, schema)
+        return (
+            f"The column {column!r} of {self._name} is {declared}, but the source's values need {wanted}, and are "
+            f"converted. If its type has changed at the source, {self._replace(record, column, wanted)}"
+        )
 
     def collision(self, record: Record, column: str, stored: Any, value: Any) -> Exception:
         """A key equals another under the column's collation."""
@@ -91,35 +116,48 @@ class Faults:
         plain = [name for name in gone if not columns[name].is_automatic]
         likely = [name for name in plain if name in primary_key], plain, [name for name in gone if name in primary_key]
         reason = f"The key of the records is now ({', '.join(key)}), but {self._name} has no values for {new[0]!r}"
-        if old := next((names for names in likely if len(names) == len(new)), None):
+        anew = f"drop {self._name} and {copy_again(record)}"
+        old, schemas = next((names for names in likely if len(names) == len(new)), []), declared_schemas([record])
+        pairs = list(zip(old, new, strict=False))
+        if pairs and not any(self._definition.converts(was, schemas[now]) for was, now in pairs if now in schemas):
             steps = [self._alter.drop(name) for name in new if name in columns]
-            steps += [self._alter.rename(*pair) for pair in zip(old, new, strict=True)]
-            return TableFault(f"{reason}. If it was renamed at the source, run: {'; '.join(steps)}", record)
-        return TableFault(f"{reason}. Add and fill that column, or drop {self._name} and copy the table again", record)
+            steps += [self._alter.rename(*pair) for pair in pairs]
+            step = f"If it is new, {anew}. If it was renamed at the source, run: {'; '.join(steps)}"
+            return TableFault(f"{reason}. {step}", record)
+        return TableFault(f"{reason}. Add and fill that column, or {anew}", record)
 
     def check_new(self, record: Record, new: Sequence[sa.Column[Any]], gone: Sequence[str], may_add: bool) -> None:
         """Raise unless columns can be added for a record, and warn if they may be old ones under new names."""
         columns = self._definition.columns
         gone = [name for name in gone if not columns[name].is_automatic] if is_table_row(record) else []
         required = [name for name in gone if columns[name].is_required] if record.operation else []
-        old = required if len(required) == len(new) else gone[-len(new) :]
-        pairs = list(zip(old, (str(column.name) for column in new), strict=False))
+        pairs = self._renamed(record, new, required if len(required) == len(new) else gone)
         renames = "; ".join(self._alter.rename(*pair) for pair in pairs)
         if required or not may_add:
             steps = [] if may_add else [self._alter.add(column) for column in new]
             steps += [self._without(record, required)] if required else []
             reason = f"{self._name} has no column {new[0].name!r}"
             reason += f" but needs {required[0]!r}. " if required else ", and auto_evolve is off. "
-            reason += f"If it was renamed at the source, run: {renames}. Otherwise run: " if pairs else "Run: "
+            if pairs:
+                reason += f"If it was renamed at the source, run: {renames}. Otherwise run: "
+            else:
+                reason += (
+                    f"If columns were renamed at the source, {copy_again(record)}. First run: " if gone else "Run: "
+                )
             raise refusal(record, reason + "; ".join(steps))
-        if pairs:
-            log.warning(
-                "%s gets the column %r, and the records lack its column %r. If that was renamed at the source, the "
-                "older rows have their values under the old name. To move them, run: %s",
-                self._name,
-                *reversed(pairs[0]),
-                "; ".join(self._alter.move(*pair) for pair in pairs),
-            )
+        if not gone:
+            return
+        lacked, added = pairs[0] if pairs else (gone[-1], str(new[0].name))
+        moves = "; ".join(self._alter.move(*pair) for pair in pairs)
+        log.warning(
+            "%s gets the column %r, and the records lack its column %r. If columns were renamed at the source, the "
+            "older rows have their values under the old names, so %s%s",
+            self._name,
+            added,
+            lacked,
+            copy_again(record),
+            moves and f". Moving the values also does, until one is set to NULL. To move them, run: {moves}",
+        )
 
     def check_insert(self, record: Record, given: Collection[str], cause: BaseException | None) -> None:
         """Raise TableFault if the database refused a new row for the table's shape. It had the columns `given`."""
@@ -148,6 +186,26 @@ class Faults:
             f"later row is to overwrite an earlier one. For an exact copy, run: {self._alter.loosen(())}",
             record,
         )
+
+    def _renamed(self, record: Record, new: Sequence[sa.Column[Any]], gone: Sequence[str]) -> list[tuple[str, str]]:
+        """The old and the new name of each new column; none unless each stands just where one that is gone stood.
+
+        A renamed column keeps its place. If the places do not agree, names may have passed from one to another.
+        """
+        added, schemas = {str(column.name) for column in new}, declared_schemas([record])
+        fields = [field.name for field in record.schema.fields] if record.schema else []
+        kept = {field.lower() for field in fields if field not in added}
+        columns = [name for name in self._definition.columns if name in gone or name.lower() in kept]
+        if len(columns) != len(fields):
+            return []
+        pairs = [(old, now) for old, now in zip(columns, fields, strict=True) if old.lower() != now.lower()]
+        fits = all(
+            old in gone and now in added and not self._definition.converts(old, schemas[now]) for old, now in pairs
+        )
+        return pairs if fits else []
+
+    def _replace(self, record: Record, column: str, kind: str) -> str:
+        return f"{copy_again(record)}. First run: {self._alter.replace(column, kind)}"
 
     def _without(self, record: Record, columns: Collection[str]) -> str:
         """The statement after which the table takes rows that lack some columns."""

@@ -81,7 +81,8 @@ def _for_postgres(name: str, sizes: list[int], declared: str) -> Convert:
             return _boolean
         case "text" | "character" | "varchar":
             is_padded = name == "character" and "varying" not in declared
-            return as_text if size is None else partial(_padded if is_padded else _characters, size)
+            sized = partial(_padded if is_padded else _characters, size or 0)
+            return _without_nul if size is None else lambda value: sized(_without_nul(value))
         case "name":
             return partial(_octets, 63)
         case '"char"':
@@ -105,7 +106,7 @@ def _for_postgres(name: str, sizes: list[int], declared: str) -> Convert:
             return _uuid
         case "json" | "jsonb":
             return _json if name == "json" else _jsonb
-    return _other
+    return lambda value: value if isinstance(value, bytes) else _without_nul(value)
 
 
 def _for_mysql(name: str, sizes: list[int], declared: str, dialect: str) -> Convert:
@@ -325,6 +326,12 @@ def _money(value: Any) -> str:
     text = as_text(value)
     if re.fullmatch(r"-?\$?[\d,]*\.\d{2}0*[1-9]\d*|[-\d.]+[eE]-\d+", text):
         raise ValueError("it would be rounded to 2 places")
+    return text
+
+
+def _without_nul(value: Any) -> str:
+    if "\0" in (text := value if type(value) is str else as_text(value)):
+        raise ValueError("PostgreSQL's text has no NUL character")
     return text
 
 

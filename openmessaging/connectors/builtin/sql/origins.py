@@ -36,13 +36,12 @@ class Origin:
         *,
         is_captured: bool,
         key: Sequence[str] | None = None,
-        columns: Sequence[str] | None = None,
         generated: Sequence[str] = (),
     ) -> None:
         self.table, self.is_captured = table, is_captured
         self.generated = generated
         """Columns that a copy may lack, since the log does."""
-        self.schemas = {each: schema for each, schema in table.schemas.items() if columns is None or each in columns}
+        self.schemas = table.schemas
         self._extensions = {part: value for part, value in zip(("schema", "table"), name, strict=True) if value}
         self.label = ".".join(self._extensions.values()) or "query"
         self._key = table.key if key is None else key
@@ -96,14 +95,16 @@ def find_origins(pipeline: Pipeline) -> Iterator[list[Origin]]:
 def _captured(
     database: Database, connection: sa.Connection, name: str, pipeline: str, settings: Mapping[str, Any]
 ) -> Origin:
-    table = ExactTable(database, find_source(connection, name, None), utc=True)
+    source = find_source(connection, name, None)
     schema, bare = split_name(name)
     if database.dialect != "postgresql":
+        table = ExactTable(database, source, utc=True)
         return Origin(table, (schema or connection.dialect.default_schema_name, bare), is_captured=True)
     from openmessaging.connectors.builtin.postgres.source import slot_name  # it needs PostgreSQL's driver
 
     publication = settings.get("publication") or settings.get("slot") or slot_name(pipeline)
     found = connection.execute(_CAPTURED, {"schema": schema, "name": bare, "publication": publication}).one()
-    schema, table.only, generated, limits = found
-    table.condition, columns = (limits or {}).get("rowfilter"), (limits or {}).get("attnames")
-    return Origin(table, (schema, bare), is_captured=True, columns=columns, generated=generated)
+    schema, is_plain, generated, limits = found
+    table = ExactTable(database, source, utc=True, columns=(limits or {}).get("attnames"))
+    table.only, table.condition = is_plain, (limits or {}).get("rowfilter")
+    return Origin(table, (schema, bare), is_captured=True, generated=generated)

@@ -36,10 +36,7 @@ class TableReader(NamedTuple):
 
 def table_reader(connection: sa.Connection, table: sa.Table, columns: Collection[str] | None = None) -> TableReader:
     """The reader of a table, or of some of its columns, in the connection's transaction."""
-    described, expressions = describe(connection, table)
-    if columns is not None:
-        expressions = [each for name, each in zip(described, expressions, strict=True) if name in columns]
-        described = {name: column for name, column in described.items() if name in columns}
+    described, expressions = describe(connection, table, columns)
     key = [str(column.name) for column in table.primary_key]
     form = RowFormat(described, key, table.schema and str(table.schema), str(table.name))
     size = estimate_rows(connection, table)

@@ -19,6 +19,7 @@ from openmessaging.connectors.builtin.sql.database import Database, split_name
 from openmessaging.connectors.builtin.sql.faults import TableFault
 from openmessaging.connectors.builtin.sql.naming import TableName, check_template, fill, label
 from openmessaging.connectors.builtin.sql.tables import Tables, given_key
+from openmessaging.connectors.builtin.sql.target import Overwrite
 from openmessaging.connectors.interface import ConnectException, Context, RetriableException, Secret
 from openmessaging.connectors.record import Record
 
@@ -73,33 +74,21 @@ class SqlSink:
                 self.database.engine.connect().close()
 
     def put(self, records: Sequence[Record]) -> None:
-        """Write all of the records or none. If a table has to be altered, those before the one that shows it."""
+        """Write the records in one transaction. If one does not fit its table, those before it go first."""
         if self._context.dry_run:
             return
         rows = [(self.table_of(record), _as_row(record)) for record in records]
         if time.monotonic() - self._reflected_at >= self._reflect_interval:
             self._targets.clear()
             self._reflected_at = time.monotonic()
-        fault = None
-        while rows:
-            was_cached = bool(self._targets)
-            try:
-                self._write(rows)
-                break
-            except ConnectException as failure:
-                self._targets.clear()
-                self._has_offsets = False
-                if was_cached and not isinstance(failure, RetriableException):
-                    continue  # somebody may have altered or dropped a table
-                if not isinstance(failure, TableFault):
-                    raise
-                # The earlier records have the table's old shape, and might not fit it once it is altered.
-                fault = failure
-                rows = rows[: [id(record) for _, record in rows].index(id(fault.record))]
-        if fault:
-            stop = ConnectException(str(fault))
-            stop.put_index = len(rows)
-            raise stop
+        written = 0
+        try:
+            while written < len(rows):
+                written += self._write_first(rows[written:])
+        except (ConnectException, ValueError) as failure:
+            stop = ConnectException(str(failure)) if isinstance(failure, TableFault) else failure
+            stop.put_index = written  # type: ignore[union-attr]
+            raise stop from stop.__cause__
 
     def stop(self) -> None:
         """Close the connection."""
@@ -118,6 +107,25 @@ class SqlSink:
                 return label(name), tuple(row.data[field] for field in key)
         return None
 
+    def _write_first(self, rows: list[tuple[TableName, Record]]) -> int:
+        """Write the rows up to one that its table refuses, and return their number. Raises if that is the first."""
+        while True:
+            was_cached = bool(self._targets)
+            try:
+                self._write(rows)
+                return len(rows)
+            except ConnectException as failure:
+                self._targets.clear()
+                self._has_offsets = False
+                if was_cached and not isinstance(failure, RetriableException):
+                    continue  # somebody may have altered or dropped a table
+                if not isinstance(failure, TableFault):
+                    raise
+                # The earlier records have the table's old shape, and might not fit it once it is altered.
+                # They may also bring the column that it lacks.
+                if not (rows := rows[: [id(record) for _, record in rows].index(id(failure.record))]):
+                    raise
+
     def _write(self, rows: list[tuple[TableName, Record]]) -> None:
         tables = defaultdict(list)
         for name, record in rows:
@@ -132,7 +140,7 @@ class SqlSink:
                 self._prepare_offsets(connection, name, records)
             if self.database.dialect == "sqlite":
                 connection.exec_driver_sql("BEGIN IMMEDIATE")
-            overwritten = {name for name, records in tables.items() if self._overwrites(connection, name, records)}
+            overwrites = {name: self._overwrites(connection, name, records) for name, records in tables.items()}
             repeated: set[int] = set()
             for name, records in tables.items() if self._has_offsets else ():
                 is_idempotent = partial(self._is_idempotent, name)
@@ -143,7 +151,7 @@ class SqlSink:
                 if action == "truncate":
                     target.truncate(connection)
                 elif action == "change":
-                    target.change(connection, records, key, name in overwritten)
+                    target.change(connection, records, key, overwrites[name])
                 elif action == "delete":
                     target.delete(connection, records, key)
                 elif action == "upsert" and key:
@@ -151,6 +159,8 @@ class SqlSink:
                 else:
                     target.insert(connection, records)
             connection.commit()
+        for name, records in tables.items():
+            self._tables.check_types(name, records[-1])
 
     def _statement(self, name: TableName, record: Record) -> tuple[TableName, str, Sequence[str], object]:
         """What consecutive records must share to be written by one statement."""
@@ -166,14 +176,18 @@ class SqlSink:
             return False
         return self.mode == "upsert" and record.schema is not None
 
-    def _overwrites(self, connection: sa.Connection, name: TableName, records: list[Record]) -> bool:
-        """Whether a create without a key may meet its own row from an earlier attempt, or is meant to replace one."""
+    def _overwrites(self, connection: sa.Connection, name: TableName, records: list[Record]) -> Overwrite:
+        """Which row a create without a key may replace."""
         first = next(filter(self._is_keyless_change, records), None)
         if first is None or not self._key_of(name, first):
-            return False
+            return "none"
         if self.key is not None or not isinstance(first.offset, int):
-            return True
-        return not offsets.are_kept(connection, self._context, label(name)) and self._targets[name].has_rows(connection)
+            return "any"
+        if any(record.operation == "truncate" for record in records):
+            return "none"
+        # Earlier releases stored no offsets for such rows, so the first batch may meet what they wrote of it.
+        is_first = not offsets.are_kept(connection, self._context, label(name))
+        return "equal" if is_first and self._targets[name].has_rows(connection) else "none"
 
     def _key_of(self, name: TableName, record: Record) -> Sequence[str]:
         if record.operation == "truncate":

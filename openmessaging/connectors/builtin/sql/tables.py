@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import takewhile
@@ -12,12 +13,16 @@ import sqlalchemy as sa
 from openmessaging.connectors.builtin.sql import offsets
 from openmessaging.connectors.builtin.sql.alter import Alter
 from openmessaging.connectors.builtin.sql.database import MYSQL
-from openmessaging.connectors.builtin.sql.definition import Definition, new_columns
-from openmessaging.connectors.builtin.sql.faults import is_table_row, refusal
+from openmessaging.connectors.builtin.sql.definition import Definition, declared_schemas, new_columns
+from openmessaging.connectors.builtin.sql.faults import copy_again, is_table_row, refusal
 from openmessaging.connectors.builtin.sql.naming import Origin, TableName, collision, label
 from openmessaging.connectors.builtin.sql.target import Target
 from openmessaging.connectors.interface import ConnectException, Context
-from openmessaging.connectors.record import Record
+from openmessaging.connectors.record import Record, Schema
+
+log = logging.getLogger(__name__)
+
+_SYSTEM_COLUMNS = ("tableoid", "xmin", "cmin", "xmax", "cmax", "ctid")
 
 
 class Tables:
@@ -28,6 +33,12 @@ class Tables:
         """The tables that are prepared. Once it is cleared, their definitions are read again."""
         self._key, self._upserts, self._may_create, self._may_add = key, upserts, may_create, may_add
         self._origins: dict[str, Origin] = {}
+        self._seen: dict[TableName, set[str]] = {}
+        """The columns that each table has had."""
+        self._keys: dict[TableName, list[str]] = {}
+        """The source's key, as it was last checked against each table."""
+        self._checked: dict[TableName, Schema | None] = {}
+        self._warnings: set[str] = set()
 
     def check_origins(
         self, connection: sa.Connection, context: Context, name: TableName, records: list[Record]
@@ -49,19 +60,28 @@ class Tables:
     def prepare(self, connection: sa.Connection, name: TableName, records: list[Record]) -> None:
         """Create the table or add columns, as far as the records need it."""
         fields = list({field: None for record in records for field in record.data})
-        if name in self.targets and not self._missing(connection, name, fields, records):
+        has_same_key = self._keys.get(name) == _key_fields(records[-1])
+        if name in self.targets and has_same_key and not self._missing(connection, name, fields, records):
             return
         _check_name(connection, name[1], records[0])
+        # After a truncate, it does not matter what the table has lost.
+        is_emptied = any(record.operation == "truncate" for record in records)
+        seen = set() if is_emptied else self._seen.get(name, set())
         if not self._reflect(connection, name):
+            if is_emptied:
+                self._seen.pop(name, None)
             if not fields:
                 return  # only truncates
             self._create(connection, name, [record for record in records if record.data])
+            if seen or (not is_emptied and _changes_earlier_row(records[0])):
+                self._warn_of_loss(f"The table {label(name)}", "rows", records[0])
             self._reflect(connection, name)
         target, missing = self.targets[name], self._missing(connection, name, fields, records)
         # The first record of each schema shows how the source's table has changed.
         shapes = {id(record.schema): record for record in reversed(records) if record.data and is_table_row(record)}
         for record in (record for record in records if shapes.get(id(record.schema)) is record):
             self._check_key(connection, target, record)
+        self._keys[name] = _key_fields(records[-1])
         if not missing:
             return
         first = next(record for record in records if missing[0].name in record.data)
@@ -69,12 +89,31 @@ class Tables:
         for column in missing:
             statement = Alter(target.definition).add(column)
             connection.exec_driver_sql(statement, execution_options={"no_parameters": True})
+            if column.name in seen:
+                self._warn_of_loss(f"The column {column.name!r} of {label(name)}", "values", first)
         self._reflect(connection, name)
+
+    def check_types(self, name: TableName, record: Record) -> None:
+        """Warn, once each, of the columns that have converted the values of a captured row to another kind."""
+        if not (record.operation and name in self.targets) or self._checked.get(name) == record.schema:
+            return
+        target, self._checked[name] = self.targets[name], record.schema
+        for field, schema in declared_schemas([record]).items():
+            if not (column := target.column_of(field)) or not target.definition.converts(column, schema):
+                continue
+            if (warning := target.faults.conversion(record, column, schema)) not in self._warnings:
+                self._warnings.add(warning)
+                log.warning("%s", warning)
+
+    def _warn_of_loss(self, part: str, content: str, record: Record) -> None:
+        step = f". To get them, {copy_again(record)}" if is_table_row(record) else ""
+        log.warning("%s was missing in the target, and is created without its earlier %s%s", part, content, step)
 
     def _reflect(self, connection: sa.Connection, name: TableName) -> bool:
         """Read a table's definition again, and return whether it exists."""
         if definition := Definition.find(connection, *name):
             self.targets[name] = Target(connection, definition)
+            self._seen[name] = self._seen.get(name, set()) | definition.columns.keys()
         return definition is not None
 
     def _missing(
@@ -120,7 +159,8 @@ def given_key(record: Record, setting: list[str] | None) -> Sequence[str]:
             reason = f"The key {field!r} is not among the fields {', '.join(record.data)}"
             raise refusal(record, f"{reason}. If it was renamed, change `key`")
         if record.data[field] is None:
-            raise ValueError(f"The key {field!r} is null. The fields are: {', '.join(record.data)}")
+            where = f" in a row of {table}" if (table := (record.extensions or {}).get("table")) else ""
+            raise ValueError(f"The key {field!r} is null{where}. The fields are: {', '.join(record.data)}")
     return key
 
 
@@ -133,6 +173,10 @@ def _new_columns(
     for field in (str(column.name) for column in columns):
         record = next(record for record in records if field in record.data)
         _check_name(connection, field, record)
+        if connection.dialect.name == "postgresql" and field in _SYSTEM_COLUMNS:
+            raise refusal(
+                record, f"PostgreSQL has a system column {field!r} in every table. Rename it with a transform"
+            )
         if connection.dialect.name != "postgresql" and (other := seen.setdefault(field.lower(), field)) != field:
             raise refusal(
                 record, f"The fields {other!r} and {field!r} differ only in case. Rename one with a transform"
@@ -148,6 +192,14 @@ def _check_name(connection: sa.Connection, name: str, record: Record) -> None:
     if not 0 < size <= longest or "\0" in name:
         reason = f"{name!r} cannot name a table or column (1 to {longest} {unit}). Rename it with a transform"
         raise refusal(record, reason)
+
+
+def _key_fields(record: Record) -> list[str]:
+    return list(record.key) if is_table_row(record) and isinstance(record.key, dict) else []
+
+
+def _changes_earlier_row(record: Record) -> bool:
+    return is_table_row(record) and record.operation in ("update", "delete")
 
 
 def _gone(target: Target, record: Record) -> list[str]:

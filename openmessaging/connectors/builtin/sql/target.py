@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator, Sequence
 from itertools import groupby
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 import sqlalchemy as sa
@@ -30,6 +30,8 @@ _UNTYPED = sa.types.NullType()
 _COMPARED_AS_TEXT = {"xml", "point", "line", "lseg", "box", "path", "polygon", "circle", "interval", "json", "jsonpath"}
 """PostgreSQL's types that have no `=`, or one that holds for different values."""
 
+Overwrite = Literal["none", "equal", "any"]
+"""Which row with its key a create may replace. An equal one is its own, from an earlier attempt."""
 Chunk = tuple[Sequence[Record], list[Row]]
 """Records, and their values as the parameters of a statement."""
 
@@ -128,14 +130,16 @@ class Target:
             if not connection.execute(statement).rowcount:
                 log.warning("%s has no row equal to one that was deleted at the source", self._table.name)
 
-    def change(self, connection: sa.Connection, records: Sequence[Record], key: Sequence[str], overwrite: bool) -> None:
+    def change(
+        self, connection: sa.Connection, records: Sequence[Record], key: Sequence[str], overwrite: Overwrite
+    ) -> None:
         """Apply creates and deletes of a source without a key, to a table in which `key` is unique.
 
         At the source, two rows may share that key for a moment, as during `SET place = place + 1`. So creates wait
-        until the deletes are done. One that still meets a row is a TableFault, unless it is to `overwrite` it.
+        until the deletes are done. One that still meets a row is a TableFault, unless it may `overwrite` it.
         """
         waiting: dict[str, list[Record]] = {}
-        deletes = []
+        deletes, is_doubtful = [], False
         for record in records:
             same = waiting.setdefault(repr([record.data[field] for field in key]), [])
             if record.operation != "delete":
@@ -144,16 +148,27 @@ class Target:
                 deletes.append(record)
             elif equal := next((each for each in same if each.data == record.data), None):
                 same.remove(equal)
-                deletes += [record] if overwrite else []  # an earlier attempt may have written the create
+                deletes += [record] if overwrite != "none" else []  # an earlier attempt may have written the create
+                is_doubtful = is_doubtful or (overwrite == "equal" and self._has_equal(connection, record))
             else:
                 self._delete(connection, deletes, key)
                 deletes.clear()
                 if not self._delete(connection, [record], key):
                     del same[0]
         self._delete(connection, deletes, key)
+        for same in waiting.values() if overwrite == "equal" else ():
+            if same and self._has_equal(connection, same[0]):
+                is_doubtful = True
+                del same[0]
+        if is_doubtful:
+            log.warning(
+                "%s already has a row that its source, which has no key, creates. It is taken for the same row, "
+                "written before a restart. If the source had both, one is lost: check with `oms connect verify NAME`",
+                self._table.name,
+            )
         creates = (record for same in waiting.values() for record in same)
         for _, run in groupby(creates, lambda record: record.data.keys()):
-            if overwrite:
+            if overwrite == "any":
                 self.upsert(connection, list(run), key)
                 continue
             try:
@@ -167,6 +182,11 @@ class Target:
     def truncate(self, connection: sa.Connection) -> None:
         """Delete all rows. TRUNCATE would end MySQL's transaction."""
         connection.execute(self._table.delete())
+
+    def _has_equal(self, connection: sa.Connection, record: Record) -> bool:
+        [(_, [row])] = self._chunks([record])
+        equal = [self._equals(self._table.c[name], value) for name, value in row.items()]
+        return connection.scalar(sa.select(sa.literal(1)).where(*equal).limit(1)) is not None
 
     def _insert(self, connection: sa.Connection, first: Record, rows: list[Row]) -> None:
         try:

@@ -50,6 +50,8 @@ class Comparison(msgspec.Struct):
     changing: int = 0
     """Rows that were never seen equal, but that the pipeline kept writing."""
     differences: list[Difference] = []
+    lossy: list[str] = []
+    """Columns that differ, and in which the source has values that no record can hold."""
 
 
 class Verdict(msgspec.Struct):
@@ -178,11 +180,23 @@ class _Comparer:
                 self._notes.append(f"The sink {copy.sink_name} has no table {copy.label}")
             elif absent := copy.absent():
                 self._notes.append(f"{copy.label} has no column {', '.join(absent)}")
+            if converted := copy.converted():
+                self._notes.append(
+                    f"{copy.label} has another kind of type than its source in {', '.join(converted)}, so values are "
+                    "converted. Copying again does not change a column's type"
+                )
+            readings = [(copy.label, copy.table), *((each.label, each.table) for each in copy.origins)]
+            self._notes += [
+                f"Row security may hide rows of {label} from this user, and those are not read"
+                for label, read in readings
+                if read and read.has_row_security
+            ]
             sources = [each.label for each in copy.origins]
             counts = self._ledger.counts(copy.number, calm_since)
             found = list(self._ledger.differences(copy.number, calm_since, limit))
             table = Comparison(copy.sink_name, copy.label, sources, copy.counts[SOURCE], copy.counts[COPY])
-            tables.append(replace(table, differences=found, **counts))
+            lossy = sorted({name for each in found if each.kind == "changed" for name in each.columns} & copy.lossy)
+            tables.append(replace(table, differences=found, lossy=lossy, **counts))
         equal = not self._refused and not any(each.missing or each.extra or each.changed for each in tables)
         return Verdict(equal, tables, dict(self._refused), self._notes)
 
@@ -201,6 +215,10 @@ class _Comparer:
 
     def _read_origin(self, origin: Origin, batches: Iterable[list[Row]], copies: Collection[Copy] | None) -> None:
         """Note what some copies, or any, should hold of a source's rows."""
+        if origin.is_captured and origin.table.has_row_security:
+            raise ConnectException(
+                f"Row security would hide rows of {origin.label}. Give the source's user the attribute BYPASSRLS"
+            )
         count = 0
         for rows in batches:
             entries = defaultdict(list)
