@@ -47,9 +47,8 @@ def describe(
 
     With `only`, the user needs no right to read the other columns.
     """
-    named = [sa.column(sa.quoted_name(each.name, quote=True)) for each in source.c if each.name in (only or ())]
-    selected: list[Any] = named or [sa.text("*")]
-    with connection.execute(sa.select(*selected).select_from(source).where(sa.false())) as result:
+    named: list[Any] = [sa.column(sa.quoted_name(it.name, quote=True)) for it in source.c if it.name in (only or ())]
+    with connection.execute(sa.select(*named or [sa.text("*")]).select_from(source).where(sa.false())) as result:
         described: list[tuple[str, Any]] = list(zip(result.keys(), result.cursor.description, strict=True))
     if connection.dialect.name in MYSQL and isinstance(source, sa.Table):
         described = [(column.name, None) for column in named or source.c]  # `*` leaves out invisible columns
