@@ -240,3 +240,60 @@ async def test_an_offset_of_the_last_release_goes_on(pagination):
         settings = {"url": url, "records": "items", "pagination": pagination, "incremental": incremental}
         offsets = await asyncio.to_thread(run, released(SECOND), "-c", program, json.dumps(settings))
         assert await polled(Context(offsets=json.loads(offsets)), **settings) == ROWS[2:]
+
+
+@pytest.mark.parametrize("records", ["data.items", "data.items || `[]`"])
+@pytest.mark.parametrize(
+    "error", [{"errors": [{"message": "slow down"}], "data": None}, {"ok": False, "message": "slow down"}]
+)
+async def test_an_error_in_place_of_a_page_fails_and_keeps_the_position(error, records):
+    context, pages = Context(), [{"data": {"items": ROWS[:2]}}, error]
+    async with api(lambda request, _: pages[int(request.query["page"]) - 1]) as url:
+        settings = {"url": url, "records": records}
+        with pytest.raises(ConnectException, match="slow down"):
+            await polled(context, **settings, pagination={"type": "page"})
+        pages.insert(1, {"data": {"items": ROWS[2:]}})
+        assert await polled(context, **settings, pagination={"type": "page", "end": ["error"]}) == ROWS[2:]
+
+
+async def test_an_error_beside_items_gets_a_warning(caplog):
+    async with api(lambda *_: {"items": ROWS, "errors": ["one is missing"]}) as url:
+        assert await polled(url=url, records="items") == ROWS
+    assert "one is missing" in caplog.text
+
+
+@pytest.mark.parametrize(("rules", "count"), [({}, 7), ({"start": 0}, 9)])
+async def test_a_total_shows_that_pages_are_numbered_from_0(caplog, rules, count):
+    async with api(lambda request, _: {"total": 9, "items": ROWS[2 * int(request.query["page"]) :][:2]}) as url:
+        assert len(await polled(url=url, records="items", pagination={"type": "page", **rules})) == count
+    assert ("pagination.start: 0" in caplog.text) == (count < 9)
+
+
+async def test_envelopes_that_are_taken_for_records_do_not_go_on_for_ever(caplog):
+    async with api(lambda request, _: {"page": request.query["page"], "items": []}) as url:
+        assert len(await polled(pages=60, url=url, records="[@]", pagination={"type": "page"})) == 60
+        assert "Set `records`" not in caplog.text
+        with pytest.raises(ConnectException, match="Set `records` to their list, such as items"):
+            await polled(url=url, pagination={"type": "page"})
+
+
+async def test_urls_are_sent_as_they_were_written_also_after_a_restart():
+    asked, context = [], Context()
+
+    def answer(request, _):
+        asked.append(request.raw_path.removeprefix("/private-path"))
+        link = {"link": "<a%2Fb%3a?key=se%2Fcret&s=a%2Fb%3d&flag>; rel=next"} if len(asked) == 1 else {}
+        return web.json_response([len(asked)], headers=link)
+
+    async with api(answer) as url:
+        settings = {"url": f"{url}/?key=se%2Fcret", "params": {"id": [1, "a b"]}}
+        await polled(context, pages=1, **settings)
+        assert "cret" not in json.dumps(context.offsets)
+        await polled(context, **settings)
+    assert asked == ["/?key=se%2Fcret&id=1&id=a+b", "/a%2Fb%3a?key=se%2Fcret&s=a%2Fb%3d&flag"]
+
+
+async def test_long_numbers_keep_their_digits():
+    async with api(lambda *_: web.Response(text='[{"at": 0.123456789012345678}]')) as url:
+        found = await polled(url=url, incremental={"field": "at", "param": "since"})
+    assert repr(found) == "[{'at': 0.123456789012345678}]"

@@ -13,6 +13,7 @@ import aiohttp
 from yarl import URL
 
 from openmessaging.connectors.builtin.http.headers import is_rate_limit, seconds_to_wait
+from openmessaging.connectors.builtin.http.urls import as_written
 from openmessaging.connectors.interface import ConnectException, RetriableException
 from openmessaging.connectors.secrets import redact, remember
 from openmessaging.model.access_point import is_loopback
@@ -45,7 +46,7 @@ class Client:
         password: str | None = None,
         timeout: float = 30.0,
     ) -> None:
-        given = URL(url)
+        given = as_written(url)
         if given.scheme not in ("http", "https") or not given.host:
             raise ValueError("`url` must begin with http:// or https:// and a host")
         self.url = given.with_user(None)

@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable
 from difflib import SequenceMatcher
 from hashlib import sha256
+from itertools import zip_longest
 from typing import Annotated, Any, Literal, NamedTuple
 
 import jmespath
@@ -15,6 +16,7 @@ from msgspec import Meta
 from yarl import URL
 
 from openmessaging.connectors.builtin.http.paths import check_path, keys_of, leaves, unfiltered
+from openmessaging.connectors.builtin.http.urls import as_written, name_of, pairs_of, with_pairs, with_parameter
 from openmessaging.connectors.interface import ConnectException
 
 _log = logging.getLogger(__name__)
@@ -23,9 +25,12 @@ MAX_EMPTY_PAGES = 50
 """The number of empty pages in a row that are followed without a word from `more`."""
 _REMEMBERED_PAGES = 100_000
 _LIKE_NEXT = re.compile("next|cursor|continuation|has_?more", re.IGNORECASE)
+_LIKE_TOTAL = re.compile(
+    "total_?(count|items|results|elements|records|hits|entries)?|count|nb_?hits|num_?found", re.IGNORECASE
+)
 
 Place = Literal["query", "body"]
-End = Literal["empty", "repeat"] | Annotated[int, Meta(ge=400, lt=500)]
+End = Literal["empty", "repeat", "error"] | Annotated[int, Meta(ge=400, lt=500)]
 
 
 class Request(NamedTuple):
@@ -38,8 +43,8 @@ class Request(NamedTuple):
         """The same request with a query parameter, or with a value in its body under keys joined by dots."""
         if place == "body":
             return Request(self.url, _with_value(self.body, name.split("."), value))
-        text = value if isinstance(value, str) else msgspec.json.encode(value).decode()
-        return Request(self.url.update_query({name: text}), self.body)
+        text = value if isinstance(value, str) else msgspec.json.encode(value, enc_hook=float).decode()
+        return Request(with_parameter(self.url, name, [text]), self.body)
 
 
 def _with_value(body: Any, keys: list[str], value: Any) -> Any:
@@ -48,6 +53,16 @@ def _with_value(body: Any, keys: list[str], value: Any) -> Any:
     if not isinstance(body, dict | None):
         raise ValueError(f"`body` has no object that could take {keys[0]}")
     return {**(body or {}), keys[0]: _with_value((body or {}).get(keys[0]), keys[1:], value)}
+
+
+def _url_of(page: dict[str, Any], start: URL) -> URL:
+    """The URL of a stored page. `encoded` is its query as the server wrote it, if yarl would write another."""
+    own = {name_of(pair): pair for pair in reversed(pairs_of(start))}
+    pairs = []
+    for (name, value), written in zip_longest(page["query"], page.get("encoded", ())):
+        written = own.get(name) if value is None else written
+        pairs.append(written or URL().with_query({name: value or ""}).raw_query_string)
+    return with_pairs(start.with_path(page["path"] or start.raw_path, encoded=True), pairs)
 
 
 class Pagination(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -83,9 +98,7 @@ class Pagination(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             return first
         if self.type not in ("link", "url") or not isinstance(page, dict):
             return first.carrying(self.into, self.param or self.type, page)
-        url = first.url
-        query = [(name, url.query.get(name, "") if value is None else value) for name, value in page["query"]]
-        return Request(url.with_path(page["path"] or url.raw_path, encoded=True).with_query(query), first.body)
+        return Request(_url_of(page, first.url), first.body)
 
     def following(self, first: Request, page: Any, document: Any, count: int, link: str | None) -> Any:
         """The page after one that had `count` items, or None. `link` is the next URL of its Link header."""
@@ -98,15 +111,20 @@ class Pagination(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             return found if self.into == "body" or isinstance(found, list | dict) else str(found)
         if not isinstance(found, str):
             raise ConnectException(f"there is no URL at {self.path}. Check `pagination.path`, or set `type: cursor`")
-        url, start = self.request(first, page).url.join(URL(found)), first.url
+        url, start = self.request(first, page).url.join(as_written(found)), first.url
         if (url.scheme, url.host, url.port) != (start.scheme, start.host, start.port):
             reason = f"the next page is not at {start.origin()}, and credentials are sent nowhere else"
             raise ConnectException(f"{reason}. Check `url` and `pagination`")
         # Offsets are stored and shown, so they leave out what repeats the settings, such as an API key.
-        return {
+        page = {
             "path": None if url.raw_path == start.raw_path else url.raw_path,
             "query": [[name, None if start.query.get(name) == value else value] for name, value in url.query.items()],
         }
+        if pairs_of(_url_of(page, start)) != (pairs := pairs_of(url)):
+            page["encoded"] = [
+                None if value is None else pair for pair, (_, value) in zip(pairs, page["query"], strict=True)
+            ]
+        return page
 
     def number(self, page: int | None) -> int:
         """The number or the offset of a page."""
@@ -157,6 +175,10 @@ class Pager:
         self._empty = self._repeats = self._unselected = 0
         """The pages in a row that were empty, had come before, or had no record that `records` selects."""
         self._is_promised = self._is_resumed = False
+        self._hollow = 0
+        """The pages in a row that were one record each, with nothing in its lists."""
+        self._missing: int | None = None
+        """How many items are yet to come by the total on the first page, if that is page 1 only by default."""
         self._beyond: int | None = None
         """The page after a repeat. It is not stored, so that a poll whose `param` is corrected skips nothing."""
 
@@ -186,11 +208,14 @@ class Pager:
             return False
         more = self._more(document, bool(count)) if rules.more else None
         self._is_promised = bool(more)
-        digest = sha256(msgspec.json.encode(items)).hexdigest()[:16] if count else None
+        if rules.counts and more is None and isinstance(document, dict) and len(records) == 1:
+            self._check_envelope(document, records[0])
+        digest = sha256(msgspec.json.encode(items, enc_hook=float)).hexdigest()[:16] if count else None
         if digest in self._seen:
             self._repeat(following, more, is_echo=is_echo, has_records=bool(records))
             return False
         self._beyond = None
+        self._count_down(document, count)
         if digest is not None:
             self._skip("repeated pages", self._repeats)
             self._repeats = self._empty = 0
@@ -227,6 +252,13 @@ class Pager:
         self._end()
         return True
 
+    def ends_with_error(self) -> bool:
+        """Whether an error in the body is how the API says that there is no more. If so, the poll ends."""
+        if self._is_promised or "error" not in self.rules.end:
+            return False
+        self._end()
+        return True
+
     def explained(self, status: int, failure: Exception) -> Exception:
         """The exception for a refused request. After the first page, `url` is not to blame."""
         if self.position.page is None or status not in (400, 404, 410, 416, 422):
@@ -240,6 +272,11 @@ class Pager:
         return ConnectException(f"{self._origin} answered {status} for a page after the first{said}. {step}")
 
     def _end(self) -> None:
+        if self._missing is not None and self._missing > 0:
+            reason = f"the poll of {self._origin} has brought {self._missing:,} items fewer than its first page counts"
+            self._warn(
+                "start", f"{reason}. If pages are numbered from 0, set `pagination.start: 0`; if not, set it to 1"
+            )
         self._begin(Position(works=self.position.works))
         self.has_ended = True
 
@@ -264,6 +301,9 @@ class Pager:
         found = jmespath.search(self.rules.more, document)
         if found is None and has_items and self.position.page is None:
             self._check_absent("more", self.rules.more, document)
+        if found is None and not has_items and self._is_promised:
+            reason = f"{self._origin} has promised a page that has neither items nor {self.rules.more}"
+            self._warn("promise", f"{reason}, so the poll ends there. It may have been an error")
         return bool(found) and str(found).lower() != "false"
 
     def _ends_when_empty(self, more: bool | None, *, is_echo: bool) -> bool:
@@ -301,6 +341,27 @@ class Pager:
             step = "If that is how it ends, `pagination.end: [repeat]` says so"
             self._warn("repeat", f"{self._origin} repeats a page, so the poll ends there. {step}")
             self._end()
+
+    def _count_down(self, document: Any, count: int) -> None:
+        if self.rules.type == "page" and self.rules.start is None and self.position.page is None:
+            totals = (value for keys, value in leaves(document) if _LIKE_TOTAL.fullmatch(keys[-1]))
+            self._missing = next((value for value in totals if type(value) is int), None)
+        if self._missing is not None:
+            self._missing -= count
+
+    def _check_envelope(self, document: Any, record: Any) -> None:
+        """Look for a missing `records` when a numbered page is one object, since such a page is never empty."""
+        lists = {".".join(keys): value for keys, value in leaves(record) if isinstance(value, list)}
+        if not lists or jmespath.search(self._records, document) is not record:
+            return
+        name = max(lists, key=lambda each: len(lists[each]))
+        path = name if self._records == "@" else f"{self._records}.{name}"
+        reason = f"each page of {self._origin} is taken for one record, so none is empty and ends the poll"
+        step = f'Set `records` to their list, such as {path}, or to "[{self._records}]" if a page is one record'
+        self._hollow = 0 if lists[name] else self._hollow + 1
+        if self._hollow >= MAX_EMPTY_PAGES:
+            raise ConnectException(f"{reason}. {step}")
+        self._warn("envelope", f"{reason}. {step}")
 
     def _note_unselected(self, has_records: bool) -> None:
         self._unselected = 0 if has_records else self._unselected + 1

@@ -44,6 +44,16 @@ def _first_list(node: Any, value: Any) -> Any:
     return TreeInterpreter().visit(node, value)
 
 
+def error_in(document: Any) -> Any:
+    """What an answer says of a failure, as GraphQL and many other APIs do with the status 200. None if nothing."""
+    if not isinstance(document, dict):
+        return None
+    if said := document.get("errors") or document.get("error"):
+        return document.get("message", said) if said is True else said
+    failed = document.get("ok") is False or document.get("success") is False
+    return document.get("message", "no success") if failed or document.get("status") in ("error", "fail") else None
+
+
 def keys_of(path: str) -> tuple[str, ...] | None:
     """The keys of a path that has nothing else, such as `meta.next`."""
     node = jmespath.compile(path).parsed

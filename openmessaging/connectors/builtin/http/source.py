@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import copy
+import logging
 from collections.abc import AsyncIterator
 from hashlib import sha256
 from typing import Annotated, Any
@@ -12,15 +13,20 @@ import aiohttp
 import jmespath
 import msgspec
 from msgspec import Meta
+from yarl import URL
 
 from openmessaging.connectors.builtin.http.client import Client, is_busy
 from openmessaging.connectors.builtin.http.headers import is_rate_limit, next_link
 from openmessaging.connectors.builtin.http.incremental import Incremental, Watermark
 from openmessaging.connectors.builtin.http.paging import Pager, Pagination, Position, Request
-from openmessaging.connectors.builtin.http.paths import check_path
+from openmessaging.connectors.builtin.http.paths import check_path, error_in, unfiltered
+from openmessaging.connectors.builtin.http.urls import with_parameter
 from openmessaging.connectors.converters.typed_json import as_text, dumps, loads
 from openmessaging.connectors.interface import Checkpoint, ConnectException, Context, Secret
 from openmessaging.connectors.record import Record
+from openmessaging.connectors.secrets import redact
+
+_log = logging.getLogger(__name__)
 
 MAX_CONTAINERS = 2_000_000
 MAX_RECORDS = 1_000_000
@@ -39,7 +45,7 @@ async def poll(
     context: Context,
     *,
     url: str,
-    params: dict[str, str | int | float | bool] | None = None,
+    params: dict[str, str | int | float | bool | list[str | int | float | bool]] | None = None,
     body: dict[str, Any] | None = None,
     records: str = "@",
     pagination: Pagination | None = None,
@@ -55,14 +61,15 @@ async def poll(
 
     Args:
         url: the first page.
-        params: further query parameters.
+        params: further query parameters. A list repeats its name.
         body: a JSON body, for an API that is queried with POST.
         records: where the records are in a response, in JMESPath. A list gives a record for each item.
         pagination: how to find the next page. Its `type` is `link` (the Link header; the default), `url` or `cursor`
             (at the JMESPath `path`), `page` or `offset` (counted from `start`), or `none`. `param` names the query
             parameter if that differs from the type, or with `into: body` a key of the body such as `variables.after`.
             `more` is a JMESPath that says whether a page follows. `end` lists what the API does after its last page:
-            `empty`, `repeat` or a status. `items` is the JMESPath of all that a page holds, if `records` does not tell.
+            `empty`, `repeat`, `error` (one in the body) or a status. `items` is the JMESPath of all that a page holds,
+            if `records` does not tell.
         incremental: asks only for what is new, by sending the highest `field` so far as `param`, in the query or with
             `into: body`; the first time `start`, if that is given.
         interval: seconds between polls. Without it, the source ends after one.
@@ -73,8 +80,11 @@ async def poll(
         timeout: seconds that a request may take.
     """
     client = Client(url, {"accept": "application/json", **(headers or {})}, token, username, password, timeout)
-    base = Request(client.url.update_query({name: as_text(value) for name, value in (params or {}).items()}), body)
-    partition = f"{base.url.host}/{sha256(base.url.raw_path.encode()).hexdigest()[:8]}"
+    address = client.url
+    for name, value in (params or {}).items():
+        address = with_parameter(address, name, list(map(as_text, value if isinstance(value, list) else [value])))
+    base = Request(address, body)
+    partition = f"{address.host}/{sha256(URL(url).raw_path.encode()).hexdigest()[:8]}"
     try:
         offset = msgspec.convert(context.offsets.get(partition, {}), _Offset)
         pager = Pager(pagination, records, offset, str(client.origin), context.skip)
@@ -84,9 +94,12 @@ async def poll(
             answer, content = await _fetch(client, pager.request(first), in_place=pager.position.scroll is not None)
             if answer.status < 300:
                 document = _document(client, answer, content)
-                items = _items(document, records)
                 link = next_link(answer.headers.getall("link", ())) if pager.rules.type == "link" else None
-                items = items if pager.turn(first, document, items, link) else []
+                if _ends_with_error(client, pager, document, records):
+                    items = []
+                else:
+                    items = _items(document, records)
+                    items = items if pager.turn(first, document, items, link) else []
             elif pager.ends_with(answer.status, has_worked=since.value is not None):
                 items = []
             else:
@@ -97,7 +110,7 @@ async def poll(
             if pager.has_ended:
                 since, highest = highest, None
             offset = _Offset(**msgspec.structs.asdict(pager.position), since=since, highest=highest)
-            yield [*map(Record, items), Checkpoint(partition, msgspec.to_builtins(offset))]
+            yield [*map(Record, items), Checkpoint(partition, msgspec.to_builtins(offset, enc_hook=float))]
             if pager.has_ended and (interval is None or context.dry_run):
                 return
             await asyncio.sleep((interval or 0) if pager.has_ended else pager.pause)
@@ -146,6 +159,22 @@ def _document(client: Client, answer: aiohttp.ClientResponse, content: bytes) ->
     except ValueError:
         reason = f"{client.origin} answered with {answer.content_type} that is not JSON in UTF-8"
         raise ConnectException(f"{reason}. Check `url`; the file source reads CSV and JSON Lines") from None
+
+
+def _ends_with_error(client: Client, pager: Pager, document: Any, path: str) -> bool:
+    """Whether a page is an error with which the API ends. Raises ConnectException for any other in place of items."""
+    if (error := error_in(document)) is None:
+        return False
+    said = redact(as_text(error))[:200]
+    if path == "@":  # the answer is the record, and may well be about an error
+        return pager.ends_with_error()
+    if unfiltered(path, document) or jmespath.search(path, document):
+        _log.warning("%s sent an error with a page, which may be incomplete: %r", client.origin, said)
+        return False
+    if pager.ends_with_error():
+        return True
+    step = "The next run asks for this page again. If the API ends so, set `pagination.end: [error]`"
+    raise ConnectException(f"{client.origin} answered with an error in place of a page: {said!r}. {step}")
 
 
 def _items(document: Any, path: str) -> list[Any]:
