@@ -11,6 +11,7 @@ from decimal import Context, Decimal
 from functools import partial
 from typing import Any, NamedTuple
 
+from openmessaging.connectors.converters.digits import Number, as_float
 from openmessaging.connectors.converters.typed_json import dumps, loads
 from openmessaging.connectors.inference import PLAIN, UNKNOWN, mismatch, nullable
 from openmessaging.connectors.record import Field, FieldType, Schema
@@ -71,7 +72,9 @@ def _required(schema: Schema, name: str) -> Any:
 
 def _field(field: Field, parent: str) -> dict[str, Any]:
     if not re.fullmatch(_NAME, field.name):
-        raise ValueError(f"Avro does not allow the field name {field.name!r}. Use change_case or replace_field")
+        raise ValueError(
+            f"Avro does not allow the field name {field.name!r}. Use the transform change_case or replace_field"
+        )
     described = {"name": field.name, "type": _nullable(field.schema, f"{parent}.{field.name}.Record")}
     if field.schema.doc:
         described["doc"] = field.schema.doc
@@ -170,6 +173,8 @@ def _scalar(avro: dict[str, Any], path: str) -> Mapped:
     schema = Schema(FieldType(kind), optional=False, parameters=parameters)
 
     def write(value: Any) -> Any:
+        if type(value) is Number:
+            value = as_float(value)
         if kind == "float32" and type(value) is int and abs(value) <= 1 << 24:
             return value
         if problem := mismatch(schema, value, path):

@@ -13,6 +13,7 @@ from openmessaging.connectors.converters import typed_json
 from openmessaging.connectors.converters.avro_types import Mapped, from_avro, to_avro
 from openmessaging.connectors.converters.base import ABSENT, SCHEMA, TYPES, Converter, SchemaNeeded
 from openmessaging.connectors.converters.compact import pack, unpack
+from openmessaging.connectors.converters.digits import with_floats
 from openmessaging.connectors.converters.json_types import from_json_schema, to_json_schema
 from openmessaging.connectors.converters.schema_text import read_schema, write_schema
 from openmessaging.connectors.inference import UNKNOWN, fit, nullable, per_schema, with_fields
@@ -85,9 +86,11 @@ class _Registered(Converter):
             value = _mapped(serializer.schema).write(value)
         elif serializer.schema.format == "JSON":
             if types := typed_json.dumps(value)[1]:
-                properties[TYPES], value = types, typed_json.plain(value)
+                properties[TYPES], value = types, typed_json.plain(with_floats(value))
             if record.schema is not None:
                 properties[SCHEMA] = write_schema(record.schema)
+        else:
+            value = with_floats(value)
         try:
             body, ids = serializer.encode(value)
             if record.operation not in (None, "create") and isinstance(value, dict):

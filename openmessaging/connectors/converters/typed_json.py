@@ -6,6 +6,7 @@ Such values are written as strings. The description has the shape of the value, 
     {"price": "decimal"}       by the key of an object, or by the index of an array
     ["date"]                   every item
     [null, "int"]              the description of an object, and the type of its keys
+    "number"                   this is no string, but a number that keeps its digits, such as 12.50
 
 It comes from the values and not from a schema, so records without one keep their types too.
 """
@@ -25,10 +26,20 @@ from uuid import UUID
 import msgspec
 
 from openmessaging.connectors.converters.compact import pack, unpack
+from openmessaging.connectors.converters.digits import (
+    Number,
+    as_float,
+    as_json,
+    long_number,
+    may_be_rounded,
+    padded_number,
+)
 from openmessaging.connectors.inference import has_text_keys
 
 _encode = msgspec.json.Encoder().encode
 _decode = msgspec.json.Decoder().decode
+_decode_long = msgspec.json.Decoder(float_hook=long_number).decode
+_decode_padded = msgspec.json.Decoder(float_hook=padded_number).decode
 _EXACT = frozenset((str, int, bool, type(None)))
 _LISTED_KEYS = 64
 """A larger object is described like an array if its values are alike, because properties are limited in size."""
@@ -71,13 +82,19 @@ def dumps(value: Any) -> tuple[bytes, str | None]:
 def loads(body: bytes, types: str | None = None) -> Any:
     """The inverse of `dumps`. Raises ValueError."""
     try:
-        value = _decode(body)
+        value = _decode_padded(body) if types is not None and _names_numbers(types) else parse(body)
     except (msgspec.DecodeError, ValueError, RecursionError) as cause:
         try:  # other producers write byte order marks and a bare NaN
-            value = json.loads(body.decode("utf-8-sig"), parse_float=_float)
+            value = json.loads(body.decode("utf-8-sig"), parse_float=long_number)
         except (ValueError, RecursionError):
             raise ValueError(str(cause)) from None
     return value if types is None else restore(value, types)
+
+
+def parse(body: bytes) -> Any:
+    """Strict JSON, in which a number that is longer than a float keeps its digits. Raises what msgspec does."""
+    value = _decode(body)
+    return _decode_long(body) if may_be_rounded(body, value) else value
 
 
 def restore(value: Any, types: str) -> Any:
@@ -89,8 +106,9 @@ def restore(value: Any, types: str) -> Any:
 
 
 def plain(value: Any) -> Any:
-    """A value with strings in place of what JSON lacks."""
-    return _split(value)[0]
+    """A value with strings in place of what JSON lacks, and with ordinary floats."""
+    written, types = _split(value)
+    return _decode(_encode(written)) if _has_numbers(types) else written
 
 
 def as_text(value: Any) -> str:
@@ -104,8 +122,18 @@ def as_text(value: Any) -> str:
 _parse_types = lru_cache(1024)(unpack)
 
 
-def _float(text: str) -> float | Decimal:
-    return value if isfinite(value := float(text)) else Decimal(text)
+@lru_cache(1024)
+def _names_numbers(types: str) -> bool:
+    try:
+        return _has_numbers(_parse_types(types))
+    except ValueError:  # which `restore` reports
+        return False
+
+
+def _has_numbers(types: Any) -> bool:
+    if type(types) in (dict, list):
+        return any(map(_has_numbers, types.values() if type(types) is dict else types))
+    return bool(types == "number")
 
 
 def _split(value: Any) -> tuple[Any, Any]:
@@ -117,6 +145,8 @@ def _split(value: Any) -> tuple[Any, Any]:
         return _split_items(value, enumerate(value))
     if kind in _EXACT or (kind is float and isfinite(value)):
         return value, None
+    if kind is Number:
+        return as_json(value), "number"
     if kind in _WRITERS:
         return _WRITERS[kind](value), _NAMES[kind]
     for bases, builtin in _BUILTINS.items():
@@ -127,7 +157,7 @@ def _split(value: Any) -> tuple[Any, Any]:
             return write(value), _NAMES[base]
     if hasattr(value, "model_dump"):
         return _split(value.model_dump())
-    return _split(msgspec.to_builtins(value, builtin_types=_WRITERS.keys() - {float}))
+    return _split(msgspec.to_builtins(value, builtin_types=_WRITERS.keys() - {float}, enc_hook=as_float))
 
 
 def _split_items(value: Any, items: Iterable[tuple[Any, Any]]) -> tuple[Any, Any]:
@@ -170,7 +200,7 @@ def _merged(one: Any, other: Any) -> Any:
 
 def _means_the_same(common: Any, own: Any, written: Any) -> bool:
     """Whether the description of all items restores one of them as its own description would."""
-    if common == own or type(written) not in (str, list, dict) or written == []:
+    if common == own or type(written) not in (str, list, dict, msgspec.Raw) or written == []:
         return True
     if type(common) is dict and type(written) is dict and type(own := own or {}) is dict:
         return all(

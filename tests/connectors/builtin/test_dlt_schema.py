@@ -12,6 +12,7 @@ from uuid import UUID
 
 import pytest
 
+from openmessaging.connectors.converters.digits import WITH_DIGITS, Number
 from openmessaging.connectors.interface import ConnectException, Context
 from openmessaging.connectors.record import Field, FieldType, Record, Schema
 from tests.connectors.lazy import LazyModule
@@ -203,3 +204,11 @@ def test_a_table_whose_types_dlt_guessed_goes_on(start):
     sink.put(rows(2, 3, 4))
     found = select("note__v_text, doc__a, rate, late")
     assert found == [(note, 1, Decimal("1.5"), None) for note in (None, "hello") * 2]
+
+
+def test_a_price_is_a_double(start):
+    price = Number("12.50")
+    record = row(1, price=(WITH_DIGITS, price), nested=("json", {"price": price}))
+    record.data["guessed"] = price
+    start().put([record])
+    assert select("price, typeof(price), guessed, nested->>'price'") == [(12.5, "DOUBLE", 12.5, "12.5")]

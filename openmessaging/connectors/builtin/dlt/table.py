@@ -20,6 +20,7 @@ from dlt.common.json import custom_encode, custom_pua_decode, custom_pua_remove
 from openmessaging.connectors.builtin.sql.faults import TableFault, is_table_row, refusal
 from openmessaging.connectors.builtin.sql.fit import REFUSALS, fit
 from openmessaging.connectors.builtin.sql.values import Convert, Row
+from openmessaging.connectors.converters.digits import with_floats
 from openmessaging.connectors.record import FieldType, Record, Schema
 
 Column = dict[str, Any]
@@ -95,7 +96,7 @@ class Table:
                 elif schema and column and not self._was_guessed(name, column, schema):
                     row[field] = self._fitted(column, value)
                 else:
-                    row[field] = self._inferred(record, column, value)
+                    row[field] = self._inferred(record, column, with_floats(value))
             except REFUSALS as cause:
                 raise self._misfit(record, name, schema, value, cause) from None
         return row
@@ -133,7 +134,7 @@ class Table:
     def _fitted(self, column: Column, value: Any) -> Any:
         kind = column["data_type"]
         if kind == "json":
-            return self._document(value)
+            return self._document(with_floats(value))
         if kind in ("decimal", "wei"):
             precision, scale = column.get("precision", self._decimal[0]), column.get("scale", self._decimal[1])
             kind = f"numeric({precision},{scale})"

@@ -7,6 +7,7 @@ What cells are like is a set of traits. Each has a kind, which is a type, `code`
     long         whole, and too large for a float
     scale 2      with that many digits after the decimal mark; `scale e` has an exponent
     padded       with zeros at the end of its fraction
+    money        in a column with a name such as `price`
 """
 
 from __future__ import annotations
@@ -43,6 +44,8 @@ class Settled(NamedTuple):
     """For `float64`, the digits after the decimal mark, if all cells had the same number of them."""
     lenient: bool = False
     """Whether a release chose it that took codes such as -0500 for numbers, so that they remain numbers."""
+    padded: bool = False
+    """For `float64`, whether the numbers keep the zeros at their end, as those of prices do."""
 
 
 def traits_of(value: int | Decimal, text: str) -> list[str]:
@@ -85,11 +88,12 @@ def lossless(traits: Set[str]) -> Settled | None:
     scales = [trait.removeprefix("scale ") for trait in traits if trait.startswith("scale ")]
     scale = int(scales[0]) if len(scales) == 1 and scales != ["e"] else None
     all_alike = "ungrouped" not in traits and sum(trait.startswith("grouped ") for trait in traits) == 1
-    if "odd" in traits or all_alike or ("padded" in traits and scale is None):  # 1.10 beside 1.9 is a version
+    is_version = "padded" in traits and scale is None and "money" not in traits  # 1.10 beside 1.9
+    if "odd" in traits or all_alike or is_version:
         return Settled("string")
-    if "padded" in traits or ("long" in traits and kind == "float64"):
-        return Settled("decimal")
-    return Settled(kind, scale if kind == "float64" else None)
+    if kind != "float64":
+        return Settled(kind)
+    return Settled("decimal") if "long" in traits else Settled(kind, scale, padded="padded" in traits)
 
 
 class ColumnTypes:
@@ -115,9 +119,10 @@ class ColumnTypes:
                 "To change one, name it in `columns`; to infer all again, reset the offsets"
             )
         self.stored = True
-        lenient = set(offset.get("lenient", ()))
+        lenient, padded = set(offset.get("lenient", ())), set(offset.get("padded", ()))
         for name, kind in offset["types"].items():
-            first = self.settled.setdefault(name, Settled(kind, offset.get("scales", {}).get(name), name in lenient))
+            own = Settled(kind, offset.get("scales", {}).get(name), name in lenient, name in padded)
+            first = self.settled.setdefault(name, own)
             if first.type != kind and name in inferred:
                 _log.warning(
                     "Tasks have read the column %s as %s and as %s. It is %s from now on; name it in `columns`",
@@ -132,4 +137,6 @@ class ColumnTypes:
             "lenient": sorted(name for name, each in self.settled.items() if each.lenient),
             "settings": self._settings,
         }
+        if padded := sorted(name for name, each in self.settled.items() if each.padded):
+            offset["padded"] = padded
         return None if self._context.offsets.get(self._partition) == offset else Checkpoint(self._partition, offset)

@@ -13,6 +13,7 @@ from openmessaging.connectors.builtin.files import cells
 from openmessaging.connectors.builtin.files.cells import ANY, DAY_FIRST, MONTH_FIRST, Fault
 from openmessaging.connectors.builtin.files.column_types import NUMBERS, Settled, common_kind, lossless, traits_of
 from openmessaging.connectors.builtin.files.settings import TableSettings
+from openmessaging.connectors.converters.digits import WITH_DIGITS, Number
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.record import FieldType, Schema
 
@@ -27,6 +28,9 @@ _NOT_FINITE = frozenset({"inf", "-inf", "Inf", "-Inf", "Infinity", "-Infinity", 
 _SHORT_YEAR = re.compile(r"\d\d?([-/.])\d\d?\1\d\d(?: \d\d?(:\d\d)(:\d\d)?( [AP]M)?)?")
 _CODE = re.compile(r"(?:0\d|\+\d{7})\d*|\+\d+ .*")
 """Postal codes, account and phone numbers, which would lose something as numbers."""
+_MONEY = re.compile(
+    r"price|amount|cost|total|balance|revenue|salary|payment|(?<![a-z])(?:fee|tax|fare)(?![a-z])", re.IGNORECASE
+)
 # Short cuts for the most common cells.
 _WHOLE = re.compile(r"0|-?[1-9][0-9]{0,14}")
 _WORDS = re.compile(rf"(?!{cells.MONTH_FIRST_BY_NAME}|true|false|inf|na|n/a|null)[a-z]", re.IGNORECASE | re.ASCII)
@@ -49,6 +53,7 @@ class Column:
         self._nulls = {"", *(settings.null_values or ())}
         self._missing = MISSING if settings.null_values is None and origin != "verbatim" else frozenset()
         self._numeric = self.declared is None or self.declared in NUMBERS
+        self._is_money = bool(_MONEY.search(name))
         self._wordless = not self.declared and not self._date_format
         """Whether a cell that starts with a word is sure to be text."""
         self.type: str = self.declared or "string"
@@ -61,6 +66,8 @@ class Column:
         self._first: dict[str, tuple[int, str]] = {}
         """For each kind and trait, the first cell that has it."""
         self._ambiguous: tuple[int, str] | None = None
+        self._doubtful_comma: tuple[int, str] | None = None
+        """The first cell with a decimal comma in a comma-separated file, unless `decimal` is set."""
         self._only_zeros = True
         self._convention = ANY
         self._settled: Settled | None = None
@@ -159,6 +166,13 @@ class Column:
 
     def traits(self, in_file: set[str], delimiter: str) -> set[str]:
         """What the cells are like, given the conventions that the file's columns have evidence for."""
+        comma = self.evidence.get(",") if delimiter == "," and not self._decimal else None
+        if comma and "," in comma[1] and "." not in self.evidence:
+            self._doubtful_comma = comma
+            if "." in in_file:  # "1,2" beside 19.99 is a list
+                self._first.setdefault("odd", comma)
+        if self._first and self._is_money:
+            self._first["money"] = (0, self.name)
         traits = set(self._first)
         for kind, mark in (("point", "."), ("comma", ",")):
             if kind in traits:
@@ -201,8 +215,11 @@ class Column:
                 return f"{self._place(*cell)} could be a code, so the column stays text. {cure}"
         elif self._settled.lenient and "odd" in first:
             return f"{self._place(*first['odd'])} becomes a number, as it did before the upgrade. {cure}"
-        elif self.type == "float64" and "padded" in first and (self._settled.lenient or self._settled.scale):
+        elif self._settled.lenient and self.type == "float64" and "padded" in first:
             return f"{self._place(*first['padded'])} loses its last zeros, as the column is float64 already. {cure}"
+        elif self._doubtful_comma and self.type in NUMBERS:
+            cure = 'Set `decimal: ","` to confirm it, or give it the type string in `columns`'
+            return f"{self._place(*self._doubtful_comma)} is read with a decimal comma, but could be a list. {cure}"
         return None
 
     def _decimal_mark(self, in_file: set[str], delimiter: str) -> str:
@@ -229,6 +246,8 @@ class Column:
 
     def schema(self) -> Schema:
         """The schema of the type."""
+        if self._settled and self._settled.padded:
+            return WITH_DIGITS
         return Schema(FieldType(self.type)) if self.declared or self._settled else NO_VALUES
 
     def convert(self, text: str, line: int) -> Any:
@@ -260,15 +279,17 @@ class Column:
         kind, settled = self.type, self._settled
         if kind == "float64" and self._convention == "." and text[-1:] != "0" and _FRACTION.fullmatch(text):
             return float(text)
+        if kind == "float64" and self._convention == "." and settled and settled.padded and _FRACTION.fullmatch(text):
+            return Number(text)
         bare = text.strip()
         if not bare or bare in self._missing:
             return None
         readings = self._readings(text, kind)
         reading = readings.get(ANY, readings.get(self._convention))
         value = None if reading is None else _exactly(reading, kind)
-        if settled and (value is None or _changes(reading, bare, settled)):
+        if settled and (value is None or _changes(reading, bare, settled, is_money=self._is_money)):
             own = lossless(self._first.keys() | ({"float64"} if self.counts["point"] + self.counts["comma"] else set()))
-            better = own.type if own and own.type != kind else "string"
+            better = own.type if own and own.type != kind else "decimal" if own and own.padded else "string"
             raise ValueError(
                 f"{self._place(line, text)} {'is not a valid' if value is None else 'would change as'} {kind}, the "
                 f"type that the pipeline has inferred for this column from other rows. Correct it, or set "
@@ -276,6 +297,8 @@ class Column:
             )
         if value is None:
             raise ValueError(f"{self._place(line, text)} {self._fault(bare, readings)}")
+        if settled and not settled.lenient and kind == "float64" and isinstance(reading, Decimal):
+            return Number(f"{reading:f}") if "padded" in traits_of(reading, bare) else value
         return value
 
     def _fault(self, text: str, readings: dict[str, Any]) -> str:
@@ -302,7 +325,7 @@ class Column:
         return f"{self._prefix} {line}, column {self.name}: {text[:60]!r}"
 
 
-def _changes(reading: Any, text: str, settled: Settled) -> bool:
+def _changes(reading: Any, text: str, settled: Settled, *, is_money: bool) -> bool:
     """Whether a cell that can be read as an inferred type would lose something in it."""
     if settled.type == "boolean":
         return text.lower() not in ("true", "false")
@@ -312,7 +335,10 @@ def _changes(reading: Any, text: str, settled: Settled) -> bool:
         return True
     traits = [] if settled.lenient else traits_of(reading, text)
     return "odd" in traits or (
-        settled.type == "float64" and "padded" in traits and f"scale {settled.scale}" not in traits
+        settled.type == "float64"
+        and "padded" in traits
+        and not (settled.padded or is_money)
+        and f"scale {settled.scale}" not in traits
     )
 
 

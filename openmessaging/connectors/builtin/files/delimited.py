@@ -14,7 +14,7 @@ import msgspec
 
 from openmessaging.connectors.builtin.files.cells import MONTH_FIRST_BY_NAME, Row
 from openmessaging.connectors.builtin.files.columns import MISSING, Origin
-from openmessaging.connectors.builtin.files.formats import EMPTY_ROW, Skipped
+from openmessaging.connectors.builtin.files.formats import EMPTY_ROW, HTML, NOT_DATA, Skipped
 from openmessaging.connectors.builtin.files.layout import SAMPLE_BYTES, SAMPLE_ROWS, Layout, detect
 from openmessaging.connectors.builtin.files.settings import TableSettings
 from openmessaging.connectors.builtin.files.splitting import FORMULA, Malformed, Unfinished, split
@@ -72,6 +72,8 @@ def _table(reopen: Callable[[], Text], settings: TableSettings) -> Table | None:
         else:
             sample.append((line, content))
             size += len(content)
+    if HTML.match("".join(content for _, content in sample[:20]).encode()):
+        raise ConnectException(f"{text.name.partition('?')[0]} {NOT_DATA}")
     layout = detect(text.name, sample, settings)
     if layout is None:
         if more:
@@ -80,7 +82,18 @@ def _table(reopen: Callable[[], Text], settings: TableSettings) -> Table | None:
             raise ConnectException(f"{text.name} ends before line {settings.header}. Correct `header`")
         return None
     origin: Origin = "verbatim" if settings.verbatim else "csv"
-    return Table(text.name, origin, layout, settings, lambda: _rows(reopen(), layout, settings))
+    warnings: list[str] = []
+
+    def joined(first: int, last: int) -> None:
+        if not warnings:
+            warnings.append(
+                f"{text.name}: a quote joins the lines {first} to {last} into one row, though each looks like a row. "
+                'If quotes are ordinary characters, set `quote: ""`'
+            )
+
+    # Many programs write tabs without any quoting, while a tab inside a value is rare.
+    note = joined if layout.delimiter == "\t" and not settings.verbatim else None
+    return Table(text.name, origin, layout, settings, lambda: _rows(reopen(), layout, settings, note), warnings)
 
 
 def _lines(text: Text) -> Iterator[tuple[int, str]]:
@@ -91,11 +104,13 @@ def _lines(text: Text) -> Iterator[tuple[int, str]]:
         raise ConnectException(f"{text.name}, line {text.line}: byte {byte:#x} is not UTF-8. {SET_ENCODING}") from None
 
 
-def _rows(text: Text, layout: Layout, settings: TableSettings) -> Iterator[Row | Skipped]:
+def _rows(
+    text: Text, layout: Layout, settings: TableSettings, joined: Callable[[int, int], None] | None
+) -> Iterator[Row | Skipped]:
     lines = _lines(text)
     for _ in zip(range(layout.header - 1), lines, strict=False):  # a title need not be valid CSV
         yield ABOVE_HEADER
-    rows = split(lines, layout.delimiter, settings)
+    rows = split(lines, layout.delimiter, settings, joined=joined)
     try:
         if settings.verbatim and len(layout.names) > 1:
             yield from (EMPTY_ROW if isinstance(row, tuple) and row[1] == [""] else row for row in rows)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import importlib
 import io
+import re
 import zipfile
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import IO, Any, Literal, cast
 
@@ -17,6 +19,11 @@ Entry = tuple[bytes, Record | BadRecord]
 """What a reader yields: the bytes that stand for a record in the file's checksum, and the record."""
 
 MAX_RECORD_BYTES = 16 << 20
+HTML = re.compile(rb"\s*(?:<\?xml[^>]*>\s*)?<(?:!doctype html|html|head)[\s>]", re.IGNORECASE)
+"""The start of a web page."""
+NOT_DATA = (
+    "is a web page, perhaps to sign in or of an error. Check that `path` is the download itself, and the credentials"
+)
 
 
 class Unreadable(ConnectException):
@@ -78,6 +85,13 @@ def format_of(name: str, *, table: bool = False) -> Format:
         f"{name}: the name does not tell the format. Set `format` to jsonl, json, text, csv, parquet, avro or xlsx, "
         "or leave the file out with a `path` such as data/*.csv"
     )
+
+
+def named_format(name: str) -> Format | None:
+    """The format that a name tells, if it tells one."""
+    with suppress(ConnectException):
+        return format_of(name.partition("?")[0].rpartition("/")[2])
+    return None
 
 
 def suffix_of(format: Format, compression: Compression | None) -> str:

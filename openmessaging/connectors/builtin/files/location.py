@@ -98,6 +98,10 @@ class Local:
             return self._files(f"{directory}/{name}" for name in self.names(directory) if name.startswith(prefixes))
         return []
 
+    def target(self, name: str) -> str:
+        """The file that a symbolic link leads to; for any other, its own name."""
+        return os.path.realpath(name) if os.path.islink(name) else name
+
     def _files(self, names: Iterable[str]) -> list[File]:
         found = []
         for name in sorted(names):
@@ -216,6 +220,10 @@ class Remote:
                 {name: entries[name] for name in entries if name.rpartition("/")[2].startswith(prefixes)}
             )
         return []
+
+    def target(self, name: str) -> str:
+        """The name itself, as a server does not tell where its links lead."""
+        return name
 
     def _info(self, name: str) -> Any:
         try:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from decimal import Decimal
 from itertools import chain
+from math import isfinite
 from typing import IO, Any
 
 import pyarrow as pa
@@ -12,6 +14,7 @@ import pyarrow.parquet as pq
 
 from openmessaging.connectors.builtin.files.columns import NO_VALUES
 from openmessaging.connectors.builtin.files.formats import Compression
+from openmessaging.connectors.converters.digits import Number, as_float, keeps_digits
 from openmessaging.connectors.converters.typed_json import dumps
 from openmessaging.connectors.inference import fields_of
 from openmessaging.connectors.record import FieldType, Schema
@@ -40,11 +43,21 @@ _CAST = "Give it one type with a `cast` transform"
 def to_table(runs: Iterable[tuple[Schema | None, list[dict[str, Any]]]], earlier: Any = None) -> Any:
     """One table of runs of rows, with the fields of the rows, their schemas and an earlier table. Raises ValueError."""
     tables = []
+    floats = {field.name for field in earlier or () if pa.types.is_floating(field.type)}
     for schema, rows in runs:
         columns = _columns(rows, schema, "") or {"value": pa.nulls(len(rows))}
+        for field in schema.fields if schema else ():
+            if keeps_digits(field.schema) and field.name not in floats:
+                columns[field.name] = _decimals([row.get(field.name) for row in rows], field.name)
         tables.append(pa.table(columns))
     common = unify(([] if earlier is None else [earlier]) + [table.schema for table in tables])
     return pa.concat_tables([conform(table, common) for table in tables])
+
+
+def _decimals(values: list[Any], path: str) -> Any:
+    """A column of floats with the digits that they are written with."""
+    exact = [Decimal(repr(value)) if isinstance(value, float) and isfinite(value) else value for value in values]
+    return _array(exact, None, path)
 
 
 def _columns(rows: list[dict[str, Any]], schema: Schema | None, path: str) -> dict[str, Any]:
@@ -61,6 +74,8 @@ def _array(values: list[Any], schema: Schema | None, path: str) -> Any:
     kinds = set(map(type, values)) - {type(None)}
     if wanted == "json" and kinds:
         return pa.array([None if value is None else dumps(value)[0].decode() for value in values], pa.json_())
+    if Number in kinds:
+        return _array([as_float(value) if type(value) is Number else value for value in values], schema, path)
     if kinds == {dict} or kinds in ({list}, {tuple}) or (not kinds and wanted in ("struct", "array", "map")):
         return _nested(values, schema, path, is_list=dict not in kinds if kinds else wanted == "array")
     names = sorted(kind.__name__ for kind in kinds)

@@ -13,6 +13,7 @@ import pyarrow.parquet as pq
 from openmessaging.connectors.builtin.files.columns import NO_VALUES
 from openmessaging.connectors.builtin.files.formats import MAX_RECORD_BYTES, Entry, Unreadable, decompressed
 from openmessaging.connectors.builtin.files.parquet import ARROW_TYPES
+from openmessaging.connectors.builtin.files.parquet_intervals import Intervals
 from openmessaging.connectors.builtin.files.parquet_pages import weigh
 from openmessaging.connectors.converters.typed_json import dumps
 from openmessaging.connectors.interface import BadRecord, ConnectException
@@ -58,6 +59,9 @@ class _Reader:
         if twice := [each for each in stored.names if len(stored.get_all_field_indices(each)) > 1]:
             raise Unreadable(f"has two columns named {twice[0]!r}. Write it again with one of them renamed")
         self._schema = _schema(pa.struct(stored))
+        self._intervals = None
+        if any(marks := [column.converted_type == "INTERVAL" for column in self.parquet.schema]):
+            self._intervals = Intervals(self._schema, marks)
         self._texts = [field.name for field in stored if field.type == pa.json_()]
         self._fine = [field.name for field in stored if _coarse(field.type) != field.type]
         self._int96: list[str] = []
@@ -177,7 +181,7 @@ class _Reader:
                 self._done += 1
             return
         for row in rows:
-            yield dumps(row)[0], Record(row, schema=self._schema)
+            yield dumps(row)[0], self._record(row)
         self._done += len(rows)
 
     def _values(self, batch: Any) -> list[dict[str, Any]]:
@@ -198,7 +202,13 @@ class _Reader:
                 row[name] = batch[name].to_string(skip_new_lines=True).encode(errors="replace").decode()
                 fault = fault or f"{self._place(0, name)}: the value cannot be read ({_brief(error)}). Correct it"
         raw = dumps(row)[0]
-        return raw, BadRecord(raw, ValueError(fault)) if fault else Record(row, schema=self._schema)
+        return raw, BadRecord(raw, ValueError(fault)) if fault else self._record(row)
+
+    def _record(self, row: dict[str, Any]) -> Record:
+        """The record of a row whose bytes for the checksum have been taken."""
+        if self._intervals:
+            return Record(self._intervals.convert(row), schema=self._intervals.schema)
+        return Record(row, schema=self._schema)
 
     def _place(self, index: int, column: str) -> str:
         return f"{self._name}, row {self._done + index + 1}, column {column}"

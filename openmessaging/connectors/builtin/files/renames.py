@@ -49,7 +49,7 @@ class Renames:
         self.copies: dict[str, _Copy] = {}
         """The files that hold nothing but the start of another, as between the two steps of copytruncate."""
         self._strangers: dict[str, str] = {}  # the versions in which files have matched no offset
-        self._lost: set[str] = set()
+        self._lost: tuple[set[str], set[str]] = (set(), set())  # the lost and the differing names at that time
         self._verdicts: dict[str, bool] = {}
 
     def find(self, files: Mapping[str, File], listed: Collection[str], differing: Collection[str]) -> Search[Changes]:
@@ -70,8 +70,8 @@ class Renames:
             self.copies.clear()
             return changes
         lost = {name for name in offsets if name not in files or name in differing or self._is_replaced(files[name])}
-        if lost != self._lost:
-            self._lost, self._strangers = lost, {}
+        if (lost, set(differing)) != self._lost:
+            self._lost, self._strangers = (lost, set(differing)), {}
         self._verdicts = dict.fromkeys(lost, True)
         former, self.copies = self.copies, {}
         self.copies = {name: copy for name, copy in former.items() if self._is_still_copy(name, copy, files)}

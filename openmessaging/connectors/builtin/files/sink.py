@@ -18,6 +18,7 @@ from openmessaging.connectors.builtin.files.formats import (
     OTHER_SPREADSHEETS,
     Compression,
     compress,
+    named_format,
     require,
     suffix_of,
 )
@@ -30,6 +31,10 @@ _log = logging.getLogger(__name__)
 
 _REWRITE_BYTES = 256 << 20
 """The most Parquet that is rewritten when the columns change."""
+_IN_THE_QUEUE = (
+    "A new transform does not reach the records that are in the queue. So for a copy of files, delete the sink's "
+    "directory too, and the next run starts over"
+)
 
 
 @dataclass
@@ -116,7 +121,13 @@ class FileSink:
             require(library, "connect")
         self._location = locate(self._path, self._options)
         with accessing(self._path):
-            self._location.names(self._location.path)
+            is_new = not self._location.names(self._location.path)
+        # For Parquet and Avro, a directory with the suffix is the custom.
+        if is_new and not context.task and named_format(self._path) not in (None, "parquet", "avro"):
+            _log.warning(
+                "%s is a directory, not one file: it gets a file *%s for each batch. `format` sets their kind",
+                *(self._location.path, self._suffix),
+            )
 
     def put(self, records: list[Record]) -> None:
         """Write a file for each partition in the batch."""
@@ -125,7 +136,12 @@ class FileSink:
             parts.setdefault((record.queue, record.partition), []).append(record)
         for (queue, _), part in parts.items():
             dataset = self._dataset(queue or self._context.pipeline)
-            content = self._encode(part, dataset)
+            try:
+                content = self._encode(part, dataset)
+            except ValueError as error:
+                if "transform" not in str(error):
+                    raise
+                raise ValueError(f"{error}. {_IN_THE_QUEUE}") from None
             name = self._name(dataset, part[0])
             with accessing(dataset.directory):
                 if part[0].offset == 0:  # perhaps of a queue that was deleted and created again

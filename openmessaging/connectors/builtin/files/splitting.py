@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import csv
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from openmessaging.connectors.builtin.files.cells import KnownText, Row
 from openmessaging.connectors.builtin.files.formats import EMPTY_ROW, MAX_RECORD_BYTES, Skipped
@@ -27,9 +27,17 @@ class Unfinished(Malformed):
 
 
 def split(
-    lines: Iterable[tuple[int, str]], delimiter: str, settings: TableSettings, *, strict: bool = True
+    lines: Iterable[tuple[int, str]],
+    delimiter: str,
+    settings: TableSettings,
+    *,
+    strict: bool = True,
+    joined: Callable[[int, int], None] | None = None,
 ) -> Iterator[Row | Skipped]:
-    """Yield the rows of numbered lines. Without `strict`, a delimiter is only being tried, and nothing is raised."""
+    """Yield the rows of numbered lines. Without `strict`, a delimiter is only being tried, and nothing is raised.
+
+    `joined` gets the first and last line of a row whose quotes span lines that could each be a row of their own.
+    """
     csv.field_size_limit(max(csv.field_size_limit(), MAX_RECORD_BYTES))
     quote, comment, verbatim = settings.quote, settings.comment, settings.verbatim
     trim = settings.trim and not verbatim
@@ -48,6 +56,8 @@ def split(
                 source.begin(line, text)
                 cells = next(reader)
                 del cells[MAX_COLUMNS + 1 :]
+                if joined and len(source.taken) > 1 and _are_rows(source.taken, delimiter):
+                    joined(line, line + len(source.taken) - 1)
                 row = list(map(str.strip, cells)) if trim else cells
                 filled = any(row) if trim else any(map(str.strip, cells))
                 if len(row) <= MAX_COLUMNS and (verbatim or (strict and row != cells)):
@@ -66,6 +76,11 @@ def split(
         if source.escapes:
             row = list(map(source.show_escaped, row))
         yield (line, row) if filled or verbatim else EMPTY_ROW
+
+
+def _are_rows(lines: list[str], delimiter: str) -> bool:
+    counts = {text.count(delimiter) for text in lines if text.strip()}
+    return len(counts) == 1 and 0 not in counts
 
 
 def _quoted(cells: list[str], text: str, quote: str, padded: bool) -> Iterator[int]:

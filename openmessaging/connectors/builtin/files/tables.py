@@ -26,6 +26,7 @@ _STEP = 10_000
 """The cells between two chances to stop the task."""
 _REMEMBERED, _REMEMBERED_IN_ALL = 512, 200_000
 """The distinct cells of a column, and of a table, that are not parsed again."""
+_NOT_REPLAYED = ". New settings do not reach a dead letter: for such a row, read the files again with `--from-start`"
 ABOVE_HEADER = Skipped("rows above the header")
 _FOOTER, _REPEAT = Skipped("footer rows"), Skipped("repeated headers")
 
@@ -180,6 +181,8 @@ def convert(table: Table, found: Survey) -> Iterator[Entry | Skipped | None]:
             body = io.StringIO()
             csv.writer(body, delimiter=table.layout.delimiter or ",").writerow(row)
             reason = f"{error}{hint if below <= min(5, number - 1) else ''}"
+            if "`columns" in reason:
+                reason += _NOT_REPLAYED
             yield raw, BadRecord(body.getvalue().removesuffix("\r\n").encode(), ValueError(reason))
 
 

@@ -15,6 +15,7 @@ from typing import IO, Any
 import msgspec
 
 from openmessaging.connectors.builtin.files.formats import MAX_RECORD_BYTES, Entry
+from openmessaging.connectors.converters import digits, typed_json
 from openmessaging.connectors.interface import BadRecord, ConnectException
 from openmessaging.connectors.record import Record
 from openmessaging.model.errors import OMSRuntimeException
@@ -25,7 +26,7 @@ _NOT_SPACE = re.compile(r"[^ \t\r\n]")
 _UNFINISHED = re.compile(r"[\w.+\\-]{0,6}")
 """What is left of JSON that ends in the middle of a word, a number or an escape."""
 _NOT_FINITE = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")
-_ENCODER = msgspec.json.Encoder()
+_ENCODER = msgspec.json.Encoder(enc_hook=digits.as_json)
 _RAW = msgspec.json.Decoder(msgspec.Raw)
 SET_ENCODING = "Set `encoding` (cp1252 for Western Windows), or save the file as UTF-8"
 
@@ -127,7 +128,7 @@ def read_lines(text: Text, *, as_json: bool, raw: bool = False) -> Iterator[Entr
 def _entries(text: Text, *, as_json: bool, raw: bool) -> Iterator[Entry]:
     decode: Callable[[bytes], Any] = bytes.decode
     if as_json:
-        decode = _validated if raw else msgspec.json.Decoder().decode
+        decode = _validated if raw else typed_json.parse
     for line in text.lines():
         line = line.rstrip(b"\r\n")
         try:
@@ -170,6 +171,7 @@ class _Scanner:
         self._name = text.name
         self._chunks = codecs.iterdecode(text.chunks(), "utf-8", "surrogateescape")
         self._decode = json.JSONDecoder().raw_decode
+        self._decode_long = json.JSONDecoder(parse_float=digits.long_number).raw_decode
         self._window, self._position, self._line = "", 0, 1
 
     def _extend(self) -> bool:
@@ -217,6 +219,8 @@ class _Scanner:
             raw = self._window[self._position : end].encode()
         except UnicodeError:
             raise self.error("The value is not UTF-8", SET_ENCODING) from None
+        if digits.may_be_rounded(raw, value):
+            value = self._decode_long(self._window, self._position)[0]
         self._position = end
         return raw, Record(value)
 
@@ -248,7 +252,7 @@ def _json_lines(values: list[Any]) -> bytes:
     if b"null" not in content:
         return content
     with suppress(OverflowError):  # MessagePack shows such floats many times faster than a walk does
-        if not _NOT_FINITE.search(msgspec.msgpack.encode(values)):
+        if not _NOT_FINITE.search(msgspec.msgpack.encode(values, enc_hook=float)):
             return content
     return _ENCODER.encode_lines(map(_finite, values))
 

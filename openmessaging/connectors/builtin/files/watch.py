@@ -156,18 +156,25 @@ class Watch:
 
     def _beside(self, listed: dict[str, File]) -> dict[str, File]:
         """The files that `path` does not match, but that a log which it matches may have been rotated to."""
-        if self._location.is_directory or not self._location.renames:
+        if not self._location.renames:
             return {}
-        pattern = self._location.path.replace("**/", "*")
+        path, is_directory = self._location.path, self._location.is_directory
+        pattern = path.replace("**/", "*")
         wanted = defaultdict(set)
         for name in self._offsets.keys() | listed.keys():
             stored = self._offsets.get(name, START)
             log = stored.get("of", name)
             if name in listed:
                 is_due = stored.get("version") != listed[name].version
+                # A log behind a link is rotated where the link leads.
+                if name in self._differing and (target := self._location.target(name)) != name:
+                    wanted[target.rpartition("/")[0]].add("")
+                is_due = is_due and not is_directory
+            elif is_directory:
+                is_due = "of" in stored and log.startswith(f"{path}/") and not name.startswith(f"{path}/")
             else:
                 is_due = "of" in stored or self._files is None or name in self._files
-                is_due = is_due and (log == self._location.path or fnmatchcase(log, pattern))
+                is_due = is_due and (log == path or fnmatchcase(log, pattern))
             if is_due and self._owns(log) and self._format_of(name) in GROWING:
                 directory, _, base = name.rpartition("/")
                 wanted[directory].add("" if name in self._differing else base.partition(".")[0])
@@ -374,7 +381,10 @@ class Watch:
             raise ConnectException(
                 f"{change}. To read it again from the start, set `on_change: reread`, or give it a new name"
             )
-        _log.warning("%s. Reading it again from the start", change)
+        loss = ". If it was rotated to where it is not found, its last lines are missing" * (
+            self._format_of(name) in LINES
+        )
+        _log.warning("%s. Reading it again from the start%s", change, loss)
         self.reader.move(name, START | {"of": stored["of"]} if "of" in stored else START)
 
     def _set_aside(self, name: str, state: _State, error: ConnectException) -> None:

@@ -14,8 +14,10 @@ from typing import Any
 import aiohttp
 from fsspec.asyn import sync
 
+from openmessaging.connectors.builtin.files.formats import HTML, NOT_DATA, named_format
 from openmessaging.connectors.builtin.files.streams import Spool
 from openmessaging.connectors.builtin.http.client import is_busy
+from openmessaging.connectors.builtin.http.urls import as_written
 from openmessaging.connectors.interface import ConnectException, RetriableException
 from openmessaging.connectors.secrets import redact
 
@@ -52,16 +54,30 @@ class Server:
                 reason = f"{_shown(url)} came with the Content-Encoding {encoding}, which was not asked for"
                 raise ConnectException(f"{reason}. Have the server send gzip or none")
             raise FileNotFoundError(url) if answer.status in (404, 410) else _refusal(url, answer)
-        body: Any = SimpleNamespace(read=lambda size: sync(self._system.loop, answer.content.read, size))
+
+        async def receive(size: int) -> bytes:
+            # aiohttp logs a stack trace for repeated reads at the end.
+            is_done = answer.content.at_eof() and answer.content.exception() is None
+            return b"" if is_done else await answer.content.read(size)
+
+        body: Any = SimpleNamespace(read=lambda size: sync(self._system.loop, receive, size))
         if encoding.endswith("gzip"):  # unlike aiohttp, this notices an early end
             body = gzip.GzipFile(fileobj=_Exact(body), mode="rb")  # type: ignore[call-overload]
 
+        # Many servers call everything text/html, so the content has to agree.
+        is_suspect = answer.content_type == "text/html" and named_format(url) is not None
+
         def read(size: int) -> Any:
+            nonlocal is_suspect
             try:
-                return body.read(size)
+                data = (_Exact(body) if is_suspect else body).read(size)
             except (gzip.BadGzipFile, zlib.error) as error:
                 reason = f"{_shown(url)} came with the Content-Encoding gzip, but is not valid gzip ({error})"
                 raise ConnectException(f"{reason}. Check the server") from None
+            if is_suspect and HTML.match(data):
+                raise ConnectException(f"{_shown(url)} {NOT_DATA}")
+            is_suspect = False
+            return data
 
         return Spool(read, lambda: self._close(answer))
 
@@ -70,7 +86,9 @@ class Server:
             session = await self._system.set_session()
             headers = {**self._options.get("headers", {}), "Accept-Encoding": encoding}
             options = {**self._options, "headers": headers, "auto_decompress": False}
-            return await session.request(method, self._system.encode_url(url), **options)
+            return await session.request(
+                method, self._system.encode_url(url) if self._system.encoded else as_written(url), **options
+            )
 
         try:
             answer: aiohttp.ClientResponse = sync(self._system.loop, send)

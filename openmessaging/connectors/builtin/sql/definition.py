@@ -12,6 +12,7 @@ from sqlalchemy.dialects import mysql, postgresql
 from openmessaging.connectors.builtin.sql.database import MYSQL, reflect
 from openmessaging.connectors.builtin.sql.fit import type_name
 from openmessaging.connectors.builtin.sql.types import ColumnType, schema_of_values
+from openmessaging.connectors.converters.digits import keeps_digits
 from openmessaging.connectors.record import FieldType, Record, Schema
 
 KNOWN = ("postgresql", "mysql", "mariadb", "sqlite")
@@ -186,6 +187,8 @@ def system_of(dialect: sa.Dialect) -> str:
 def column_type(schema: Schema, dialect: sa.Dialect, key_columns: int = 0) -> ColumnType:
     """The type of a new column. `key_columns` is the size of the primary key, if the column is part of it."""
     kind, system = schema.field_type, system_of(dialect)
+    if system == "postgresql" and keeps_digits(schema):
+        return sa.Numeric()  # the only type that tells 12.50 from 12.5
     if kind is FieldType.DECIMAL:
         precision, scale = (int(schema.parameters.get(name, 0)) for name in ("precision", "scale"))
         if system == "sqlite" and not 0 < precision <= 15:

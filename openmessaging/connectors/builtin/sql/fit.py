@@ -19,6 +19,7 @@ from uuid import UUID
 import msgspec
 
 from openmessaging.connectors.builtin.sql.values import Convert, as_text
+from openmessaging.connectors.converters.digits import as_float
 
 REFUSALS = (ValueError, TypeError, ArithmeticError)
 """What a function of `fit` may raise."""
@@ -202,7 +203,7 @@ def _integer_of(bits: int, is_unsigned: bool = False) -> Callable[[Any], int]:
     def convert(value: Any) -> int:
         if type(value) is int and lowest <= value <= highest:
             return value
-        number = Decimal(value) if isinstance(value, float) else _number(value)
+        number = Decimal(value) if type(value) is float else _number(value)
         if not number.is_finite() or number != number.to_integral_value():
             raise ValueError("not an integer")
         if isinstance(value, str) and not _INTEGER.fullmatch(value):
@@ -228,8 +229,8 @@ def _boolean(value: Any) -> bool:
 
 
 def _float64(value: Any) -> float:
-    if type(value) is float:
-        return value
+    if isinstance(value, float):
+        return value if type(value) is float else as_float(value)
     number = _number(value)
     nearest = float(number)
     # Programs print a float with as few digits as identify it, or with 17. An integer has to be exact.
@@ -314,7 +315,9 @@ def _has_places(number: Decimal, scale: int) -> bool:
 
 
 def _sqlite_number(value: Any) -> int | float:
-    if type(value) is not float and (number := _number(value)).is_finite():
+    if isinstance(value, float):
+        value = as_float(value)
+    elif (number := _number(value)).is_finite():
         if -(2**63) <= number < 2**63 and number == number.to_integral_value():
             return int(number)
         if Decimal(repr(float(number))) != number:
@@ -456,7 +459,7 @@ def _interval(places: int, dropped: str | None, value: Any) -> str:
 
 
 def _json(value: Any) -> str:
-    return json.dumps(msgspec.to_builtins(value))
+    return json.dumps(msgspec.to_builtins(value, enc_hook=as_float))
 
 
 def _jsonb(value: Any) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator, Sequence
+from functools import partial
 from itertools import groupby
 from typing import Any, Literal
 
@@ -17,6 +18,7 @@ from openmessaging.connectors.builtin.sql.faults import Faults, is_table_row, re
 from openmessaging.connectors.builtin.sql.fit import REFUSALS, fit, type_name
 from openmessaging.connectors.builtin.sql.types import schema_of_column
 from openmessaging.connectors.builtin.sql.values import Convert, Row, conversion
+from openmessaging.connectors.converters.digits import as_float
 from openmessaging.connectors.record import Record
 
 log = logging.getLogger(__name__)
@@ -52,7 +54,7 @@ class Target:
             if self._system in KNOWN:
                 kind, self._fits[name] = _UNTYPED, fit(column.declared, self._system)
             elif isinstance(kind, sa.JSON):
-                kind, self._fits[name] = type(kind)(none_as_null=True), msgspec.to_builtins
+                kind, self._fits[name] = type(kind)(none_as_null=True), partial(msgspec.to_builtins, enc_hook=as_float)
             else:
                 self._fits[name] = conversion(schema_of_column(kind))
             # Keys name the parameters of statements, where not every character is allowed.

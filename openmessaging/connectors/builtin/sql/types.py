@@ -11,6 +11,7 @@ from uuid import UUID
 import sqlalchemy as sa
 from sqlalchemy.dialects import mysql, postgresql
 
+from openmessaging.connectors.converters.digits import Number
 from openmessaging.connectors.record import Field, FieldType, Schema
 
 ColumnType = sa.types.TypeEngine[Any]
@@ -41,6 +42,7 @@ _OF_CLASS = {
     bool: FieldType.BOOLEAN,
     int: FieldType.INT64,
     float: FieldType.FLOAT64,
+    Number: FieldType.FLOAT64,
     bytes: FieldType.BYTES,
     Decimal: FieldType.DECIMAL,
     date: FieldType.DATE,

@@ -11,6 +11,7 @@ from uuid import UUID
 
 import msgspec
 
+from openmessaging.connectors.converters.digits import as_json
 from openmessaging.connectors.record import FieldType, Schema
 
 Convert = Callable[[Any], Any]
@@ -73,7 +74,9 @@ def as_text(value: Any) -> str:
         return "-" * (value.days < 0) + text.removesuffix(".000000")
     if isinstance(value, bytes):
         return value.decode()
-    return msgspec.json.encode(value).decode() if isinstance(value, dict | list | bool) else str(value)
+    return (
+        msgspec.json.encode(value, enc_hook=as_json).decode() if isinstance(value, dict | list | bool) else str(value)
+    )
 
 
 def _bytes(value: Any) -> bytes:

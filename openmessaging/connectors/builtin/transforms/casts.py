@@ -71,7 +71,7 @@ def _integer(limit: int, value: Any) -> tuple[int, bool]:
 
 
 def _float64(value: Any) -> tuple[float, bool]:
-    if type(value) is float or (type(value) is int and abs(value) <= 1 << 53):
+    if isinstance(value, float) or (type(value) is int and abs(value) <= 1 << 53):
         return float(value), True
     exact = number(value)
     return _compared(float(exact), exact)

@@ -12,6 +12,7 @@ from zoneinfo import ZoneInfo
 from openmessaging.connectors import logical
 from openmessaging.connectors.builtin.transforms.base import FieldTransform, Part
 from openmessaging.connectors.builtin.transforms.casts import number, parse_iso
+from openmessaging.connectors.converters.digits import Number
 from openmessaging.connectors.record import FieldType, Schema
 
 
@@ -84,7 +85,7 @@ class TimestampConverter(FieldTransform):
             return value if isinstance(value, datetime) else datetime.combine(value, time())
         if isinstance(value, time):
             return datetime.combine(logical.EPOCH, value)
-        if type(value) not in (int, float, Decimal) or abs(number(value).adjusted()) > 30:
+        if type(value) not in (int, float, Number, Decimal) or abs(number(value).adjusted()) > 30:
             raise ValueError(f"this {type(value).__name__} is not a time. Check `fields`")
         try:
             count = value if type(value) is int else Fraction(number(value))

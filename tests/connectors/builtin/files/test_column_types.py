@@ -7,6 +7,7 @@ from decimal import Decimal
 import pytest
 
 from openmessaging.connectors.builtin.files import read_files
+from openmessaging.connectors.converters.digits import Number
 from openmessaging.connectors.interface import ConnectException, Context
 from tests import released
 from tests.connectors.builtin.files.reading import read, records
@@ -54,8 +55,8 @@ def test_codes_stay_text_and_a_warning_names_the_column(tmp_path, caplog, texts)
     ("texts", "expected"),
     [
         (["1", "2.5", "3.0", "1e-05", "1.5E+10"], [1.0, 2.5, 3.0, 1e-05, 1.5e10]),
-        (["12.50", "7.25", "0"], [Decimal("12.50"), Decimal("7.25"), Decimal(0)]),
-        (["1.234,50", "-7,25"], [Decimal("1234.50"), Decimal("-7.25")]),
+        (["12.50", "7.25", "0"], [Number("12.50"), 7.25, 0.0]),
+        (["1.234,50", "-7,25"], [Number("1234.50"), -7.25]),
         (["9007199254740993", "0.5"], [Decimal(9007199254740993), Decimal("0.5")]),
         (["1.234.567", "12"], [1234567, 12]),
     ],
@@ -94,7 +95,7 @@ def test_the_files_that_are_there_settle_the_type_together(tmp_path, tasks, text
     [
         ("01067", "80331", "80331"),
         ("1.5", "2", 2.0),
-        ("1.50", "2.5", Decimal("2.5")),
+        ("1.50", "2.5", 2.5),
         ("", "2", 2),
         ("x", "1.234", "1.234"),
     ],

@@ -14,6 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from openmessaging.connectors.builtin.files import FileSink
+from openmessaging.connectors.converters.digits import Number
 from openmessaging.connectors.interface import ConnectException, Context
 from tests.connectors.builtin.files.reading import read
 from tests.connectors.builtin.files.test_sink import write
@@ -109,7 +110,7 @@ COLUMNS = st.sampled_from(
         st.booleans(),
         st.dates(date(1000, 1, 1)),
         st.datetimes(datetime(1000, 1, 1), timezones=st.just(UTC)).map(lambda moment: moment.replace(fold=0)),
-        st.integers(-9999, 9999).map(lambda number: Decimal(number * 10).scaleb(-3)),
+        st.integers(-9999, 9999).map(lambda number: Number(str(Decimal(number * 10).scaleb(-3)))),
     ]
 )
 

@@ -146,3 +146,22 @@ def test_empty_objects_that_mark_folders_hide_nothing():
         for name, content in {"/in": b"", "/in/day": b"", "/in/day/a.jsonl": b"1\n"}.items()
     )
     assert read("objects://in") == [1]
+
+
+def test_a_url_is_sent_as_it_is_written_and_read_without_warnings(server, caplog):
+    target = "/a%2Fb%20c.csv?sig=a%2Fb%3d"
+    server.answer = lambda request: (200, b"a,b\n1,2\n", {}) if request.path == target else (403, b"", {})
+    assert read(server.url + target.replace("%20", " ")) == [{"a": 1, "b": 2}]
+    assert not caplog.text
+
+
+@pytest.mark.parametrize("name", ["a.csv", "a.log", "a.jsonl", "a.parquet"])
+def test_a_web_page_in_place_of_a_file_is_refused(server, name):
+    server.answer = lambda _: (200, b"<!DOCTYPE html>\n<html>\n</html>\n", {"content-type": "text/html"})
+    with pytest.raises(ConnectException, match="is a web page"):
+        read(f"{server.url}/{name}")
+
+
+def test_a_file_may_be_called_html(server):
+    server.answer = lambda _: (200, b"a,b\n1,2\n", {"content-type": "text/html"})
+    assert read(f"{server.url}/a.csv") == [{"a": 1, "b": 2}]
