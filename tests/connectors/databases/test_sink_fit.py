@@ -7,6 +7,7 @@ from decimal import Decimal
 
 import pytest
 
+from openmessaging.connectors.converters.digits import WITH_DIGITS, Number
 from openmessaging.connectors.interface import Context
 from openmessaging.connectors.record import Field, FieldType, Record, Schema
 from tests.connectors.databases.servers import execute
@@ -182,3 +183,15 @@ def test_no_statement_exceeds_the_packet(mysql):
     finally:
         execute(mysql, f"SET GLOBAL max_allowed_packet = {before}")
     assert execute(mysql, "SELECT count(*) FROM t") == [(9,)]
+
+
+def test_prices_of_a_csv_are_compared_as_numbers(url):
+    schema = Schema(FieldType.STRUCT, (Field("id", Schema(FieldType.INT64)), Field("price", WITH_DIGITS)))
+    prices = enumerate([Number("9.90"), Number("100.00"), 19.99])
+    write(
+        url,
+        [Record({"id": n, "price": price, "more": price}, {"id": n}, queue="t", schema=schema) for n, price in prices],
+    )
+    found = execute(url, "SELECT price, more FROM t WHERE price > 10 ORDER BY price")
+    assert [str(price) for price, _ in found] == ["19.99", "100.00" if url.startswith("postgres") else "100.0"]
+    assert [more for _, more in found] == [19.99, 100]
