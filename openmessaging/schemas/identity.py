@@ -73,12 +73,24 @@ def identify(state: State, definition: Definition, deleted: bool = True) -> tupl
             raise refusal(ErrorCode.INVALID_SCHEMA, reason, "Register that schema first") from cause
         references.append(replace(reference, subject=name, version=version.number))
     metadata, rule_set = definition.metadata or None, definition.rule_set or None
-    definition = normal = replace(definition, references=tuple(references), metadata=metadata, rule_set=rule_set)
-    if definition.format not in UNCHECKED_FORMATS:
-        schema = parse(state, definition)
-        definition = replace(definition, format=schema.format, text=schema.definition)
-        normal = replace(definition, text=schema.normal_form)
-    return str(UUID(bytes=sha256(msgspec.json.encode(normal, order="sorted")).digest()[:16])), definition
+    definition = replace(definition, references=tuple(references), metadata=metadata, rule_set=rule_set)
+    if definition.format in UNCHECKED_FORMATS:
+        return _guid(definition), definition
+    schema = parse(state, definition)
+    definition = replace(definition, format=schema.format, text=schema.definition)
+    guid, detail = _guid(replace(definition, text=schema.normal_form)), ""
+    # An earlier release knew no detail, so the GUID without one belongs to the schema that has it already.
+    if guid in state.ids:
+        text = state.entries[state.ids[guid]].definition.text
+        form = None if text == definition.text else _form(_source(state, replace(definition, text=text)))
+        detail = schema.detail if form is None else form[1]
+    if detail != schema.detail:
+        guid = _guid(replace(definition, text=f"{schema.normal_form}\0{schema.detail}"))
+    return guid, definition
+
+
+def _guid(normal: Definition) -> str:
+    return str(UUID(bytes=sha256(msgspec.json.encode(normal, order="sorted")).digest()[:16]))
 
 
 def find(state: State, versions: Sequence[Version], sought: Definition) -> Version | None:
@@ -91,6 +103,7 @@ def find(state: State, versions: Sequence[Version], sought: Definition) -> Versi
     if same := [(version, entry) for version, entry in entries if entry.guid == guid]:
         return min(same, key=lambda each: each[1].definition.text != stored.text)[0]
     schema = None if stored.format in UNCHECKED_FORMATS else parse(state, stored)
+    nearest = None
     for version, entry in entries:
         other = entry.definition
         if (
@@ -100,8 +113,11 @@ def find(state: State, versions: Sequence[Version], sought: Definition) -> Versi
             and (sought.rule_set is None or sought.rule_set == (other.rule_set or {}))
             and (other.text == stored.text if schema is None else _has_form(state, other, schema))
         ):
-            return version
-    return None
+            if schema is None or _form(_source(state, other)) == (_digest(schema), schema.detail):
+                return version
+            nearest = nearest or version
+    # A descriptor is also the .proto file that it was compiled from, as which an earlier release has stored it.
+    return nearest if stored.text != sought.text else None
 
 
 def _is_metadata(sought: dict[str, Any], stored: dict[str, Any]) -> bool:
@@ -112,14 +128,15 @@ def _is_metadata(sought: dict[str, Any], stored: dict[str, Any]) -> bool:
 
 
 def _has_form(state: State, definition: Definition, schema: Schema) -> bool:
-    return schema.may_be(definition.text) and _form(_source(state, definition)) == _digest(schema)
+    form = _form(_source(state, definition)) if schema.may_be(definition.text) else None
+    return form is not None and form[0] == _digest(schema)
 
 
 @lru_cache(maxsize=1 << 16)
-def _form(source: _Source) -> bytes | None:
-    """The digest of a stored definition. Its texts are in memory anyway, so far more are kept than parsed schemas."""
+def _form(source: _Source) -> tuple[bytes, str] | None:
+    """The digest and detail of a stored definition. Its texts are in memory anyway, so many are kept."""
     try:
-        return _digest(_parse(source))
+        return _digest(schema := _parse(source)), schema.detail
     except RegistryError:  # another release has stored it
         return None
 

@@ -108,6 +108,8 @@ def from_avro(avro: Any, named: dict[str, Mapped] | None = None, path: str = "da
             return _ANY if branches else from_avro("null", named, path)
         schema, read, write = branches[0]
         return Mapped(nullable(schema), _unless_null(read), _unless_null(write))
+    if avro in ("record", "enum", "fixed", "array", "map"):  # by itself, such a word is the name of a type
+        return named.get(avro, _ANY)
     avro = {"type": avro} if isinstance(avro, str) else avro
     kind = avro["type"]
     if kind == "null":

@@ -44,6 +44,8 @@ class Schema(ABC):
     """The schema as text."""
     normal_form: str
     """A text that is equal for definitions that differ only in layout. It covers the references."""
+    detail: str = ""
+    """What tells definitions with one `normal_form` apart: digits beyond a double's, or how messages are counted."""
     name: str
     """The full name of the record or message, or the title of a JSON Schema; empty if there is none."""
     message_indexes: bytes = b""

@@ -1,9 +1,11 @@
 """Schemas as other registries hold them, and as generated code writes them."""
 
+import base64
 import json
 
 import pytest
 
+from openmessaging.connectors.converters.avro_types import from_avro
 from openmessaging.errors import OMSMessageFormatException
 from openmessaging.schemas.formats import parse
 from tests.schemas.formats.avro_evolutions import A, array, enum, field, fixed, logical, record
@@ -20,6 +22,8 @@ HYPHENS = enum(["on-time", "2nd"], "State")
         (record(field("f", logical("bytes", "decimal"))), b"\2\7", {"f": b"\7"}),
         (fixed(1, logicalType="decimal", precision=9), b"\7", b"\7"),
         (enum("AB", default="C"), b"\2", "B"),
+        (array("null"), b"\4\0", [None, None]),
+        (record(field("f", array(array(record(name="E"))))), b"\4\2\0\0\0", {"f": [[{}], []]}),
         (HYPHENS, b"\2", "2nd"),
         (["null", HYPHENS], b"\2\0", "on-time"),
         (array(HYPHENS), b"\2\0\0", ["on-time"]),
@@ -33,6 +37,37 @@ def test_avro_with_a_flaw_is_refused_as_new_and_still_reads_its_data(document, d
     assert (old.decode(data), old.encode(value), json.loads(old.resolved)) == (value, data, document)
     if isinstance(document, dict):
         assert parse("AVRO", json.dumps(document | {"doc": "next"}), strict=False).decode(data, old) == value
+
+
+def test_items_that_take_no_bytes_are_counted():
+    wide = record(*(field(f"f{number}", "null") for number in range(999)))
+    with pytest.raises(OMSMessageFormatException, match="1000000 values"):
+        parse("AVRO", json.dumps(array(wide)), strict=False).decode(b"\xfe\xff\xff\xff\x0f\0")
+
+
+@pytest.mark.parametrize("name", ["record", "map", "array", "enum", "union", "error"])
+@pytest.mark.parametrize("namespace", [{}, {"namespace": "org.apache.flink.avro.generated"}])
+def test_only_the_names_of_primitive_types_are_reserved(name, namespace):
+    fields = [field("next", ["null", name]), field("all", array(enum("AB", "E"))), field("one", "E")]
+    old = parse("AVRO", json.dumps(record(*fields, name=name, **namespace)))
+    new = parse("AVRO", json.dumps(record(*fields, A | {"default": 1}, name=name, **namespace)))
+    inner = {"next": None, "all": ["B"], "one": "A"}
+    assert new.decode(old.encode(inner | {"next": inner}), old) == inner | {"a": 1, "next": inner | {"a": 1}}
+    assert new.incompatibilities(old) == []
+    assert from_avro(json.loads(old.resolved)).read(inner) == inner
+    with pytest.raises(OMSMessageFormatException, match="primitive"):
+        parse("AVRO", json.dumps(record(name="int")), strict=False)
+    assert list(parse("AVRO", json.dumps(record(name="int", namespace="n")), strict=False).flaws) == ["name n.int"]
+
+
+@pytest.mark.parametrize("pattern", [r"^[\w-.]+$", r"^[.-\w]+$", r"^[a-z\d-.]+$"])
+def test_a_hyphen_beside_a_class_is_a_hyphen(pattern):
+    document = {"patternProperties": {pattern: {"pattern": pattern}}, "additionalProperties": False}
+    schema = parse("JSON", json.dumps(document))
+    assert schema.decode(b'{"a-b.c": "a-b.c"}')
+    for data in (b'{"a/b": "a"}', b'{"a": "a/b"}'):
+        with pytest.raises(OMSMessageFormatException):
+            schema.decode(data)
 
 
 def test_an_invalid_default_is_never_a_value():
@@ -76,6 +111,18 @@ def test_json_schema_with_a_flaw_keeps_its_other_keywords(flawed, top):
 
 def proto(text):
     return parse("PROTOBUF", f'syntax = "proto3"; {text}')
+
+
+def test_protobuf_names_that_clash_are_a_flaw_and_read_as_written():
+    text = """enum X { UNKNOWN = 0; } enum Y { UNKNOWN = 0; KNOWN = 1; }
+      message M { int32 foo_bar = 1; oneof o { int32 fooBar = 2; } X x = 3; repeated Y y = 4; map<string, Y> z = 5; }"""
+    with pytest.raises(OMSMessageFormatException):
+        proto(text)
+    old = parse("PROTOBUF", f'syntax = "proto3"; {text}', strict=False)
+    value = {"foo_bar": 1, "fooBar": 2, "x": "UNKNOWN", "y": ["KNOWN", "UNKNOWN"], "z": {"a": "UNKNOWN"}}
+    assert (old.decode(old.encode(value)), old.encode(value)[:4]) == (value, b"\x08\1\x10\2")
+    assert sorted(old.flaws) == ["name UNKNOWN", "name fooBar"]
+    assert b"Twin" not in base64.b64decode(old.serialized)
 
 
 def test_a_map_as_java_writes_it_is_a_map_and_keeps_the_message_indexes():

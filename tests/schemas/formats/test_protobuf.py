@@ -1,5 +1,6 @@
 import base64
 import math
+import sys
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -75,6 +76,19 @@ def test_confluents_own_types_need_no_reference():
     assert parse("PROTOBUF", text + 'import "confluent/meta.proto"; import "confluent/type/decimal.proto";').name == "M"
 
 
+def test_the_package_with_confluents_types_is_named(monkeypatch):
+    monkeypatch.setitem(sys.modules, "confluent_kafka.schema_registry.confluent.meta_pb2", None)
+    with pytest.raises(OMSMessageFormatException, match=r"pip install .confluent-kafka\[protobuf\]"):
+        parse("PROTOBUF", 'import "confluent/meta.proto";')
+
+
+def test_indexes_without_map_entries_are_read_unless_they_could_be_another_message(order):
+    assert order.split_indexes(b"\4\0\2")[0].name == "shop.Order.Note"
+    two = parse("PROTOBUF", proto("map<int32, int32> m = 1; message Paid {} message Refunded {}"))
+    with pytest.raises(OMSMessageFormatException, match="before maps"):
+        two.split_indexes(b"\4\0\0")
+
+
 def test_plain_values(order):
     value = {
         "lines": {True: {"cents": 1 << 62}},
@@ -113,7 +127,7 @@ def test_message_indexes(order):
         selected, rest = order.split_indexes(indexes + b"rest")
         assert (selected.name, selected.message_indexes, rest) == (f"shop.{name}", indexes, b"rest")
     assert order.decode(selected.encode({"text": "a"}), selected) == {"text": "a"}
-    for damaged in (b"", b"\2", b"\1", b"\2\x08", b"\4\0\2", b"\xfe" * 20):
+    for damaged in (b"", b"\2", b"\1", b"\2\x08", b"\4\0\6", b"\xfe" * 20):
         with pytest.raises(OMSMessageFormatException, match="indexes"):
             order.split_indexes(damaged)
 

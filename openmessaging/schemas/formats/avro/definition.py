@@ -34,6 +34,8 @@ class Definition:
 
     recursive = False
     """Whether a record may contain itself."""
+    empty_item_width = 0
+    """The most values that an item of an array is made of if it takes no bytes; 0 if all items take some."""
 
     def __init__(self, text: str, references: Mapping[str, str]) -> None:
         self.named: dict[str, Type] = {}
@@ -62,7 +64,7 @@ class Definition:
             for each in node:
                 self._index(each, namespace)
         elif isinstance(node, dict):
-            if node.get("type") in NAMED:
+            if node.get("type") in NAMED and node.keys() & {"fields", "symbols", "size"}:  # else a field
                 name = _full_name(node, namespace, "a reference")
                 self._importable[name] = node, namespace
                 namespace = name.rpartition(".")[0]
@@ -89,7 +91,8 @@ class Definition:
                 inner = self._type(node[key], namespace, path + step)
                 if kind == "array" and _plain_name(inner) in self._empty:
                     reason = f"{path}: the items take no bytes, so a tiny message could hold billions of them"
-                    raise invalid(reason, 'Make the items a union, such as ["null"]')
+                    self.flaws[f"empty items {path}"] = invalid(reason, 'Make the items a union, such as ["null"]')
+                    self.empty_item_width = max(self.empty_item_width, 1 + self._widths.get(_plain_name(inner), 0))
                 return {**node, key: inner}
             case {"type": "record" | "error" | "enum" | "fixed"}:
                 return self._define(node, namespace, path)
@@ -110,6 +113,8 @@ class Definition:
     def _define(self, node: Type, namespace: str, path: str) -> Any:
         name = _full_name(node, namespace, path)
         self._name(name.rpartition(".")[2], path)  # namespaces with hyphens are widespread, and libraries accept them
+        if node["name"] in PRIMITIVES:
+            self.flaws[f"name {name}"] = invalid(f"{path}: {name} has the name of a primitive type", "Rename it")
         if name in self.named:
             if name in self._importable and self._sources[name] == node:
                 self.recursive |= name in self._unfinished
@@ -247,13 +252,16 @@ def rewritten(node: Any, change: Callable[[Type], Type]) -> Any:
 
 
 def _plain_name(node: Any) -> str:
-    return node if isinstance(node, str) else "union" if isinstance(node, list) else type_name(node)
+    """The name of a primitive or named type; empty for the others, whose kind may also be a record's name."""
+    if isinstance(node, str):
+        return node
+    return "" if isinstance(node, list) or node["type"] in ("array", "map") else type_name(node)
 
 
 def _full_name(node: Type, namespace: str, path: str) -> str:
     name, namespace = node.get("name"), node.get("namespace", namespace)
-    if not isinstance(name, str) or name in (*PRIMITIVES, *NAMED, "array", "map", "union", "error"):
-        raise invalid(f'{path}: the {node["type"]} needs a "name" that is not that of a built-in type')
+    if not isinstance(name, str) or not name or (name in PRIMITIVES and not namespace):
+        raise invalid(f'{path}: the {node["type"]} needs a "name" that is not that of a primitive type')
     full = f"{namespace}.{name}" if namespace and "." not in name else name
     if len(full) > MAX_NAME:
         raise invalid(f"{path}: {shortened(full)} has more than {MAX_NAME} characters", "Shorten it")

@@ -4,21 +4,26 @@ from __future__ import annotations
 
 import io
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import cached_property, partial
 from typing import Any, Self
 
 import fastavro
 from fastavro import _read_py, _validation_py
+from fastavro.io.binary_decoder import BinaryDecoder
 from fastavro.validation import ValidationError
 
 from openmessaging.schemas.formats.avro.compatibility import Comparison
-from openmessaging.schemas.formats.avro.definition import IGNORED, NAMED, Definition, Type, rewritten
+from openmessaging.schemas.formats.avro.definition import IGNORED, NAMED, PRIMITIVES, Definition, Type, rewritten
 from openmessaging.schemas.formats.limits import MAX_DEPTH, Budget, invalid, shortened
 from openmessaging.schemas.formats.schema import Incompatibility, Schema
 
 _NUMBERS = ("int", "long", "float", "double")
 _SYMBOLS = f"{IGNORED}symbols"
+_KINDS = {*NAMED, "array", "map", "union", "error", "request", "error_union"}
+"""The names that fastavro takes for a kind of type, wherever they stand."""
+MAX_EMPTY_VALUES = 1_000_000
+"""The values in one message that are in arrays and take no bytes."""
 
 
 class AvroSchema(Schema):
@@ -42,10 +47,14 @@ class AvroSchema(Schema):
         # fastavro's C code overflows the stack on deeply nested values, where its Python code raises RecursionError.
         deep = self._types.recursive or len(self._types.named) > MAX_DEPTH
         self._read: Any = _read_py.schemaless_reader if deep else fastavro.schemaless_reader
+        if width := self._types.empty_item_width:
+            self._read = partial(_read_bounded, MAX_EMPTY_VALUES // width)
         self._validate: Any = _validation_py.validate if deep else fastavro.validate
         self._has_uuid = '"logicalType":"uuid"' in self.normal_form
 
     def _for_fastavro(self, root: Any, *, reading: bool) -> Any:
+        if not _KINDS.isdisjoint(self._types.named):
+            root = _in_namespace(root)
         root = rewritten(root, partial(_adapted, reading=reading))
         if not self.flaws:
             return fastavro.parse_schema(root)
@@ -98,6 +107,42 @@ class AvroSchema(Schema):
 
     def _compare(self, writer: Self, budget: Budget) -> Iterable[Incompatibility]:
         return Comparison(self._types, writer._types, budget).compare(self._types.root, writer._types.root, "$")
+
+
+class _BoundedDecoder(BinaryDecoder):
+    """A decoder that stops after a number of items in arrays that take no bytes."""
+
+    def __init__(self, stream: io.BytesIO, items: int) -> None:
+        super().__init__(stream)  # type: ignore[no-untyped-call]
+        self._stream, self._left = stream, items
+
+    def iter_array(self) -> Iterator[None]:
+        for _ in super().iter_array():  # type: ignore[no-untyped-call]
+            start = self._stream.tell()
+            yield
+            self._left -= self._stream.tell() == start
+            if self._left < 0:
+                raise ValueError(f"it has more than {MAX_EMPTY_VALUES} values that take no bytes")
+
+
+def _read_bounded(items: int, stream: io.BytesIO, writer: Any, reader: Any = None) -> Any:
+    named: dict[str, Any] = {"writer": {}, "reader": {}}
+    writer = fastavro.parse_schema(writer, named["writer"])
+    reader = reader and fastavro.parse_schema(reader, named["reader"])
+    return _read_py.read_data(_BoundedDecoder(stream, items), writer, named, reader, {})  # type: ignore[no-untyped-call]
+
+
+def _in_namespace(node: Any) -> Any:
+    """A type in which each name has a namespace, so that none is taken for one of `_KINDS`."""
+    if isinstance(node, str):
+        return node if node in PRIMITIVES or "." in node else f"_.{node}"
+    if isinstance(node, list):
+        return [_in_namespace(each) for each in node]
+    key = {"array": "items", "map": "values"}.get(node["type"], "name" if node["type"] in NAMED else "type")
+    node = node | {key: _in_namespace(node[key])}
+    if node["type"] == "record":
+        node["fields"] = [each | {"type": _in_namespace(each["type"])} for each in node["fields"]]
+    return node
 
 
 def _kind(node: Any) -> Any:

@@ -7,6 +7,7 @@ graph, so they agree on what a schema means, and neither has an address to fetch
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import cache
 from typing import Any
@@ -176,11 +177,13 @@ class Definition:
         keywords = _modernized(source, draft)
         for keyword in source.keys() & {"$dynamicRef", "$recursiveRef"}:
             self.flaws[keyword] = invalid(f"{keyword} is not supported", "Use $ref")
-        if not self._is_pattern(keywords.get("pattern", "")):
-            del keywords["pattern"]
-        if not all(map(self._is_pattern, keywords.get("patternProperties", ()))):
-            del keywords["patternProperties"]
-            keywords.pop("additionalProperties", None)  # it would now cover the properties of the patterns
+        if "pattern" in keywords and (pattern := self._pattern(keywords.pop("pattern"))) is not None:
+            keywords["pattern"] = pattern
+        if by_pattern := keywords.get("patternProperties"):
+            keywords["patternProperties"] = {self._pattern(key): each for key, each in by_pattern.items()}
+            if None in keywords["patternProperties"]:
+                del keywords["patternProperties"]
+                keywords.pop("additionalProperties", None)  # it would now cover the properties of the patterns
         reference = keywords.pop("$ref", None)
         node = mapped(keywords, child)
         if reference is not None:
@@ -188,17 +191,21 @@ class Definition:
         self._nodes.append(node)
         return node
 
-    def _is_pattern(self, pattern: str) -> bool:
+    def _pattern(self, pattern: str) -> str | None:
+        """A pattern as the validator takes it; None if it is no regular expression."""
         if len(pattern) > MAX_PATTERN:
             raise invalid(f"the pattern {shortened(pattern)!r} has more than {MAX_PATTERN} characters", "Shorten it")
-        if pattern and not _ecmascript().is_valid(pattern):
+        if not pattern or _ecmascript().is_valid(pattern):
+            return pattern
+        for spelling in dict.fromkeys((pattern, _with_plain_hyphens(pattern))):
             self._budget.spend(5000)  # compiling is slow, but also knows what Python programs write, such as (?i)
             try:
-                jsonschema_rs.Draft202012Validator({"pattern": pattern})
+                jsonschema_rs.Draft202012Validator({"pattern": spelling})
             except ValueError:
-                self.flaws[f"pattern {pattern}"] = invalid(f"{shortened(pattern)!r} is not a regular expression")
-                return False
-        return True
+                continue
+            return spelling
+        self.flaws[f"pattern {pattern}"] = invalid(f"{shortened(pattern)!r} is not a regular expression")
+        return None
 
     def _measure(self, node: Node, level: int) -> tuple[int, int]:
         """The number and depth of the schemas that apply to one value. Refuses what a validator would never finish."""
@@ -211,6 +218,17 @@ class Definition:
         if count > MAX_NODES:
             raise invalid(f"more than {MAX_NODES} schemas apply to the same value", "Simplify the definition")
         return count, depth
+
+
+def _with_plain_hyphens(pattern: str) -> str:
+    r"""Escape a hyphen beside a class such as `\w` in brackets, which Java and JavaScript take for the character."""
+
+    def escaped(match: re.Match[str]) -> str:
+        parts = re.findall(r"\\[pP]\{\w+\}|\\.|.", match[0], re.DOTALL)
+        classes = {at for at, part in enumerate(parts) if re.match(r"\\[dDsSwWpP]", part)}
+        return "".join(r"\-" if part == "-" and classes & {at - 1, at + 1} else part for at, part in enumerate(parts))
+
+    return re.sub(r"\\.|\[(?:\\.|[^\]\\])*\]", escaped, pattern, flags=re.DOTALL)
 
 
 def mapped(node: Node, function: Callable[[Any], Any]) -> Node:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
+from decimal import Decimal, InvalidOperation
 from functools import cached_property
 from typing import Any, Self
 
@@ -29,6 +30,7 @@ class JsonSchema(Schema):
         document = load_json(definition)
         others = {name: load_json(text, f"the reference {name}") for name, text in references.items()}
         self.normal_form = json.dumps([document, others] if others else document, sort_keys=True, separators=(",", ":"))
+        self.detail = _exact_numbers(definition)
         self._graph = Definition(document, others)
         self.flaws = self._graph.flaws
         self.name = document.get("title", "") if isinstance(document, dict) else ""
@@ -70,6 +72,24 @@ class JsonSchema(Schema):
             return jsonschema_rs.Draft202012Validator(self._graph.bundle(writing=writing), validate_formats=False)
         except ValueError as cause:
             raise invalid(str(cause).partition("\n")[0]) from None
+
+
+def _exact_numbers(definition: str) -> str:
+    """The definition with all digits of its numbers, if a double loses some; else nothing."""
+    rounded = []
+
+    def exact(text: str) -> float | list[str]:
+        try:
+            number = Decimal(text)
+        except InvalidOperation:  # an exponent of more than 18 digits
+            return float(text)
+        if number == Decimal(repr(float(text))):
+            return float(text)
+        rounded.append(text)
+        return ["".join(map(str, number.as_tuple().digits)).rstrip("0"), str(number.adjusted())]
+
+    document = json.loads(definition, parse_float=exact)
+    return json.dumps(document, sort_keys=True) if rounded else ""
 
 
 def _reason(cause: Exception) -> str:

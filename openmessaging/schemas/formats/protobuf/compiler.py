@@ -137,6 +137,8 @@ def _run(folder: Path, timeout: float) -> bytes:
         lines = errors.read(1 << 16).decode(errors="replace").splitlines()
     faults = [line.rstrip(".") for line in lines if not re.search(r"^W\d{4} |^WARNING|: warning: ", line)]
     reason = re.sub(rf"{re.escape(MAIN)}:(\d+):(\d+)", r"line \1, column \2", "; ".join(faults[:5]))
+    if re.search(r"\bconfluent/(meta|types?/decimal)\.proto: File not found", reason):
+        raise invalid(reason, 'Install Confluent\'s types beside the registry: pip install "confluent-kafka[protobuf]"')
     if "not found" in reason:
         raise invalid(reason, "Add each imported file as a reference")
     raise invalid(reason or f"protoc ended with status {done.returncode}")

@@ -1,4 +1,4 @@
-"""Rewrites what Confluent's Java library puts into a .proto text and protoc refuses. Line numbers are kept."""
+"""Rewrites what other registries take in a .proto text and protoc refuses. Line numbers are kept."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 
 ALL_CUSTOM = "("
 """Stands for the names of all custom options."""
+TWIN = re.compile(r"OmsTwin\d+$")
+"""The end that `with_twins_renamed` gives a name."""
 
 _TOKEN = re.compile(r"""//[^\n]*|/\*.*?(?:\*/|\Z)|("(?:[^"\\\n]|\\.)*"?|'(?:[^'\\\n]|\\.)*'?|[\w.]+|\S)""", re.DOTALL)
 _Edit = tuple[int, int, str]
@@ -87,6 +89,37 @@ def with_map_fields(text: str) -> str:
 
 def _is_plain_field(statement: _Statement) -> bool:
     return len(statement.words) >= 4 and statement.words[-3:-1] in (["key", "="], ["value", "="])
+
+
+def with_twins_renamed(text: str) -> tuple[str, list[str]]:
+    """The text with other names for the fields and enum values that clash with an earlier one; and their old names.
+
+    Fields clash in their JSON names, and values with those of another enum in the same scope.
+    """
+    edits: list[_Edit] = []
+    names = []
+    for block in _blocks(text):
+        members: list[tuple[_Statement, str, int]] = []  # each with its name, and its enum's identity or 0
+        for each in block.inner:
+            if each.words[:1] == ["enum"]:
+                members += (
+                    (value, "".join(value.words[:1]), id(each)) for value in each.inner if "=" in value.words[1:2]
+                )
+            elif block.words[:1] == ["message"]:
+                for one in each.inner if each.words[:1] == ["oneof"] else [each]:
+                    if "=" in one.words[2:] and one.words[0] != "option":
+                        members.append((one, one.words[one.words.index("=") - 1], 0))
+        seen: dict[tuple[bool, str], set[object]] = {}
+        for statement, name, enum in members:
+            json_name = re.sub(r"_+(.?)", lambda match: match[1].upper(), name)
+            others, own = seen.setdefault((not enum, name if enum else json_name), set()), enum or name
+            if others and own not in others:
+                source = text[statement.start : statement.end]
+                if match := re.search(rf"\b{re.escape(name)}(?=\s*=)", source):
+                    edits.append((at := statement.start + match.end(), at, f"OmsTwin{len(others)}"))
+                    names.append(name)
+            others.add(own)
+    return _edited(text, edits), names
 
 
 def without_options(text: str, names: Collection[str]) -> tuple[str, list[str]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import copy
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import cached_property
 from itertools import islice
 from typing import Any, Self
@@ -16,13 +16,20 @@ from openmessaging.model.errors import OMSMessageFormatException, error
 from openmessaging.schemas.formats.limits import MAX_DEPTH, MAX_FINDINGS, Budget, check_size, invalid, shortened
 from openmessaging.schemas.formats.protobuf.compatibility import Comparison, reused_reservations
 from openmessaging.schemas.formats.protobuf.compiler import compile_files, from_base64
-from openmessaging.schemas.formats.protobuf.dialect import ALL_CUSTOM, with_map_fields, without_options
+from openmessaging.schemas.formats.protobuf.dialect import (
+    ALL_CUSTOM,
+    with_map_fields,
+    with_twins_renamed,
+    without_options,
+)
 from openmessaging.schemas.formats.protobuf.ordering import ordered
 from openmessaging.schemas.formats.protobuf.text import Printer
+from openmessaging.schemas.formats.protobuf.twins import as_written, file_as_written, renamed
 from openmessaging.schemas.formats.protobuf.values import check_base64, to_json, to_python
 from openmessaging.schemas.formats.schema import Incompatibility, Schema
 
 _UNKNOWN_OPTION = re.compile(r'Option "(\([\w.]+\)|\w+)[^"]*" (?:unknown|is resolved to)')
+_CLASH = re.compile(r"JSON name|json_name|is already defined")
 _ATTEMPTS = 4
 """Runs of protoc for one definition. Each names only some of the unknown options."""
 
@@ -38,7 +45,9 @@ class ProtobufSchema(Schema):
         if from_base64(definition) is not None:
             # The text is what gets stored and handed out, so it is the text that must be valid.
             files, pool = self._compile(definition, references)
-            definition = Printer(files[-1], pool).text()
+            # Its writers count map entries in their message indexes, and Java's readers only what the text has.
+            entries = set(_shifting_entries(files[-1].message_type, files[-1].package))
+            definition = Printer(files[-1], pool, entries).text()
             check_size(definition, references)
         self.definition = definition
         files, self._pool = self._compile(definition, references)
@@ -48,8 +57,13 @@ class ProtobufSchema(Schema):
             self._file,
         ]
         self.normal_form = "\n".join([*(Printer(file, self._pool).text() for file in self._files), *self._unknown])
-        self._names: dict[tuple[int, ...], str] = {}
-        self._index(self._file.message_type, (), self._file.package)
+        messages, package = self._file.message_type, self._file.package
+        shifting = set(_shifting_entries(messages, package))
+        declared = set(re.findall(r"\bmessage\s+(\w+)", definition) if "map_entry" in definition else ())
+        written = {name for name in shifting if name.rpartition(".")[2] in declared}
+        self.detail = " ".join(sorted(written))
+        self._names = dict(_indexed(messages, package))
+        self._names_in_text = dict(_indexed(messages, package, uncounted=shifting - written))
         self._classes: dict[str, Any] = {}
         self.name, self.message_indexes = self._names.get((0,), ""), b"\0"
 
@@ -58,11 +72,17 @@ class ProtobufSchema(Schema):
         texts = [with_map_fields(each) for each in (definition, *references.values())]
         flaws = self.flaws = dict[str, OMSMessageFormatException]()
         self._unknown: list[str] = []
-        attempt = 0
+        self._has_twins, attempt = False, 0
         while True:
             try:
                 return compile_files(texts[0], dict(zip(references, texts[1:], strict=True)))
             except OMSMessageFormatException as failure:
+                if _CLASH.search(failure.reason) and not self._has_twins:
+                    apart = [with_twins_renamed(each) for each in texts]
+                    if twins := {f"name {name}": failure for _, clashing in apart for name in clashing}:
+                        flaws |= twins
+                        texts, self._has_twins = [text for text, _ in apart], True
+                        continue
                 names, attempt = set(_UNKNOWN_OPTION.findall(failure.reason)), attempt + 1
                 if not names or attempt == _ATTEMPTS:
                     raise
@@ -73,17 +93,11 @@ class ProtobufSchema(Schema):
             texts = [text for text, _ in stripped]
             self._unknown = sorted(self._unknown + stripped[0][1])
 
-    def _index(self, messages: Any, indexes: tuple[int, ...], scope: str) -> None:
-        for index, message in enumerate(messages):
-            if message.options.map_entry:
-                continue
-            name = self._names[*indexes, index] = f"{scope}.{message.name}".lstrip(".")
-            self._index(message.nested_type, (*indexes, index), name)
-
     @property
     def serialized(self) -> str:
         """The FileDescriptorProto in base64."""
-        return base64.b64encode(self._file.SerializeToString()).decode()
+        file = file_as_written(self._file) if self._has_twins else self._file
+        return base64.b64encode(file.SerializeToString()).decode()
 
     @cached_property
     def lookup_form(self) -> str:
@@ -94,7 +108,7 @@ class ProtobufSchema(Schema):
         """See `Schema.may_be`. This spares most runs of protoc, since a new version usually has a new field."""
         words = set(re.findall(r"\w+", definition.lower()))
         messages = map(self._pool.FindMessageTypeByName, self._names.values())
-        return all(field.name.lower() in words for message in messages for field in message.fields)
+        return all(as_written(field.name).lower() in words for message in messages for field in message.fields)
 
     def split_indexes(self, data: bytes) -> tuple[Self, bytes]:
         """See `Schema.split_indexes`. They are zigzag varints after their count; a count of 0 is the first message."""
@@ -105,10 +119,18 @@ class ProtobufSchema(Schema):
         for _ in range(min(count, MAX_DEPTH)):
             index, position = self._varint(data, position)
             indexes.append(index)
-        name = self._names.get(tuple(indexes or [0]))
-        if name is None:
-            raise self._unreadable(f"it has no message at the indexes {indexes}")
+        name = self._names.get(tuple(indexes or [0])) or self._name_in_text(indexes)
         return self._selected(name, data[:position]), data[position:]
+
+    def _name_in_text(self, indexes: list[int]) -> str:
+        """The message of a writer that counts only what the text declares, as Java's does."""
+        if (name := self._names_in_text.get(tuple(indexes))) is None:
+            raise self._unreadable(f"it has no message at the indexes {indexes}")
+        # To read this one would hide that the writer's other messages are taken for their neighbours.
+        if any(self._names.get(at, each) != each for at, each in self._names_in_text.items()):
+            cure = "declare nested messages before maps"
+            raise self._unreadable(f"its message indexes {indexes} leave out the entries of maps: {cure}")
+        return name
 
     def message(self, name: str) -> Self:
         """See `Schema.message`."""
@@ -141,6 +163,8 @@ class ProtobufSchema(Schema):
             message = self._class(self.name)()
             if not isinstance(fields := to_json(value), dict):
                 raise TypeError(f"it is a {type(value).__name__}, not a dict")
+            if self._has_twins:
+                fields = renamed(message.DESCRIPTOR, fields, compiled=True)
             json_format.ParseDict(fields, message, descriptor_pool=self._pool)
             check_base64(message.DESCRIPTOR, fields)
             return bytes(message.SerializeToString(deterministic=True))
@@ -154,7 +178,8 @@ class ProtobufSchema(Schema):
             message = self._class(name).FromString(data)
             if not message.IsInitialized():
                 raise ValueError(f"it lacks the required {', '.join(message.FindInitializationErrors())}")
-            return to_python(message)
+            value = to_python(message)
+            return renamed(message.DESCRIPTOR, value, compiled=False) if self._has_twins else value
         except Exception as cause:
             raise self._unreadable(cause) from None
 
@@ -176,6 +201,27 @@ class ProtobufSchema(Schema):
         comparison = Comparison(budget)
         yield from comparison.compare(self._pool, [writer._pool.FindMessageTypeByName(name) for name in names])
         yield from comparison.enums(self._pool, writer._pool.FindFileByName(writer._file.name))
+
+
+def _indexed(messages: Any, scope: str, uncounted: Collection[str] = ()) -> Iterator[tuple[tuple[int, ...], str]]:
+    """The indexes and full name of each message that is no map entry."""
+    named = ((f"{scope}.{each.name}".lstrip("."), each) for each in messages)
+    for index, (name, message) in enumerate(pair for pair in named if pair[0] not in uncounted):
+        if not message.options.map_entry:
+            yield (index,), name
+            yield from (((index, *at), inner) for at, inner in _indexed(message.nested_type, name, uncounted))
+
+
+def _shifting_entries(messages: Any, scope: str) -> Iterator[str]:
+    """The full names of the map entries that come before another nested message, whose index depends on them."""
+    followed = False
+    for message in reversed(messages):
+        name = f"{scope}.{message.name}".lstrip(".")
+        if not message.options.map_entry:
+            followed = True
+            yield from _shifting_entries(message.nested_type, name)
+        elif followed:
+            yield name
 
 
 def _varint_bytes(number: int) -> bytes:

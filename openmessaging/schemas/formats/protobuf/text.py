@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import io
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from itertools import groupby
 from typing import Any
@@ -17,10 +17,10 @@ Lines = Iterator[str]
 
 
 class Printer:
-    """Prints one file, whose imports are in `pool`."""
+    """Prints one file, whose imports are in `pool`. The map entries with the full names `entries` are written out."""
 
-    def __init__(self, file: Any, pool: Any) -> None:
-        self._file, self._pool = file, pool
+    def __init__(self, file: Any, pool: Any, entries: Collection[str] = ()) -> None:
+        self._file, self._pool, self._entries = file, pool, entries
         self._syntax = file.syntax or "proto2"
 
     def text(self) -> str:
@@ -99,6 +99,13 @@ class Printer:
         tail = f"= {field.number}{_bracketed(options)}"
         if implied is None:
             yield f"{label}{field.type_name or type_name(field)} {field.name} {tail};"
+        elif field.type_name[1:] in self._entries:
+            yield f"repeated {field.type_name} {field.name} {tail};"
+            label = "optional " if self._syntax == "proto2" else ""
+            parts = (
+                f"{label}{each.type_name or type_name(each)} {each.name} = {each.number};" for each in implied.field
+            )
+            yield from _block(f"message {implied.name}", ["option map_entry = true;"], parts)
         elif implied.options.map_entry:
             yield f"map<{', '.join(each.type_name or type_name(each) for each in implied.field)}> {field.name} {tail};"
         else:
