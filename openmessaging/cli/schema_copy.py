@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import sys
 import time
 from collections.abc import Iterator
@@ -13,10 +14,12 @@ import click
 
 from openmessaging.cli.options import connection, json_option
 from openmessaging.cli.output import escape_controls, print_json
+from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.schemas import connect
 from openmessaging.schemas.connecting import is_http
 from openmessaging.schemas.contents import ManagedRegistry
 from openmessaging.schemas.copying import Report, Stages, copy
+from openmessaging.schemas.state import MAX_ID
 from openmessaging.transport.credentials import ATTRIBUTES
 
 DIFFERENT = 4
@@ -31,19 +34,41 @@ def credentials(prefix: str = "OMS_") -> dict[str, str]:
 
 def registry_at(url: str | None, *, create: bool = False, prefix: str = "OMS_") -> ManagedRegistry:
     """A client of the registry at a URL, with the credentials in the variables that begin with `prefix`."""
+    if url and re.fullmatch(r"[\w.-]+:\d+(/.*)?", url):
+        step = (
+            f"Write `http://{url}` for a registry's HTTP API, `oms://{url}` for a broker, or `./{url}` for a directory"
+        )
+        raise error(10001, f"{url} has no scheme", next_step=step)
     where, options = (url, {}) if url and is_http(url) else connection(url, create)[:2]
     return connect(
         where, {name: each for name, each in options.items() if name not in ATTRIBUTES} | credentials(prefix)
     )
 
 
+def _side(name: str, url: str, *, create: bool = False, prefix: str = "OMS_") -> ManagedRegistry:
+    """The registry that the argument `name` gives."""
+    try:
+        return registry_at(url, create=create, prefix=prefix)
+    except OMSRuntimeException as failure:
+        if "--url" not in failure.next_step:
+            raise
+        step = f"Give {name} as an HTTP URL, the directory of a store, or oms://HOST"
+        raise error(failure.code, failure.reason.replace("--url", name), next_step=step) from failure
+
+
 @click.command("copy")
 @click.argument("source")
 @click.argument("target")
 @click.option("--context", metavar="NAME", help="Copy this one of Confluent's contexts; `.` is the default one.")
+@click.option(
+    "--max-id",
+    type=click.IntRange(1, MAX_ID),
+    metavar="ID",
+    help="Reserve the ids up to this one, besides those known.",
+)
 @click.option("--check", is_flag=True, help="Only compare; change nothing.")
 @json_option
-def command(source: str, target: str, context: str | None, check: bool, as_json: bool) -> int:
+def command(source: str, target: str, context: str | None, max_id: int | None, check: bool, as_json: bool) -> int:
     """Copy a registry with its ids, settings and soft-deleted versions, and check the result.
 
     SOURCE and TARGET are each an HTTP URL with Confluent's API, a directory or oms://HOST. Run it again to catch up.
@@ -52,8 +77,11 @@ def command(source: str, target: str, context: str | None, check: bool, as_json:
     """
 
     async def run(stages: Stages) -> Report:
-        async with registry_at(source, prefix="OMS_SOURCE_") as old, registry_at(target, create=not check) as new:
-            return await copy(old, new, stages, context=context, write=not check)
+        async with (
+            _side("SOURCE", source, prefix="OMS_SOURCE_") as old,
+            _side("TARGET", target, create=not check) as new,
+        ):
+            return await copy(old, new, stages, context=context, write=not check, max_id=max_id or 0)
 
     with _shown() as stages:
         report = asyncio.run(run(stages))
@@ -73,7 +101,11 @@ def _print(report: Report) -> None:
     counts = f"subjects: {report.subjects}, versions: {report.versions}"
     print(f"{counts}, copied: {report.copied}, soft-deleted: {report.deleted}")
     print(f"differences: {len(report.differences)}" if report.differences else "the target has all that the source has")
-    if report.mode != "READWRITE":
+    if not report.max_id_told:
+        print(f"the source does not tell its highest id; if it has ever given one above {report.max_id}, add --max-id")
+    if not report.reserved:
+        print(f"register nothing in the target: it would give ids up to {report.max_id}, which the source has given")
+    elif report.mode != "READWRITE":
         print(
             f"the target is in the mode {report.mode}; to take new schemas it needs `oms schema mode --set READWRITE`"
         )

@@ -27,6 +27,7 @@ class ConfluentSchema(msgspec.Struct, rename="camel", omit_defaults=True):
     id: Annotated[int, msgspec.Meta(ge=-1, le=2**63 - 1)] | None = None
     guid: Annotated[str, msgspec.Meta(max_length=100)] | None = None
     deleted: bool | None = None
+    max_id: int | None = None
 
     @classmethod
     def of(cls, given: Definition, **place: Any) -> Self:
@@ -38,6 +39,12 @@ class ConfluentSchema(msgspec.Struct, rename="camel", omit_defaults=True):
         """The definition in this body."""
         format, references = self.schema_type or "AVRO", tuple(self.references or ())
         return Definition(format, self.schema, references, self.metadata, self.rule_set)
+
+
+class ConfluentMaxId(msgspec.Struct, rename="camel"):
+    """The highest id that was given or reserved."""
+
+    max_id: Annotated[int, msgspec.Meta(ge=0, le=2**31 - 1)]
 
 
 class ConfluentVerdict(msgspec.Struct, omit_defaults=True):

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from openmessaging.schemas.definition import Definition
 from openmessaging.schemas.names import context_of
 from openmessaging.schemas.registry import Registry
-from openmessaging.schemas.state import GLOBAL, Settings
+from openmessaging.schemas.state import GLOBAL, MAX_ID, Settings
 
 Place = tuple[str, int]
 """A subject and the number of one of its versions."""
@@ -38,6 +38,16 @@ class Contents(msgspec.Struct):
     """The names of a subject's settings that only other registries have."""
     implied: Settings = Settings()
     """The defaults that the registry does not tell from a subject's own settings, which `settings` then lacks."""
+    max_ids: dict[str, int] = {}
+    """The highest id that each context has given, also to what is deleted permanently, if the registry tells it."""
+    cut_short: bool = False
+    """Whether there are signs that the registry has not listed all its subjects."""
+
+    @property
+    def max_id(self) -> int:
+        """The highest id that a registry without contexts is known to have given, of those that new schemas can get."""
+        ids = (*self.max_ids.values(), *(held.id for held in self.versions.values()))
+        return max((each for each in ids if each <= MAX_ID), default=0)
 
     @property
     def contexts(self) -> list[str]:
@@ -56,6 +66,8 @@ class Contents(msgspec.Struct):
         part = Contents(
             settings={local(name): each for name, each in self.settings.items() if has(name)},
             unsupported={local(name): each for name, each in self.unsupported.items() if has(name)},
+            max_ids={".": self.max_ids[context]} if context in self.max_ids else {},
+            cut_short=self.cut_short,
         )
         own, general = part.settings.get(GLOBAL, Settings()), self.settings[GLOBAL]
         part.settings[GLOBAL] = Settings(own.compatibility or general.compatibility, own.mode or general.mode)
@@ -73,6 +85,14 @@ class ManagedRegistry(Registry):
     @abstractmethod
     async def contents(self, also: Collection[str], progress: Progress) -> Contents:
         """Read everything. Confluent's API does not list a subject that has only settings, so `also` may name some."""
+
+    @abstractmethod
+    async def unlisted(self, contents: Contents) -> list[int]:
+        """Look for ids of the default context that have a schema, although no version in `contents` has them."""
+
+    @abstractmethod
+    async def reserve(self, max_id: int) -> None:
+        """Give new schemas only ids above `max_id`. Raises RegistryError if the registry cannot."""
 
     @abstractmethod
     async def import_version(self, place: Place, held: Held) -> None:

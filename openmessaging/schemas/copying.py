@@ -15,7 +15,7 @@ from openmessaging.schemas.contents import Contents, Held, ManagedRegistry, Plac
 from openmessaging.schemas.definition import Definition
 from openmessaging.schemas.errors import RegistryError
 from openmessaging.schemas.names import canonical, context_of
-from openmessaging.schemas.state import GLOBAL, Settings
+from openmessaging.schemas.state import GLOBAL, MAX_ID, Settings
 
 Stages = Callable[[str, int, int], None]
 """Is called with the name of a stage, its steps that are done, and their total."""
@@ -45,15 +45,27 @@ class Report(msgspec.Struct):
     differences: list[Difference] = []
     only_in_target: list[Place] = []
     """Such versions are left alone."""
+    max_id: int = 0
+    """The highest id that the source is known to have given."""
+    max_id_told: bool = True
+    """False if the source may have given higher ones to schemas that it has deleted permanently."""
+    reserved: bool = False
+    """Whether the target gives new schemas only ids above `max_id`."""
 
 
 async def copy(
-    source: ManagedRegistry, target: ManagedRegistry, stages: Stages, *, context: str | None = None, write: bool = True
+    source: ManagedRegistry,
+    target: ManagedRegistry,
+    stages: Stages,
+    *,
+    context: str | None = None,
+    write: bool = True,
+    max_id: int = 0,
 ) -> Report:
     """Give the target what it lacks of the source, read it again, and report what still differs.
 
-    Nothing is written if the target uses an id or a version of the source for another schema. The target is in the mode
-    IMPORT while it lacks a version, so that it cannot give that id away.
+    Nothing is written if the target uses an id or a version of the source for another schema. Otherwise the target
+    first reserves every id that the source is known to have given. It is in the mode IMPORT while it lacks a version.
 
     Args:
         source: the registry to read.
@@ -61,17 +73,25 @@ async def copy(
         stages: is told the progress.
         context: the one of Confluent's contexts to copy. It is needed if the source has any but the default one.
         write: False only compares.
+        max_id: an id that the source has given, in case it does not tell its highest.
     """
-    wanted, invalid = _renamed(_chosen(await source.contents((), partial(stages, "reading the source")), context))
+    everything = await source.contents((), partial(stages, "reading the source"))
+    chosen = _chosen(everything, context)
+    unlisted = await source.unlisted(everything) if _context_name(context) == "." else []
+    wanted, lost = _renamed(chosen)
+    lost += _unseen(chosen, unlisted)
+    wanted.max_ids = {".": min(max(chosen.max_id, max_id, *unlisted), MAX_ID)}
     found = await target.contents(wanted.settings, partial(stages, "reading the target"))
     report = Report(len({subject for subject, _ in wanted.versions}), len(wanted.versions))
+    report.max_id, report.max_id_told = wanted.max_id, bool(chosen.max_ids or max_id)
     conflicts = await _conflicts(wanted, found, target)
     writer = _Writer(wanted, found, target, report)
-    if write and not conflicts and _differences(wanted, found, {}):
-        await writer.write(partial(stages, "copying"), complete=not invalid)
+    if write and not conflicts and _differences(wanted, found, {}, complete=not lost):
+        await writer.write(partial(stages, "copying"), complete=not lost)
         found = await target.contents(wanted.settings, partial(stages, "checking"))
         conflicts = await _conflicts(wanted, found, target)
-    report.differences = invalid + (conflicts or _differences(wanted, found, writer.refused))
+    report.differences = lost + (conflicts or _differences(wanted, found, writer.refused, complete=not lost))
+    report.reserved = found.max_id >= wanted.max_id
     for subject, names in wanted.unsupported.items():
         reason = f"the target has no setting {' or '.join(names)}"
         report.differences.append(Difference(subject or None, None, reason))
@@ -80,8 +100,25 @@ async def copy(
     return report
 
 
+def _context_name(context: str | None) -> str:
+    return f".{(context or '').strip(':').removeprefix('.')}"
+
+
+def _unseen(contents: Contents, unlisted: list[int]) -> list[Difference]:
+    """The signs that the source has more than it lists."""
+    reasons = []
+    if unlisted:
+        ids = ", ".join(map(str, unlisted[:10])) + (f" and {len(unlisted) - 10} more" if len(unlisted) > 10 else "")
+        step = "Copy again if they are new; else let the source's user see all subjects, and raise its limits on lists"
+        reasons.append(f"the source has schemas in no subject that it lists, with the ids {ids}. {step}")
+    if contents.cut_short:
+        step = "Raise that limit; if there are no more, register one more subject there"
+        reasons.append(f"the source lists exactly 1000 subjects, which is a usual limit of its lists. {step}")
+    return [Difference(None, None, reason) for reason in reasons]
+
+
 def _chosen(contents: Contents, context: str | None) -> Contents:
-    name, contexts = f".{(context or '').strip(':').removeprefix('.')}", contents.contexts
+    name, contexts = _context_name(context), contents.contexts
     step = f"Copy one at a time, each into a registry of its own, with --context and one of: {' '.join(contexts)}"
     if context is None and set(contexts) - {"."}:
         raise error(1418, "the source has contexts, each with its own ids", next_step=step)
@@ -132,11 +169,13 @@ async def _conflicts(wanted: Contents, found: Contents, target: ManagedRegistry)
     for place, held in sorted(wanted.versions.items()):
         if place in found.versions and found.versions[place].id != held.id:
             reason = f"it has the id {held.id}, and {found.versions[place].id} in the target"
+            step = "If the source has deleted the subject permanently and made it anew, run `oms schema delete SUBJECT "
+            step += "--permanent` on the target; else use a new registry"
         elif held.id in by_id and not await _is_same(held.definition, by_id[held.id], target):
-            reason = f"the target has another schema under its id {held.id}"
+            reason, step = f"the target has another schema under its id {held.id}", "Use a new registry"
         else:
             continue
-        conflicts.append(Difference(*place, f"{reason}, so nothing is copied. Use a new registry"))
+        conflicts.append(Difference(*place, f"{reason}, so nothing is copied. {step}"))
     return conflicts
 
 
@@ -146,12 +185,16 @@ async def _is_same(one: Definition, other: Definition, target: ManagedRegistry) 
     )
     if one.text != other.text and replace(one, text=other.text) == other:
         with suppress(OMSMessageFormatException):
-            return (await target.parse(one)).normal_form == (await target.parse(other)).normal_form
+            ours, theirs = await target.parse(one), await target.parse(other)
+            return (ours.normal_form, ours.detail) == (theirs.normal_form, theirs.detail)
     return one == other
 
 
-def _differences(wanted: Contents, found: Contents, refused: dict[Place, str]) -> list[Difference]:
-    """What the target lacks. `refused` has the reasons that it gave, for a subject's settings under the number 0."""
+def _differences(wanted: Contents, found: Contents, refused: dict[Place, str], complete: bool) -> list[Difference]:
+    """What the target lacks. `refused` has the reasons that it gave, for a subject's settings under the number 0.
+
+    A target that lacks something, or for which `wanted` is not `complete`, is meant to be in the mode IMPORT.
+    """
     differences = []
     for place, held in sorted(wanted.versions.items()):
         if place not in found.versions:
@@ -159,8 +202,12 @@ def _differences(wanted: Contents, found: Contents, refused: dict[Place, str]) -
         elif held.deleted != found.versions[place].deleted:
             reason = f"it is soft-deleted only in the {'source' if held.deleted else 'target'}"
             differences.append(Difference(*place, refused.get(place, reason)))
+    if found.max_id < wanted.max_id and all(held.id != wanted.max_id for held in wanted.versions.values()):
+        reason = f"the source has given the ids up to {wanted.max_id}, and the target has not reserved them"
+        differences.append(Difference(None, None, reason))
+    on_hold = (differences or not complete) and found.settings[GLOBAL].mode == "IMPORT"
     for subject, settings in sorted(wanted.settings.items()):
-        for name in ("compatibility", "mode"):
+        for name in ("compatibility",) if on_hold and subject == GLOBAL else ("compatibility", "mode"):
             ours, theirs = getattr(settings, name), getattr(found.settings.get(subject, Settings()), name)
             if ours not in (theirs, theirs or getattr(found.implied, name)):
                 reason = f"the {name} is {ours or 'not set'}, and {theirs or 'not set'} in the target"
@@ -198,6 +245,10 @@ class _Writer:
         total = len(to_add) + len(to_delete) + len(self._wanted.settings)
         await target.set_mode(None, "IMPORT")
         self._modes[GLOBAL] = "IMPORT"
+        try:
+            await target.reserve(self._wanted.max_id)
+        except RegistryError:  # another kind of registry, which counts on from the highest id that is imported
+            complete &= self._wanted.max_id <= max([self._found.max_id, *(held.id for held in wanted.values())])
         for done, place in enumerate(to_add, 1):
             self._report.copied += await self._change(place, partial(target.import_version, place, wanted[place]))
             progress(done, total)
@@ -231,6 +282,6 @@ class _Writer:
                 self._modes[subject] = None
             await change()
         except RegistryError as failure:
-            self.refused[place] = failure.reason
+            self.refused[place] = ". ".join(filter(None, (failure.reason, failure.next_step)))
             return False
         return True

@@ -15,6 +15,7 @@ from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.schemas.confluent import (
     MEDIA_TYPE,
     ConfluentConfig,
+    ConfluentMaxId,
     ConfluentMode,
     ConfluentSchema,
     ConfluentVerdict,
@@ -98,6 +99,17 @@ class RemoteRegistry(ManagedRegistry):
 
     async def contents(self, also: Collection[str], progress: Progress) -> Contents:
         return await Reader(lambda kind, path: self._call(kind, "GET", path)).read(also, progress)
+
+    async def unlisted(self, contents: Contents) -> list[int]:
+        return await Reader(lambda kind, path: self._call(kind, "GET", path)).unlisted(contents)
+
+    async def reserve(self, max_id: int) -> None:
+        try:
+            await self._call(ConfluentMaxId, "PUT", "/schemas/max-id", ConfluentMaxId(max_id))
+        except OMSRuntimeException as failure:
+            if failure.code != 10000:
+                raise
+            raise refusal(ErrorCode.NOT_PERMITTED, f"{self._endpoint.url} cannot reserve ids") from failure
 
     async def import_version(self, place: Place, held: Held) -> None:
         body = ConfluentSchema.of(held.definition, version=place[1], id=held.id, guid=held.guid)

@@ -1,18 +1,19 @@
-"""Reads a whole registry through Confluent's API, with only the requests that every implementation of it has."""
+"""Reads a whole registry through Confluent's API, and relies only on what every implementation of it has."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
+from itertools import islice
 from typing import Any, TypeVar
 from urllib.parse import quote
 
 from openmessaging.model.errors import OMSRuntimeException, error
-from openmessaging.schemas.confluent import IGNORED_SETTINGS, ConfluentSchema
+from openmessaging.schemas.confluent import IGNORED_SETTINGS, ConfluentMaxId, ConfluentSchema
 from openmessaging.schemas.contents import Contents, Held, Progress
 from openmessaging.schemas.errors import ErrorCode, RegistryError
 from openmessaging.schemas.names import context_of
-from openmessaging.schemas.state import GLOBAL, Settings
+from openmessaging.schemas.state import GLOBAL, MAX_ID, Settings
 
 T = TypeVar("T")
 
@@ -20,6 +21,16 @@ _AT_ONCE = 4
 _PAUSES = (0.25, 0.5, 1, 2, 4, 8, 16)
 """Seconds before each further attempt at a request. Hosted registries limit their rate."""
 _NO_SUBJECT = "oms-schema-copy-probe"
+_SHORT = 10
+"""A list with fewer items is taken as whole."""
+_USUAL_CAP = 1000
+"""The subjects that Apicurio lists by default."""
+_GAPS = 200
+"""How many of the ids that no listed version has are asked for, from the highest down."""
+_MISSES = 20
+"""Unknown ids or versions in a row that end a search above the highest listed one."""
+_BEYOND = 10_000
+"""The most ids that such a search finds."""
 
 
 class Reader:
@@ -31,7 +42,8 @@ class Reader:
 
     async def read(self, also: Collection[str], progress: Progress) -> Contents:
         """See `ManagedRegistry.contents`."""
-        listed = set(await self._get(list[str], "/subjects?deleted=true"))
+        path = "/subjects?deleted=true"
+        listed = await self._whole(list[str], path, await self._get(list[str], path))
         defaults = await self._settings(GLOBAL)
         defaults = Settings(defaults.compatibility or "BACKWARD", defaults.mode or "READWRITE")
         implied = self._contents.implied = await self._implied(defaults)
@@ -58,7 +70,54 @@ class Reader:
         except ExceptionGroup as failures:
             raise failures.exceptions[0] from None
         self._contents.settings[GLOBAL] = defaults
+        await self._max_ids()
+        self._contents.cut_short = len(listed) == _USUAL_CAP and not self._contents.max_ids
         return self._contents
+
+    async def unlisted(self, contents: Contents) -> list[int]:
+        """See `ManagedRegistry.unlisted`. Lists leave out what is beyond a cap, and what the user may not see."""
+
+        async def has(schema_id: int, if_denied: bool) -> bool:
+            try:
+                await self._patiently(ConfluentSchema, f"/schemas/ids/{schema_id}")
+            except OMSRuntimeException as failure:
+                if not isinstance(failure, RegistryError) and failure.code not in (10000, 1403):
+                    raise
+                return if_denied and failure.code == 1403
+            return True
+
+        # A denial tells of a schema only if an id without one is not denied too.
+        if_denied = not await has(MAX_ID, True)
+        known, last = {held.id for held in contents.versions.values()}, contents.within(".").max_id
+        gaps = islice((each for each in range(last, 0, -1) if each not in known), _GAPS)
+        found, schema_id = [each for each in gaps if await has(each, if_denied)], last
+        while "." not in contents.max_ids and schema_id < min(last + _MISSES, MAX_ID) and len(found) < _BEYOND:
+            if (schema_id := schema_id + 1) in known:
+                last = schema_id
+            elif await has(schema_id, if_denied):
+                found.append(last := schema_id)
+        return sorted(found)
+
+    async def _whole(self, kind: type[list[T]], path: str, page: list[T]) -> set[T]:
+        """A list with its further pages. A registry that knows no `offset` repeats the first."""
+        items = set(page)
+        while len(page) >= _SHORT:
+            page = await self._if_offered(kind, f"{path}{'&' if '?' in path else '?'}offset={len(items)}") or []
+            if items.issuperset(page):
+                break
+            items.update(page)
+        return items
+
+    async def _max_ids(self) -> None:
+        versions = sorted(self._contents.versions.items(), key=lambda item: -item[1].id)
+        samples = {context_of(subject)[0] or ".": (subject, held.id) for (subject, _), held in versions}
+        paths = {".": "/schemas/max-id"}  # only this project's server has it
+        for context, (subject, schema_id) in samples.items():
+            within = "" if context == "." else f"&subject={quote(subject, safe='')}"
+            paths[context] = f"/schemas/ids/{schema_id}?fetchMaxId=true{within}"
+        for context, path in paths.items():
+            if told := await self._if_offered(ConfluentMaxId, path):
+                self._contents.max_ids[context] = told.max_id
 
     async def _implied(self, defaults: Settings) -> Settings:
         """The defaults that the registry passes off as a subject's own settings, as Karapace does with the mode."""
@@ -74,14 +133,34 @@ class Reader:
     async def _versions(self, subject: str) -> None:
         path = f"/subjects/{quote(subject, safe='')}/versions"
         # In this order, a version that is registered meanwhile is not taken for a deleted one.
-        numbers = await self._optional(list[int], f"{path}?deleted=true") or []
-        live = set(await self._optional(list[int], path) or ())
-        for number in numbers:
+        numbers, live = [
+            await self._whole(list[int], each, await self._optional(list[int], each) or [])
+            for each in (f"{path}?deleted=true", path)
+        ]
+        if len(numbers) >= _SHORT:
+            await self._add_later(path, numbers, live)
+        for number in sorted(numbers):
             found = await self._patiently(ConfluentSchema, f"{path}/{number}?deleted=true")
             if not found.id or found.id < 0:
                 step = "Give the URL of a registry with Confluent's API"
                 raise error(10000, f"version {number} of {subject} has no id", next_step=step)
             self._contents.versions[subject, number] = Held(found.id, found.definition, number not in live, found.guid)
+
+    async def _add_later(self, path: str, numbers: set[int], live: set[int]) -> None:
+        """Add the versions beyond the end of lists that have a cap and no pages."""
+        latest = await self._optional(ConfluentSchema, f"{path}/latest")
+        newest, number = (latest and latest.version) or 0, max(numbers)
+        # Numbers are missing where versions were deleted permanently.
+        end = max(number, min(newest, number + _BEYOND)) + 1
+        while (number := number + 1) <= min(end, MAX_ID):
+            if await self._optional(ConfluentSchema, f"{path}/{number}?deleted=true"):
+                numbers.add(number)
+                end = max(end, number + _MISSES)
+        numbers.update([newest] if newest else [])
+        last_live = max(live, default=0)
+        for number in sorted(each for each in numbers if last_live < each <= newest):
+            if (found := await self._optional(ConfluentSchema, f"{path}/{number}")) and not found.deleted:
+                live.add(number)
 
     async def _settings(self, subject: str) -> Settings:
         segment = subject and f"/{quote(subject, safe='')}"
@@ -97,6 +176,15 @@ class Reader:
             return await self._patiently(kind, path)
         except RegistryError as failure:
             if str(failure.error_code).startswith("404") or failure.error_code == ErrorCode.INVALID_SUBJECT:
+                return None
+            raise
+
+    async def _if_offered(self, kind: type[T], path: str) -> T | None:
+        """Ask for what not every registry has: None for any refusal, and for another kind of answer."""
+        try:
+            return await self._patiently(kind, path)
+        except OMSRuntimeException as failure:
+            if isinstance(failure, RegistryError) or failure.code in (10000, 1403):
                 return None
             raise
 

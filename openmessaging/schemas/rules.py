@@ -12,13 +12,15 @@ from msgspec.structs import replace
 
 from openmessaging.schemas import formats
 from openmessaging.schemas.definition import Definition
-from openmessaging.schemas.errors import ErrorCode, refusal
+from openmessaging.schemas.errors import ErrorCode, RegistryError, refusal
 from openmessaging.schemas.formats import Incompatibility
 from openmessaging.schemas.identity import UNCHECKED_FORMATS, VERSION_PROPERTY, find, identify, parse, referenced
 from openmessaging.schemas.names import no_contexts
-from openmessaging.schemas.state import GLOBAL, MAX_ID, Change, Entry, Settings, State, Version
+from openmessaging.schemas.state import GLOBAL, MAX_ID, RESERVED, Change, Entry, Settings, State, Version
 
 ACCESS_MODES = ("READWRITE", "READONLY", "READONLY_OVERRIDE", "IMPORT")
+_CURES = ("Install", "Register", "Add")
+"""How the next steps begin that leave a definition's text as it is."""
 
 
 def lookup(state: State, name: str, definition: Definition, deleted: bool = False) -> Version:
@@ -101,7 +103,7 @@ def register(
     _require_mode(state, name, "READWRITE")
     mode = state.compatibility(name)
     _refuse(f"the schema is not {mode} compatible with {name}", _compare(state, mode, definition, subject.live))
-    schema_id = state.ids.get(guid) or 1 + max((each for each in state.entries if each <= MAX_ID), default=0)
+    schema_id = state.ids.get(guid) or 1 + state.max_id
     number = 1 + max(subject.versions, default=0)
     if number > MAX_ID or (schema_id > MAX_ID and guid not in state.ids):
         raise refusal(ErrorCode.NOT_PERMITTED, "an import took the last id or version", "Import with a free one")
@@ -117,9 +119,15 @@ def import_version(
     imported_guid: str | None = None,
 ) -> tuple[Change | None, Version]:
     """Add a definition with the id and version that another registry gave it. It may be incompatible, or have flaws."""
-    guid, definition = identify(state, definition)
+    try:
+        guid, definition = identify(state, definition)
+    except RegistryError as cause:
+        if cause.error_code != ErrorCode.INVALID_SCHEMA or cause.next_step.startswith(_CURES):
+            raise
+        # Messages were written with this very text, so it is not the user's to correct.
+        raise refusal(cause.error_code, cause.reason, "Keep the old registry for the messages with this id") from cause
     subject = state.get(name)
-    if schema_id in state.entries and state.entries[schema_id].guid != guid:
+    if schema_id in state.entries and state.entries[schema_id].guid not in (guid, RESERVED):
         raise refusal(ErrorCode.NOT_PERMITTED, f"another schema has the id {schema_id}", "Import into a new registry")
     for known in subject.live:
         if known.id == schema_id and number in (None, known.number):
@@ -132,7 +140,16 @@ def import_version(
 
 
 def _add(state: State, name: str, entry: Entry, version: Version) -> tuple[Change, Version]:
-    return Change(name, entry=None if entry.id in state.entries else entry, versions=(version,)), version
+    known = entry.id in state.entries and state.entries[entry.id].guid != RESERVED
+    return Change(name, entry=None if known else entry, versions=(version,)), version
+
+
+def reserve(state: State, max_id: int) -> Change | None:
+    """Give new schemas only ids above `max_id`. An import may still take the others."""
+    if max_id <= state.max_id:
+        return None
+    _require_mode(state, GLOBAL, "READWRITE", "IMPORT")
+    return Change(GLOBAL, entry=Entry(max_id, RESERVED, Definition("NONE", "")))
 
 
 def delete_subject(state: State, name: str, permanent: bool = False) -> tuple[Change, list[int]]:

@@ -15,6 +15,8 @@ GLOBAL = ""
 """Stands for a subject's name in the settings of the whole registry."""
 MAX_ID = 2**31 - 1
 """The largest id that Confluent's framing holds, and the largest version. Only imported ids are larger."""
+RESERVED = ""
+"""The GUID of an entry that only keeps its id from being given. Releases that do not know it heed it all the same."""
 
 
 class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -111,6 +113,11 @@ class State(msgspec.Struct):
                 now_ms,
             )
         return state
+
+    @property
+    def max_id(self) -> int:
+        """The highest id up to `MAX_ID` that was given or reserved; 0 if there is none."""
+        return max((each for each in self.entries if each <= MAX_ID), default=0)
 
     def names(self, deleted: bool = False) -> list[str]:
         """The names of the subjects, sorted."""

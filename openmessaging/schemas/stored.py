@@ -89,7 +89,14 @@ class StoredRegistry(ManagedRegistry):
         for name, subject in state.subjects.items():
             contents.settings[name] = Settings(subject.settings.compatibility, subject.settings.mode)
         contents.settings[GLOBAL] = Settings(state.compatibility(GLOBAL), state.mode(GLOBAL))
+        contents.max_ids = dict.fromkeys((".", *contents.contexts), state.max_id)
         return contents
+
+    async def unlisted(self, contents: Contents) -> list[int]:  # noqa: ARG002 - `contents` is one snapshot of it all
+        return []
+
+    async def reserve(self, max_id: int) -> None:
+        await self._log.write(lambda state: (rules.reserve(state, max_id), None))
 
     async def import_version(self, place: Place, held: Held) -> None:
         name, _ = await self._read(place[0])

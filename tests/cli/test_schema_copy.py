@@ -1,16 +1,18 @@
 """`oms schema copy`, from our own registries and from one that answers as Confluent's does."""
 
+import asyncio
 import json
 import threading
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from urllib.parse import unquote
+from urllib.parse import parse_qsl, unquote
 
 import pytest
 
 from openmessaging.errors import OMSRuntimeException
 from openmessaging.schemas import connect
 from openmessaging.schemas.copying import copy
+from openmessaging.schemas.errors import refusal
 from openmessaging.schemas.remote_contents import Reader
 from tests.schemas.samples import avro, wrapping
 from tests.server.http.clients import client_of
@@ -34,24 +36,30 @@ SETTINGS = {
 
 
 @contextmanager
-def theirs(versions, settings, keys=None):
-    """The URL of a registry that holds `versions` and `settings`, and notes the keys that it is shown."""
+def theirs(versions, settings, keys=None, cap=None, pages=False):
+    """The URL of a registry that holds `versions` and `settings`, and notes the keys that it is shown.
 
-    def answer(path, deleted):
+    Its lists have at most `cap` items, and with `pages` they heed `offset`.
+    """
+
+    def answer(path, query):
+        start = int(query.get("offset", 0)) if pages else 0
         if path == "/subjects":
-            return sorted({subject for subject, _ in versions})
-        for (subject, number), body in versions.items():
-            if path == f"/subjects/{subject}/versions/{number}":
-                return body | {"subject": subject, "version": number}
-        mine = [at for at in versions if path == f"/subjects/{at[0]}/versions"]
-        return [at[1] for at in mine if deleted or not versions[at].get("deleted")] or settings.get(path)
+            return sorted({subject for subject, _ in versions})[start:][:cap]
+        shown = [at for at in versions if "deleted" in query or not versions[at].get("deleted")]
+        for subject, number in reversed(shown):
+            if path in (f"/subjects/{subject}/versions/{each}" for each in (number, "latest")):
+                return versions[subject, number] | {"subject": subject, "version": number}
+        by_id = {f"/schemas/ids/{body['id']}": body for body in versions.values()}
+        mine = [number for subject, number in shown if path == f"/subjects/{subject}/versions"]
+        return mine[start:][:cap] or settings.get(path) or by_id.get(path)
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self):
             if keys is not None:
                 keys.add(self.headers["authorization"])
             path, _, query = self.path.partition("?")
-            found = answer(unquote(path), "deleted=true" in query)
+            found = answer(unquote(path), dict(parse_qsl(query)))
             body = json.dumps(found or {"error_code": {"/conf": 40408, "/mode": 40409}.get(path[:5], 40401)}).encode()
             self.send_response(200 if found else 404)
             self.send_header("content-length", str(len(body)))
@@ -150,11 +158,88 @@ def test_what_cannot_be_copied_is_named_and_the_rest_is_copied(oms_cli, node):
         assert oms_cli.json("schema", "mode", "--set", "readwrite", "--url", node.http)["mode"] == "READWRITE"
 
 
+def next_id(oms_cli, node):
+    oms_cli("schema", "mode", "--set", "readwrite", "--url", node.http)
+    with client_of(node) as client:
+        return client.post("/subjects/new/versions", json={"schema": '"double"'}).json()["id"]
+
+
+@pytest.mark.parametrize("place", [("bad", 1), ("a://b://c", 1)])
+def test_the_id_of_what_cannot_be_copied_is_not_given_again(oms_cli, node, place):
+    with theirs(VERSIONS | {place: {"schema": "{", "id": 30}}, {}) as url:
+        (difference,) = oms_cli.json("schema", "copy", url, node.http, code=4)["differences"]
+    assert "Correct" not in difference["reason"]
+    assert next_id(oms_cli, node) == 31
+
+
+@pytest.mark.parametrize("told", [True, False])
+def test_ids_that_were_deleted_permanently_stay_reserved_through_further_copies(oms_cli, node, tmp_path, told):
+    versions, folder = {("s", 1): {"schema": '"int"', "id": 1}}, str(tmp_path / "between")
+    with theirs(versions, {"/schemas/ids/1": {"schema": '"int"', "maxId": 7}} if told else {}) as url:
+        assert ("--max-id" in oms_cli("schema", "copy", url, folder).stdout) != told
+        oms_cli("schema", "copy", url, folder, *([] if told else ["--max-id", "7"]))
+        oms_cli("schema", "copy", folder, node.http, "--check", code=4)
+        oms_cli("schema", "copy", folder, node.http)
+        assert oms_cli.json("schema", "copy", node.http, str(tmp_path / "last"))["max_id"] == 7
+        versions["late", 1] = {"schema": '"long"', "id": 7}
+        assert oms_cli.json("schema", "copy", url, node.http)["copied"] == 1
+    assert next_id(oms_cli, node) == 8
+
+
+def test_an_interrupted_copy_has_reserved_the_ids(oms_cli, node):
+    def stop(stage, *_):
+        if stage == "copying":
+            raise OMSRuntimeException(1503, "gone")
+
+    async def run(url):
+        async with connect(url) as source, connect(node.http) as target:
+            await copy(source, target, stop)
+
+    with theirs(VERSIONS, {}) as url, pytest.raises(OMSRuntimeException, match="gone"):
+        asyncio.run(run(url))
+    assert next_id(oms_cli, node) == 13
+
+
+@pytest.mark.parametrize("pages", [True, False])
+def test_versions_beyond_the_cap_of_a_list_are_copied(oms_cli, node, pages):
+    versions = {("s", n): {"schema": avro(f"f{n}").text, "id": n} for n in (*range(1, 13), 15, 16)}
+    for number in (2, 12, 16):
+        versions["s", number]["deleted"] = True
+    with theirs(versions, {}, cap=10, pages=pages) as url, client_of(node) as client:
+        assert oms_cli.json("schema", "copy", url, node.http)["copied"] == 14
+        assert_holds(client, versions)
+
+
+@pytest.mark.parametrize("pages", [True, False])
+def test_subjects_beyond_the_cap_of_a_list_are_copied_or_missed_aloud(oms_cli, node, pages):
+    ids = (*range(2, 12), 1, 15)
+    versions = {(f"s{at:02}", 1): {"schema": avro(f"f{n}").text, "id": n} for at, n in enumerate(ids)}
+    with theirs(versions, {}, cap=10, pages=pages) as url:
+        report = oms_cli.json("schema", "copy", url, node.http, code=0 if pages else 4)
+    assert (report["copied"], report["mode"]) == ((12, "READWRITE") if pages else (10, "IMPORT"))
+    assert ["the ids 1, 15." in each["reason"] for each in report["differences"]] == [True] * (not pages)
+    assert next_id(oms_cli, node) == 16
+
+
+async def test_exactly_a_thousand_subjects_are_doubted():
+    async def get(kind, path):
+        if kind == list[str]:
+            return [f"s{number}" for number in range(1000)]
+        raise refusal(404, path)
+
+    assert (await Reader(get).read((), lambda *_: None)).cut_short
+
+
+def test_a_mistyped_side_is_named(oms_cli, tmp_path):
+    assert "http://localhost:1" in oms_cli.error("schema", "copy", "localhost:1", str(tmp_path))["next_step"]
+    assert "SOURCE" in oms_cli.error("schema", "copy", str(tmp_path / "none"), str(tmp_path))["next_step"]
+
+
 async def test_a_source_that_limits_its_rate_is_asked_again():
     busy = [OMSRuntimeException(1503, "too many requests")]
 
     async def get(_, path):
-        if path.startswith("/subjects"):
+        if path.startswith(("/subjects", "/schemas")):
             return []
         if busy:
             raise busy.pop()

@@ -6,6 +6,7 @@ import pytest
 
 from openmessaging.schemas import Definition, ErrorCode, connect
 from openmessaging.schemas.copying import copy
+from openmessaging.schemas.formats import parse
 from tests import released
 from tests.schemas.samples import avro, refused
 from tests.servers import serving
@@ -52,6 +53,33 @@ async def test_stored_schemas_keep_their_ids_for_old_and_new_clients(tmp_path):
             assert (await registry.register(":.prod:tagged", Definition("AVRO", '"long"'))).version == 2
             with refused(ErrorCode.INVALID_SUBJECT):
                 await registry.register(":.prod:new", avro("a"))
+
+
+async def test_what_was_stored_without_its_detail_is_found_and_reserved_ids_are_heeded(tmp_path):
+    text = 'syntax = "proto3"; message M { map<int32, int32> m = 1; message N {} }'
+    descriptor, bound = ("PROTOBUF", parse("PROTOBUF", text).serialized), '{"maximum": 99999999999999999999.98}'
+    stored = [("order", descriptor), ("bound", ("JSON", bound))]
+    assert registered_by_the_release(str(tmp_path), stored)[0] == [1, 2]
+    async with connect(tmp_path) as registry:
+        for subject, definition, schema_id in (
+            ("order", descriptor, 1),
+            ("order", ("PROTOBUF", text), 1),
+            ("bound", ("JSON", bound), 2),
+            ("other", ("JSON", bound.replace(" ", "")), 2),
+            ("bound", ("JSON", '{"maximum": 1e20}'), 3),
+        ):
+            assert (await registry.register(subject, Definition(*definition))).id == schema_id
+        await registry.reserve(50)
+    assert registered_by_the_release(str(tmp_path), [("new", ("AVRO", '"int"'))])[0] == [51]
+
+
+async def test_a_target_that_cannot_reserve_ids_is_not_called_whole(tmp_path):
+    with released.server(released.released(released.SECOND), tmp_path / "server") as old:
+        async with connect(tmp_path / "a") as source, connect(old.http_url) as target:
+            await source.register("s", avro("a"))
+            await source.reserve(5)
+            report = await copy(source, target, lambda *_: None)
+            assert (report.copied, len(report.differences), report.reserved, report.mode) == (1, 1, False, "IMPORT")
 
 
 async def test_a_registry_is_copied_from_and_to_the_release(tmp_path):

@@ -1,4 +1,4 @@
-"""The REST API of Confluent's Schema Registry. Unknown query parameters, such as `normalize`, are ignored."""
+"""The REST API of Confluent's Schema Registry. Unknown query parameters are ignored."""
 
 from __future__ import annotations
 
@@ -8,10 +8,11 @@ import msgspec
 from msgspec import Meta
 
 from openmessaging.schemas import rules
-from openmessaging.schemas.confluent import MEDIA_TYPE, ConfluentSchema, ConfluentVerdict
+from openmessaging.schemas.confluent import MEDIA_TYPE, ConfluentMaxId, ConfluentSchema, ConfluentVerdict
 from openmessaging.schemas.definition import Definition
 from openmessaging.schemas.errors import ErrorCode, refusal
 from openmessaging.schemas.formats import FORMATS
+from openmessaging.schemas.formats.protobuf.dialect import with_map_fields
 from openmessaging.schemas.identity import parse
 from openmessaging.schemas.names import context_of, no_contexts
 from openmessaging.schemas.state import GLOBAL, State, Version
@@ -23,6 +24,7 @@ from openmessaging.serving.security import Action
 
 T = TypeVar("T")
 Deleted = Annotated[bool, Meta(description="Include what is soft-deleted.")]
+Normalize = Annotated[bool, Meta(description="Take a Protobuf map entry that is written out for `map<…>`.")]
 Format = Annotated[
     str,
     Meta(description="`serialized`: Protobuf as a FileDescriptorProto in base64. `resolved`: Avro without references."),
@@ -33,6 +35,18 @@ class _SchemaOptions(msgspec.Struct):
     deleted: Deleted = False
     format: Format = ""
     subject: Annotated[str, Meta(description="Clients add it to an id. It is refused if it names a context.")] = ""
+
+
+class _IdOptions(_SchemaOptions, rename={"fetch_max_id": "fetchMaxId"}):
+    fetch_max_id: Annotated[bool, Meta(description="Add the highest id that was given or reserved.")] = False
+
+
+class _LookupOptions(_SchemaOptions):
+    normalize: Normalize = False
+
+
+class _RegisterOptions(msgspec.Struct):
+    normalize: Normalize = False
 
 
 class _MetadataOptions(_SchemaOptions):
@@ -58,7 +72,7 @@ class _DeleteOptions(msgspec.Struct):
     permanent: Annotated[bool, Meta(description="Remove what was soft-deleted before.")] = False
 
 
-class _CheckOptions(msgspec.Struct):
+class _CheckOptions(_RegisterOptions):
     verbose: Annotated[bool, Meta(description="Name the path and rule of each incompatibility.")] = False
 
 
@@ -81,10 +95,14 @@ async def _subject(request: Request, action: Action = Action.LOOK) -> tuple[str,
     return require(request, action, state.resolve(request.params["subject"])), state
 
 
-def _definition(request: Request, state: State) -> Definition:
+async def _definition(request: Request, state: State) -> Definition:
     definition: Definition = request.input.definition
     for reference in definition.references:
         require(request, Action.LOOK, state.resolve(reference.subject))
+    if request.query.normalize and definition.format == "PROTOBUF":
+        # With this setting, Java's serializer does not count the entries in its message indexes.
+        text = await request.app.schemas.compute(with_map_fields, definition.text)
+        return msgspec.structs.replace(definition, text=text)
     return definition
 
 
@@ -117,7 +135,20 @@ async def get_schema(request: Request) -> ConfluentSchema:
     """Get a schema by its identifier."""
     state = await request.app.schemas.read()
     view = await _view(request, state, *_uses_of(request, state)[0])
-    return msgspec.structs.replace(view, subject=None, version=None, deleted=None)
+    max_id = state.max_id if getattr(request.query, "fetch_max_id", False) else None
+    return msgspec.structs.replace(view, subject=None, version=None, deleted=None, max_id=max_id)
+
+
+async def get_max_id(request: Request) -> ConfluentMaxId:
+    """Get the highest id that was given or reserved. Confluent's server lacks this."""
+    return ConfluentMaxId((await request.app.schemas.read()).max_id)
+
+
+async def reserve_ids(request: Request) -> ConfluentMaxId:
+    """Give new schemas only ids above this one. Confluent's server lacks this."""
+    require(request, Action.MANAGE, GLOBAL)
+    state, _ = await request.app.schemas.write(lambda now: (rules.reserve(now, request.input.max_id), None))
+    return ConfluentMaxId(state.max_id)
 
 
 async def list_ids(request: Request) -> list[dict[str, Any]]:
@@ -156,7 +187,7 @@ async def lookup(request: Request) -> ConfluentSchema:
     """Find the version of a subject that has a schema."""
     name, state = await _subject(request)
     found = await request.app.schemas.compute(
-        rules.lookup, state, name, _definition(request, state), request.query.deleted
+        rules.lookup, state, name, await _definition(request, state), request.query.deleted
     )
     return await _view(request, state, name, found)
 
@@ -230,7 +261,7 @@ async def list_associations(_: Request) -> list[str]:
 async def register(request: Request) -> ConfluentSchema:
     """Register a schema under a subject."""
     name, state = await _subject(request, Action.SEND)
-    definition, log = _definition(request, state), request.app.schemas
+    definition, log = await _definition(request, state), request.app.schemas
     schema_id, number = (max(each or 0, 0) for each in (request.input.id, request.input.version))
     if schema_id:
         require(request, Action.MANAGE, GLOBAL)  # all subjects share the ids
@@ -252,7 +283,7 @@ async def check(request: Request) -> ConfluentVerdict:
         if not state.get(name).exists():  # Confluent's server does not tell a missing subject from a missing version
             raise refusal(ErrorCode.NO_VERSION, f"{name} has no versions", "`oms schema list` shows the subjects")
         against = state.version(name, number)
-    found = await request.app.schemas.compute(rules.check, state, name, _definition(request, state), against)
+    found = await request.app.schemas.compute(rules.check, state, name, await _definition(request, state), against)
     return ConfluentVerdict(not found, [str(each) for each in found] if request.query.verbose else None)
 
 
@@ -275,19 +306,21 @@ _OPERATIONS = [
     Operation("GET", "/associations/resources/{cluster}/{topic}", list_associations, NoOptions, list[str]),
     Operation("GET", "/contexts", list_contexts, NoOptions, list[str]),
     Operation("GET", "/schemas", list_schemas, _ListOptions, list[ConfluentSchema]),
+    Operation("GET", "/schemas/max-id", get_max_id, NoOptions, ConfluentMaxId),
+    Operation("PUT", "/schemas/max-id", reserve_ids, NoOptions, ConfluentMaxId, ConfluentMaxId),
     Operation("GET", "/schemas/types", list_formats, NoOptions, list[str]),
     Operation("GET", "/schemas/guids/{guid}", get_schema, _SchemaOptions, ConfluentSchema),
     Operation("GET", "/schemas/guids/{guid}/ids", list_ids, _SchemaOptions, list[dict[str, Any]]),
-    Operation("GET", "/schemas/ids/{id}", get_schema, _SchemaOptions, ConfluentSchema),
+    Operation("GET", "/schemas/ids/{id}", get_schema, _IdOptions, ConfluentSchema),
     Operation("GET", "/schemas/ids/{id}/schema", get_text, _SchemaOptions, bytes),
     Operation("GET", "/schemas/ids/{id}/subjects", list_subjects_of_schema, _ListOptions, list[str]),
     Operation("GET", "/schemas/ids/{id}/versions", list_versions_of_schema, _ListOptions, list[ConfluentUse]),
     Operation("GET", "/subjects", list_subjects, _ListOptions, list[str]),
-    Operation("POST", _SUBJECT, lookup, _SchemaOptions, ConfluentSchema, ConfluentSchema),
+    Operation("POST", _SUBJECT, lookup, _LookupOptions, ConfluentSchema, ConfluentSchema),
     Operation("DELETE", _SUBJECT, delete_subject, _DeleteOptions, list[int]),
     Operation("GET", f"{_SUBJECT}/metadata", get_by_metadata, _MetadataOptions, ConfluentSchema),
     Operation("GET", f"{_SUBJECT}/versions", list_versions, _ListOptions, list[int]),
-    Operation("POST", f"{_SUBJECT}/versions", register, NoOptions, ConfluentSchema, ConfluentNewSchema),
+    Operation("POST", f"{_SUBJECT}/versions", register, _RegisterOptions, ConfluentSchema, ConfluentNewSchema),
     Operation("GET", _VERSION, get_version, _SchemaOptions, ConfluentSchema),
     Operation("DELETE", _VERSION, delete_version, _DeleteOptions, int),
     Operation("GET", f"{_VERSION}/schema", get_text, _SchemaOptions, bytes),

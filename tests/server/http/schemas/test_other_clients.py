@@ -6,6 +6,7 @@ import uuid
 import pytest
 
 from openmessaging.schemas import Deserializer, connect
+from openmessaging.schemas.formats import parse
 from tests.schemas.samples import avro, wrapping
 from tests.server.http.clients import client_of
 from tests.servers import memory, serving
@@ -136,3 +137,25 @@ async def test_an_imported_schema_is_read_by_its_old_guid_and_may_keep_its_flaw(
         assert register(client, "s", schema=old)["id"] == register(client, "other", schema=old)["id"] == 7
         assert register(client, "s", schema=avro("user-id b?").text)["version"] == 4
         assert refusal(client.post("/subjects/s/versions", json={"schema": avro("user-id c-d?").text})) == (422, 42201)
+
+
+def test_the_served_text_counts_messages_as_its_writer_does(client, queue):
+    short = 'syntax = "proto3"; message Order { map<string, string> labels = 1; message Paid {} }'
+    entry = "message LabelsEntry { option map_entry = true; string key = 1; string value = 2; }"
+    java = short.replace("map<string, string> labels = 1;", f"repeated .Order.LabelsEntry labels = 1; {entry}")
+
+    def served(path, text):
+        found = client.post(f"/subjects/{path}", json={"schemaType": "PROTOBUF", "schema": text}).json()
+        return found["id"], "message LabelsEntry" in client.get(f"/schemas/ids/{found['id']}").json()["schema"]
+
+    descriptor = parse("PROTOBUF", short).serialized
+    generated, file = served(f"{queue}-python/versions", descriptor), served(f"{queue}/versions", short)
+    assert (generated[1], file[1]) == (True, False)
+    assert served(queue, descriptor) == served(f"{queue}?normalize=true", java) == file
+    assert served(f"{queue}/versions", java) == served(queue, descriptor) == generated
+    assert served(f"{queue}/versions?normalize=true", java) == file
+
+
+def test_digits_beyond_a_double_make_a_version(client, queue):
+    texts = [f'{{"maximum": 99999999999999999999.{digits}}}' for digits in ("98", "99", "990")] + ['{"maximum": 1e20}']
+    assert [register(client, queue, schemaType="JSON", schema=each)["version"] for each in texts] == [1, 2, 2, 3]

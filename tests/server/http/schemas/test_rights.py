@@ -68,6 +68,7 @@ def test_every_route_authenticates_and_checks_its_subject(server):
         for route in ROUTES:
             path = re.sub(r"\{\w+\}", "1", route.path)
             body = {"compatibility": "NONE"} if "/config" in path else {"schema": '"int"', "mode": "IMPORT"}
+            body |= {"maxId": 1} if "max-id" in path else {}
             assert client.request(route.method, path, json=body).status_code == 401, path
             if "{subject}" in route.path or route.method != "GET":
                 user = "other" if route.method in ("GET", "POST") else "shop"
