@@ -209,3 +209,11 @@ def test_a_server_that_was_restored_from_a_copy_of_its_disk(primary):
     del ahead.context.offsets["stream"]["created"]
     fails(ahead, "was restored")
     assert up_to_mark(behind) == [("create", number) for number in range(2, 9)]
+
+
+def test_a_filter_of_the_log_is_told(caplog):
+    with server_with("--binlog-ignore-db=test2") as server:
+        started(server.create_database())
+        assert "With binlog_ignore_db=test2, the binary log lacks TRUNCATE" in caplog.text
+        with pytest.raises(ConnectException, match="leaves out test2"):
+            started(server.create_database())

@@ -9,7 +9,9 @@ import sqlalchemy as sa
 
 from openmessaging.connectors.builtin.mysql import charsets
 from openmessaging.connectors.builtin.mysql.images import Definition, RowDecoder
+from openmessaging.connectors.builtin.mysql.statements import has_cascade
 from openmessaging.connectors.builtin.mysql.tablemap import TableMap, Unreadable, parse, table_of
+from openmessaging.connectors.builtin.sql.cdc import copy_again
 from openmessaging.connectors.builtin.sql.database import Database, reflect
 from openmessaging.connectors.interface import ConnectException
 
@@ -50,6 +52,12 @@ class Catalog:
         self._decoders[name] = body, basis, decoder
         return decoder
 
+    def has_cascade(self, table: sa.Table) -> bool:
+        """Whether the table that has this one's name now has a foreign key that changes its rows."""
+        with self._database.engine.connect() as connection:
+            today = reflect(connection, table.schema, table.name)
+            return today is not None and has_cascade(_create_statement(connection, today))
+
     def _charset(self, connection: sa.Connection, collation: int, table: str) -> charsets.Decode | None:
         if not self._collations:
             self._collations = _collations(connection)
@@ -65,7 +73,15 @@ class Catalog:
         return self._charsets[name]
 
 
-def check_table(connection: sa.Connection, table: sa.Table) -> sa.Table:
+def cascade_warning(table: str) -> str:
+    """What to say of a table whose foreign keys change its rows."""
+    return (
+        f"Changes that foreign keys cascade to {table} are missing from the binary log. Make them with statements of "
+        f"their own. After a cascade, {copy_again(table)}"
+    )
+
+
+def check_table(connection: sa.Connection, table: sa.Table, logs_cascades: bool) -> sa.Table:
     """A table with the columns that its log has. Raises ConnectException if its changes cannot be followed."""
     statement = _create_statement(connection, table)
     if (row_end := _ROW_END.search(statement)) and row_end[3] != "timestamp":
@@ -78,6 +94,8 @@ def check_table(connection: sa.Connection, table: sa.Table) -> sa.Table:
             f"The primary key of {table.fullname} has a period WITHOUT OVERLAPS, which mysql_cdc does not support. "
             "Make that a unique key, and the period's start a part of the primary key"
         )
+    if not logs_cascades and has_cascade(statement):
+        log.warning("%s", cascade_warning(table.fullname))
     if not (unlogged := _unlogged(connection, table)):
         return table
     log.warning(

@@ -11,7 +11,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from openmessaging.connectors.builtin.mysql.catalog import Catalog
+from openmessaging.connectors.builtin.mysql.catalog import Catalog, cascade_warning
 from openmessaging.connectors.builtin.mysql.events import (
     BEGINNINGS,
     FIRST_POSITION,
@@ -176,7 +176,7 @@ class Changes:
         if prepared is None:
             if needed:
                 what = f"The XA transaction {commit.xid} was prepared before the pipeline began, and is committed now"
-                self._warn(f"{what}. If it has changed these tables, {copy_again(*needed)}")
+                self._warn(f"{what}. If it has changed these tables, {copy_again(*needed)}", *needed)
             return
         if transaction is None and needed:
             try:
@@ -255,7 +255,11 @@ class Changes:
     def _statement(self, event: Event, commit: Transaction, progress: _Progress, removed: set[str]) -> Batch:
         query = query_of(event)
         effects = effects_of(query)
-        kinds = {name: effect.kind for effect in effects for name in self._affected(effect)}
+        affected = [(name, effect.kind) for effect in effects for name in self._affected(effect)]
+        kinds = {name: kind for name, kind in affected if kind is not Kind.CASCADING}
+        for name in dict(affected):
+            if self._is_needed(name, commit) and self._gains_cascade(name, affected):
+                self._warn(cascade_warning(name), name)
         if not kinds and any(each.kind is Kind.WRITTEN and each.database not in _SYSTEM for each in effects):
             self._note_statements(event)
         records: Batch = []
@@ -280,13 +284,21 @@ class Changes:
                 raise self._lost(event, what, [name])
             elif kind is Kind.REMOVED:
                 removed.add(name)
-                self._warn(f"{name} was dropped or renamed. Its copy keeps its rows, unless it is created again")
+                self._warn(f"{name} was dropped or renamed. Its copy keeps its rows, unless it is created again", name)
             elif kind in _WARNINGS:
                 self._warn(
                     f"{name} {_WARNINGS[kind]}, and the binary log has no rows for that. If its rows or values have "
-                    f"changed, {copy_again(name)}"
+                    f"changed, {copy_again(name)}",
+                    name,
                 )
         return records
+
+    def _gains_cascade(self, name: str, affected: list[tuple[str, Kind]]) -> bool:
+        if self._server.logs_cascades:
+            return False
+        # The statement that gives its name to another table does not show that one's keys.
+        is_replaced = (name, Kind.REPLACED) in affected
+        return (name, Kind.CASCADING) in affected or (is_replaced and self._catalog.has_cascade(self._tables[name]))
 
     def _affected(self, effect: Effect) -> list[str]:
         if effect.table is None:
@@ -304,9 +316,10 @@ class Changes:
                 event.start,
             )
 
-    def _warn(self, message: str) -> None:
+    def _warn(self, message: str, *tables: str) -> None:
         log.warning("%s", message)
-        self._context.skip("table changes without rows in the log")
+        for table in tables:
+            self._context.skip(f"changes to {table} without rows in the log")
 
     def _lost(self, event: Event, what: str, tables: Collection[str]) -> ConnectException:
         return ConnectException(f"{event.file} has {what}, at position {event.start}. To go on, {copy_again(*tables)}")

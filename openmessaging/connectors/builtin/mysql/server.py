@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import struct
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Collection, Generator, Iterator, Sequence
 from typing import Any
 
 import pymysql
@@ -14,6 +15,8 @@ from openmessaging.connectors.builtin.mysql.gtids import Gtids, MariaDbGtids, My
 from openmessaging.connectors.builtin.mysql.offsets import Position
 from openmessaging.connectors.builtin.sql.database import Database
 from openmessaging.connectors.interface import ConnectException, RetriableException
+
+log = logging.getLogger(__name__)
 
 HEARTBEAT_INTERVAL = 0.2
 """Seconds after which a server that has nothing to send says so."""
@@ -40,6 +43,7 @@ class Server:
         self.has_gtids = self.is_mariadb or self._variables.get("gtid_mode") == "ON"
         self.is_galera = self._variables.get("wsrep_on") == "ON"
         self.folds_case = self._variables["lower_case_table_names"] != "0"
+        self.logs_cascades = self._variables.get("innodb_native_foreign_keys") == "OFF"
         self.leaves_out_positions = self._variables.get("binlog_legacy_event_pos") == "OFF"
 
     def gtids(self, text: str) -> Gtids:
@@ -71,11 +75,21 @@ class Server:
                 "and restart it, or read from the primary. If it is the primary now, run RESET REPLICA ALL on it"
             )
 
-    def logs(self, database: str) -> bool:
-        """Whether the log's filters let the changes of a database through."""
+    def check_filters(self, databases: Collection[str]) -> None:
+        """Raise ConnectException if the log leaves out one of some databases, and warn if it leaves out others."""
         with self.database.engine.connect() as connection:
             _, _, only, ignored, *_ = self._status(connection)
-        return database in only.split(",") if only else database not in ignored.split(",")
+        if not only and not ignored:
+            return
+        setting = f"binlog_do_db={only}" if only else f"binlog_ignore_db={ignored}"
+        for database in databases:
+            if (database in (only or ignored).split(",")) != bool(only):
+                raise ConnectException(f"The binary log leaves out {database}, since {setting}. Change that setting")
+        log.warning(
+            "With %s, the binary log lacks TRUNCATE, ALTER, RENAME and DROP of captured tables by a session whose "
+            "default database is left out. Remove that setting, or USE the table's database before such statements",
+            setting,
+        )
 
     def files(self) -> dict[str, int]:
         """The log's files in order, with their sizes."""

@@ -27,8 +27,10 @@ from openmessaging.connectors.interface import Backlog, ConnectException, Contex
 log = logging.getLogger(__name__)
 
 _RIGHTS = "Check that the user has SELECT, LOCK TABLES, REPLICATION SLAVE and REPLICATION CLIENT"
-_ENGINE = """SELECT t.table_name, t.engine, e.transactions FROM information_schema.tables t
-    JOIN information_schema.engines e ON e.engine = t.engine WHERE t.table_schema = :schema AND t.table_name = :name"""
+_TABLES = """SELECT t.table_schema, t.table_name, t.table_type, t.engine, e.transactions
+    FROM information_schema.tables t LEFT JOIN information_schema.engines e ON e.engine = t.engine"""
+_NAMED = sa.text(f"{_TABLES} WHERE t.table_schema = :schema AND t.table_name = :name")
+_ALIKE = sa.text(f"{_TABLES} WHERE lower(t.table_schema) = lower(:schema) AND lower(t.table_name) = lower(:name)")
 
 
 def changes(
@@ -54,6 +56,7 @@ def changes(
         server.check()
         with server.database.engine.connect() as connection:
             found = {table.fullname: table for table in (_find_table(server, connection, name) for name in tables)}
+        server.check_filters([str(table.schema) for table in found.values()])
         offset = yield from resume(server, context.offsets.get(STREAM))
         yield from commit(context, STREAM, offset.stored())
         begin = partial(open_snapshot, server, found, offset, context.dry_run)
@@ -92,22 +95,28 @@ def _connect(url: str, password: str | None) -> Iterator[Server]:
 
 
 def _find_table(server: Server, connection: sa.Connection, name: str) -> sa.Table:
-    schema, bare = split_name(name)
-    schema = schema or connection.dialect.default_schema_name
-    engines = {row[0]: row[1:] for row in connection.execute(sa.text(_ENGINE), {"schema": schema, "name": bare})}
-    if not schema or bare not in engines or (table := reflect(connection, schema, bare)) is None:
+    given, bare = split_name(name)
+    schema = given or connection.dialect.default_schema_name
+    names = {"schema": schema, "name": bare}
+    # Records, offsets and copies are named as the log names the table, so no other spelling will do.
+    found = next((row for row in connection.execute(_NAMED, names) if row[1] == bare and given in (None, row[0])), None)
+    if found and found[2] == "VIEW":
         raise ConnectException(
-            f"There is no table {name!r} that the user may read. Check its case and database, or take it out of tables"
+            f"{name} is a view, and the binary log has only the changes of tables. List the tables that it reads, or "
+            "read it with the sql source"
         )
-    if not server.logs(schema):
-        raise ConnectException(f"The binary log leaves out {schema}. Change binlog_do_db or binlog_ignore_db")
-    engine, has_transactions = engines[bare]
+    if not found and (alike := connection.execute(_ALIKE, names).first()):
+        spelled = f"{alike[0]}.{alike[1]}" if given else alike[1]
+        raise ConnectException(f"The server spells the table {name!r} as {spelled!r}. Write it so in tables")
+    if not found or (table := reflect(connection, schema, bare)) is None:
+        raise ConnectException(
+            f"There is no table {name!r} that the user may read. Check its name and database, or take it out of tables"
+        )
+    engine, has_transactions = found[3] or "", found[4]
     if engine.upper() in ("FEDERATED", "MRG_MYISAM", "SPIDER", "CONNECT"):
         log.warning("%s is a %s table. Only the changes that are made through it are captured", name, engine)
     elif has_transactions != "YES" and not table.primary_key:
         log.warning(
             "%s is a %s table without a key. Rows that are written during its snapshot may double", name, engine
         )
-    if any({key.ondelete, key.onupdate} & {"CASCADE", "SET NULL"} for key in table.foreign_key_constraints):
-        log.warning("Changes that foreign keys cascade to %s may be missing from the binary log", name)
-    return check_table(connection, table)
+    return check_table(connection, table, server.logs_cascades)
