@@ -101,7 +101,7 @@ class Endpoint:
         except ImportError as cause:
             step = 'Install it: pip install "openmessaging[http]"'
             raise error(10000, f"{self.url}: {cause.name} is not installed", next_step=step) from cause
-        headers = {"accept": self._media_type, "content-type": self._media_type}
+        headers = {"accept": self._media_type, "content-type": self._media_type, "user-agent": "openmessaging"}
         if not anonymous and (authorization := self.authorization):
             headers["authorization"] = authorization
         data = None if body is None else msgspec.json.encode(body)

@@ -94,3 +94,25 @@ async def test_a_registry_is_copied_from_and_to_the_release(tmp_path):
             assert (await copy(first, third, lambda *_: None, write=False)).differences == []
             await third.set_compatibility(None, "FULL")
             assert [await third.compatibility(each) for each in ("own", "default")] == ["NONE", "FULL"]
+
+
+READ = """
+import asyncio, sys
+from openmessaging.schemas import connect
+from openmessaging.schemas.formats import parse
+
+async def main():
+    async with connect(sys.argv[1]) as registry:
+        print(parse("PROTOBUF", (await registry.definition(1)).text).split_indexes(bytes([4, 0, 2]))[0].name)
+
+asyncio.run(main())
+"""
+
+
+async def test_the_client_of_the_release_reads_a_new_descriptor_with_a_map(tmp_path):
+    text = 'syntax = "proto3"; message M { map<int32, int32> m = 1; message N {} }'
+    with serving(str(tmp_path), http={"listen": "127.0.0.1:0"}) as node:
+        async with connect(node.http) as registry:
+            registered = await registry.register("order", Definition("PROTOBUF", parse("PROTOBUF", text).serialized))
+        assert "map_entry" in registered.definition.text
+        assert released.run(released.released(released.SECOND), "-c", READ, node.http).strip() == "M.N"

@@ -126,6 +126,9 @@ async def _view(request: Request, state: State, name: str, version: Version) -> 
     view = ConfluentSchema.of(definition, subject=name, version=version.number, id=entry.id, guid=entry.guids[0])
     view.deleted = version.deleted or None
     form = getattr(request.query, "format", "")
+    # Our first client, which left its library's name there, cannot parse map entries. It counts them in either form.
+    if definition.format == "PROTOBUF" and " aiohttp/" in request.headers.get("user-agent", ""):
+        view.schema = with_map_fields(definition.text)
     if (definition.format, form) in (("PROTOBUF", "serialized"), ("AVRO", "resolved")):
         view.schema = await request.app.schemas.compute(lambda: getattr(parse(state, definition), form))
     return view
