@@ -19,7 +19,7 @@ from dlt.common.json import custom_encode, custom_pua_decode, custom_pua_remove
 
 from openmessaging.connectors.builtin.sql.faults import TableFault, is_table_row, refusal
 from openmessaging.connectors.builtin.sql.fit import REFUSALS, fit
-from openmessaging.connectors.builtin.sql.values import Convert, Row
+from openmessaging.connectors.builtin.sql.values import Convert, Row, as_text
 from openmessaging.connectors.converters.digits import with_floats
 from openmessaging.connectors.record import FieldType, Record, Schema
 
@@ -223,6 +223,8 @@ def _leaves(value: Any) -> Iterator[Any]:
 
 @lru_cache(256)
 def _fit(kind: str) -> Convert:
+    if kind == "text":
+        return as_text  # other destinations than PostgreSQL take a NUL
     return fit(_AS_POSTGRES.get(kind, kind), "postgresql")
 
 

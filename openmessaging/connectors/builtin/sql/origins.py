@@ -73,7 +73,7 @@ def find_origins(pipeline: Pipeline) -> Iterator[list[Origin]]:
     assert pipeline.source is not None
     settings: Mapping[str, Any] = plugins.bind("source", pipeline.source, pipeline.directory).keywords
     with wrong_settings():
-        database = Database(settings["url"], settings.get("password"))
+        database = Database(settings["url"], settings.get("password"), has_query=settings.get("query") is not None)
     if database.is_missing_file():
         raise ConnectException(f"{database.name}: no such file. Run this where the pipeline runs")
     try:

@@ -56,7 +56,7 @@ def query(
     """
     with wrong_settings():
         _validate(table=table, query=query)
-        database = Database(url, password)
+        database = Database(url, password, has_query=query is not None)
     if database.is_missing_file():
         raise ConnectException(
             f"{database.name}: no such file. An absolute path has four slashes: sqlite:////data/a.db"
