@@ -8,9 +8,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from openmessaging.connectors.converters.digits import with_floats
 from openmessaging.connectors.inference import fields_of, fit, per_schema, with_fields
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.record import Record, Schema
+
+_OWN = ("openmessaging.connectors.builtin.", "openmessaging.connectors.worker.")
 
 
 class TransformError(ValueError):
@@ -38,6 +41,7 @@ class Step:
 
             self._applies = predicate(when)
         self._keeps_schema = getattr(transform, "keeps_schema", False)
+        self._is_custom = not str(getattr(transform, "__module__", "")).startswith(_OWN)
         self._latest = per_schema(lambda schema: {"data": schema, "key": schema})
 
     def apply(self, record: Record) -> list[Record]:
@@ -46,6 +50,8 @@ class Step:
             if self._applies is not None and not self._applies(record):
                 return [record]
             partial = record.operation is not None and _lacks_fields(record)
+            if self._is_custom:  # libraries such as orjson refuse floats that keep their digits
+                record.data = with_floats(record.data)
             result = self.transform(record)
             records = [] if result is None else result if type(result) is list else [result]
             if not self._keeps_schema:

@@ -41,6 +41,7 @@ class Number(float):
 
 
 Number.__name__ = "float"  # JMESPath knows a number by the name of its class, and so do messages
+_NESTING = frozenset((dict, list, Number))
 
 
 def keeps_digits(schema: Schema | None) -> bool:
@@ -67,7 +68,7 @@ def as_float(value: Any) -> float:
 def with_floats(value: Any) -> Any:
     """A copy of a value with `as_float` of each `Number` in it."""
     if type(value) is dict:
-        return {key: with_floats(item) for key, item in value.items()}
+        return {key: with_floats(item) if type(item) in _NESTING else item for key, item in value.items()}
     if type(value) is list:
         return list(map(with_floats, value))
     return as_float(value) if type(value) is Number else value

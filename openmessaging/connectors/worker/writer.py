@@ -11,7 +11,8 @@ from itertools import chain, takewhile
 from operator import not_
 from typing import Any
 
-from openmessaging.connectors import pipeline
+from openmessaging.connectors import pipeline, plugins
+from openmessaging.connectors.converters.digits import with_floats
 from openmessaging.connectors.interface import ConnectException, Context
 from openmessaging.connectors.record import Record
 from openmessaging.connectors.worker.adapters import Sink
@@ -27,9 +28,13 @@ Acknowledge = Callable[[Sequence[Message], dict[int, Message]], Awaitable[None]]
 
 
 class Target:
-    """A sink or a fallback. After an outage it is stopped and started again, so that it reconnects."""
+    """A sink or a fallback. After an outage it is stopped and started again, so that it reconnects.
 
-    def __init__(self, plugin: Any, transforms: Transforms, context: Context) -> None:
+    A `custom` one gets plain floats, since libraries such as orjson refuse those that keep their digits.
+    """
+
+    def __init__(self, plugin: Any, transforms: Transforms, context: Context, *, custom: bool) -> None:
+        self._custom = custom
         self.transforms = transforms
         self.row_of: Callable[[Record], tuple[object, object] | None] | None = getattr(plugin, "row_of", None)
         self._sink = Sink(plugin, context)
@@ -51,6 +56,8 @@ class Target:
         try:
             if records:
                 await self.start()
+                for record in records if self._custom else ():
+                    record.data, record.key = with_floats(record.data), with_floats(record.key)
                 await self._sink.put(records)
         except Exception as failure:
             if is_outage(failure):
@@ -92,7 +99,8 @@ class Writer:
             plugin = await task.bind("sink", step)
             if not self._targets and isinstance(limits := getattr(plugin, "batch", None), dict):
                 self.batch = limits
-            self._targets.append(Target(plugin, await task.transforms(shared, step.when, step.transforms), context))
+            transforms = await task.transforms(shared, step.when, step.transforms)
+            self._targets.append(Target(plugin, transforms, context, custom=step.type not in plugins.builtins("sink")))
             task.resources.push_async_callback(self._targets[-1].stop)
             step, shared, context = step.fallback, (), dataclasses.replace(context, sink=f"{context.sink}-fallback")
 

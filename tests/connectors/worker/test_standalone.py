@@ -1,6 +1,7 @@
 import asyncio
 import threading
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -171,3 +172,17 @@ async def test_json_lines_reach_the_queue_as_they_are_but_only_valid_ones(tmp_pa
         await run(mq, pipeline(source=source, errors={"tolerance": "all"}))
         assert [each.body for each in await stored(mq, "p")] == good
         assert [each.body for each in await stored(mq, "p.dead-letter")] == bad
+
+
+@pytest.mark.parametrize("kind", ["transform", "sink"])
+async def test_a_users_code_gets_plain_floats_for_prices(kind, tmp_path):
+    (tmp_path / "a.csv").write_text("price\n12.50\n")
+    encoded = []
+
+    def encode(record):
+        encoded.append(msgspec.json.encode(record.data))
+
+    steps = {"transforms": [encode]} if kind == "transform" else {"sink": lambda records: encode(*records)}
+    async with in_memory() as mq:
+        await run(mq, pipeline(source={"type": "file", "path": "a.csv"}, **steps))
+    assert encoded == [b'{"price":12.5}']
