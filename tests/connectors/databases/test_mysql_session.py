@@ -105,3 +105,9 @@ def test_the_mode_of_the_server_changes_nothing(mysql, mysql_server):
     write(copy, expected, table="plain")
     assert rows(copy + options) == rows(copy, "plain")
     assert execute(copy, "SELECT day FROM t") == [(datetime.date(2020, 1, 2),)] * 2
+
+
+def test_a_query_has_the_syntax_of_the_server(mysql):
+    execute(mysql, *TABLE)
+    url = f"{mysql}?init_command=SET+sql_mode='ANSI,NO_BACKSLASH_ESCAPES'"
+    assert Task(sql.query, url, query="""SELECT "n" || '\\' AS text FROM t""").run()[0].data == {"text": "1\\"}
