@@ -22,8 +22,8 @@ from openmessaging.connectors.pipeline import Pipeline
 from openmessaging.connectors.worker import Connect
 
 if TYPE_CHECKING:
-    from openmessaging.connectors.builtin.sql.ledger import Difference
-    from openmessaging.connectors.builtin.sql.verify import Comparison, Verdict
+    from openmessaging.connectors.builtin.verify.compare import Comparison, Verdict
+    from openmessaging.connectors.builtin.verify.ledger import Difference
 
 tables_argument = click.argument("tables", metavar="[TABLE]...", nargs=-1)
 _NOTE_EVERY = 10.0
@@ -61,7 +61,7 @@ def verify(
     It reads both databases from this process and changes nothing. The pipeline may be running.
     The exit code is 4 if they differ.
     """
-    from openmessaging.connectors.builtin.sql.verify import verify as compare  # SQLAlchemy is slow to import
+    from openmessaging.connectors.builtin.verify.compare import verify as compare  # SQLAlchemy is slow to import
 
     given = pipeline_or_name(pipeline)
     found = asyncio.run(_applied(given, url, state)) if isinstance(given, str) else checked(pipeline)

@@ -18,9 +18,9 @@ from tests.connectors.databases.tasks import Task, sql, write
 from tests.connectors.lazy import LazyModule
 from tests.waiting import until_async
 
-comparing = LazyModule("openmessaging.connectors.builtin.sql.verify")
+comparing = LazyModule("openmessaging.connectors.builtin.verify.compare")
 database = LazyModule("openmessaging.connectors.builtin.sql.database")
-exact = LazyModule("openmessaging.connectors.builtin.sql.exact")
+exact = LazyModule("openmessaging.connectors.builtin.verify.exact")
 
 
 @pytest.fixture

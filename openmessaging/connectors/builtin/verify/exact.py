@@ -18,13 +18,13 @@ from typing import Any
 import sqlalchemy as sa
 from sqlalchemy.dialects import mysql
 
-from openmessaging.connectors.builtin.sql import canonical
 from openmessaging.connectors.builtin.sql.columns import describe
 from openmessaging.connectors.builtin.sql.database import Database
 from openmessaging.connectors.builtin.sql.order import KeyOrder, Mark, column_named, parameter
 from openmessaging.connectors.builtin.sql.reader import Rows, estimate_rows, fetch
 from openmessaging.connectors.builtin.sql.types import Vector
 from openmessaging.connectors.builtin.sql.values import Convert, Row
+from openmessaging.connectors.builtin.verify import canonical
 from openmessaging.connectors.record import FieldType, Schema
 
 RANGE_ROWS = 50_000

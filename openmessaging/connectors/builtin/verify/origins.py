@@ -10,10 +10,10 @@ import sqlalchemy as sa
 
 from openmessaging.connectors import plugins
 from openmessaging.connectors.builtin.sql.database import Database, split_name, wrong_settings
-from openmessaging.connectors.builtin.sql.exact import ExactTable
 from openmessaging.connectors.builtin.sql.source import find_source
 from openmessaging.connectors.builtin.sql.types import struct
 from openmessaging.connectors.builtin.sql.values import Row
+from openmessaging.connectors.builtin.verify.exact import ExactTable
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.pipeline import Pipeline
 from openmessaging.connectors.record import Record

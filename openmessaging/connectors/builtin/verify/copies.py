@@ -8,15 +8,15 @@ from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
-from openmessaging.connectors.builtin.sql import canonical
 from openmessaging.connectors.builtin.sql.definition import Definition
-from openmessaging.connectors.builtin.sql.exact import ExactTable
-from openmessaging.connectors.builtin.sql.ledger import SOURCE, Entry
 from openmessaging.connectors.builtin.sql.naming import TableName
-from openmessaging.connectors.builtin.sql.origins import Origin
 from openmessaging.connectors.builtin.sql.sink import SqlSink
 from openmessaging.connectors.builtin.sql.types import schema_of_values
 from openmessaging.connectors.builtin.sql.values import Row
+from openmessaging.connectors.builtin.verify import canonical
+from openmessaging.connectors.builtin.verify.exact import ExactTable
+from openmessaging.connectors.builtin.verify.ledger import SOURCE, Entry
+from openmessaging.connectors.builtin.verify.origins import Origin
 from openmessaging.connectors.record import FieldType, Record, Schema
 
 _UNINDEXED_LOOKUPS = 1_000

@@ -16,12 +16,12 @@ import msgspec
 from msgspec.structs import replace
 
 from openmessaging.connectors import plugins
-from openmessaging.connectors.builtin.sql.copies import Copy
-from openmessaging.connectors.builtin.sql.ledger import COPY, SOURCE, Difference, Entry, Ledger
 from openmessaging.connectors.builtin.sql.naming import TableName
-from openmessaging.connectors.builtin.sql.origins import Origin, find_origins
 from openmessaging.connectors.builtin.sql.sink import SqlSink
 from openmessaging.connectors.builtin.sql.values import Row
+from openmessaging.connectors.builtin.verify.copies import Copy
+from openmessaging.connectors.builtin.verify.ledger import COPY, SOURCE, Difference, Entry, Ledger
+from openmessaging.connectors.builtin.verify.origins import Origin, find_origins
 from openmessaging.connectors.chain import TransformError
 from openmessaging.connectors.interface import ConnectException, Context
 from openmessaging.connectors.pipeline import Pipeline, Sink, Step
