@@ -362,3 +362,11 @@ def test_replay_says_why_unreadable_input_stays(oms_cli: Oms):
     file = write(source={"type": "file", "path": "a.jsonl"}, errors={"tolerance": "all"})
     assert "has to be read again" in oms_cli("connect", "run", file).stderr
     assert "1 of those left cannot be replayed" in oms_cli("connect", "replay", file, code=1).stderr
+
+
+def test_the_status_of_an_applied_pipeline_imports_none_of_its_modules(oms_cli: Oms):
+    Path("steps.py").write_text("def read(context, *, size: int):\n    yield size\n")
+    oms_cli("connect", "apply", write(source={"type": "steps:read", "size": 1}))
+    del sys.modules["steps"]
+    oms_cli("connect", "status", "p")
+    assert "steps" not in sys.modules

@@ -20,6 +20,7 @@ from openmessaging.cli.output import escape_controls, print_fields, print_json, 
 from openmessaging.connectors.lint import checked
 from openmessaging.connectors.pipeline import NAME, Pipeline
 from openmessaging.connectors.pipeline.document import to_yaml
+from openmessaging.connectors.recopy import CDC
 from openmessaging.connectors.validation import Fault, InvalidPipeline
 from openmessaging.connectors.worker import Connect, Offsets, PipelineStatus, State, backlog
 from openmessaging.connectors.worker.errors import describe
@@ -135,8 +136,8 @@ async def list_pipelines(url: str | None, state: str | None, as_json: bool) -> N
 async def status(pipeline: str, url: str | None, state: str | None, as_json: bool) -> int:
     """Show the tasks of a pipeline, and how far it is behind. The exit code is 1 if a task has failed.
 
-    If no process runs the pipeline, this asks the source's database for its backlog. For one that is not applied, that
-    needs its FILE.
+    If no process runs the pipeline, this asks the source's database for its backlog. For one that is not applied, or
+    has a source of your own, that needs its FILE.
     """
     async with _control(url, state) as control:
         found = await control.status(_name(pipeline))
@@ -156,7 +157,8 @@ async def _add_backlog(control: Connect, given: str | Pipeline, found: PipelineS
         source = None
         with suppress(OMSDestinationException):
             source = (await control.get(given)).source
-        if source is None or not source.settings:  # of a pipeline that `run` has run, only the outline is stored
+        # Of a pipeline that `run` has run, only the outline is stored. And a look at a status imports nobody's module.
+        if source is None or not source.settings or source.type not in CDC:
             return
     try:
         async with asyncio.timeout(backlog.TIMEOUT):

@@ -114,7 +114,7 @@ class Connect:
         Returns None if the source has no way to tell. Raises what the source raises.
         """
         if isinstance(pipeline, str):
-            pipeline = Pipeline.from_dict((await self._applied(pipeline)).definition)
+            pipeline = await self.applied(pipeline)
         async with self._open(pipeline, create=False) as (store, _):
             await store.offsets.refresh()
             return await measure(pipeline, store.source_offsets(pipeline.name))
@@ -239,7 +239,7 @@ class Connect:
         This runs the pipeline's transforms and sinks in this process. Raises ConnectException if a target is down.
         """
         if isinstance(pipeline, str):
-            pipeline = Pipeline.from_dict((await self._applied(pipeline)).definition)
+            pipeline = await self.applied(pipeline)
         async with self._open(pipeline, create=False) as (store, _):
             return await Replay(self._mq, store, pipeline, self._intervals, force=force).run()
 
