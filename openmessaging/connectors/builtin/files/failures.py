@@ -45,7 +45,10 @@ def accessing(name: str, next_step: str = "Check `path` and its permissions") ->
     except ConnectException:
         raise
     except Exception as error:
-        reason = redact(f"{name}: {detail_of(error)}")
-        if is_outage(error):
-            raise RetriableException(reason) from error
-        raise ConnectException(f"{reason}. {next_step}") from error
+        raise failure_of(name, error, next_step) from error
+
+
+def failure_of(name: str, error: Exception, next_step: str) -> ConnectException:
+    """The exception for an error of a file store: a RetriableException if the store is down."""
+    reason = redact(f"{name}: {detail_of(error)}")
+    return RetriableException(reason) if is_outage(error) else ConnectException(f"{reason}. {next_step}")

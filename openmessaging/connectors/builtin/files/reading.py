@@ -24,7 +24,7 @@ from typing import IO, Any, NamedTuple
 
 import google_crc32c
 
-from openmessaging.connectors.builtin.files.failures import detail_of, is_outage
+from openmessaging.connectors.builtin.files.failures import detail_of, failure_of, is_outage
 from openmessaging.connectors.builtin.files.formats import Format, Skipped, Unreadable, decompressed
 from openmessaging.connectors.builtin.files.location import File, Local, Remote
 from openmessaging.connectors.builtin.files.names import generation_of
@@ -53,7 +53,7 @@ class CutShort(ConnectException):
 
 
 class Outcome(NamedTuple):
-    """How the reading of a file ended."""
+    """The result of reading a file."""
 
     differs: bool = False
     """The records before the offset have changed, and none was yielded."""
@@ -120,10 +120,7 @@ class Reader:
         except (ConnectException, FileNotFoundError):
             raise
         except Exception as error:
-            reason = redact(f"{file.name}: {detail_of(error)}")
-            if is_outage(error):
-                raise RetriableException(reason) from error
-            raise ConnectException(f"{reason}. Check the file and its permissions") from error
+            raise failure_of(file.name, error, "Check the file and its permissions") from error
 
     def checksums(self, file: File, kind: Format, stored: Offset) -> Generator[int | None, None, None]:
         """The checksum of a file after each of its records, and None while there is none yet."""
