@@ -33,7 +33,7 @@ def credentials(prefix: str = "OMS_") -> dict[str, str]:
 
 
 def registry_at(url: str | None, *, create: bool = False, prefix: str = "OMS_") -> ManagedRegistry:
-    """A client of the registry at a URL, with the credentials in the variables that begin with `prefix`."""
+    """A registry client. Its credentials come from the environment variables that begin with `prefix`."""
     if url and re.fullmatch(r"[\w.-]+:\d+(/.*)?", url):
         step = (
             f"Write `http://{url}` for a registry's HTTP API, `oms://{url}` for a broker, or `./{url}` for a directory"

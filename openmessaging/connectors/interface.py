@@ -99,7 +99,7 @@ class BadRecord:
 
 @dataclass(frozen=True)
 class Backlog:
-    """How much of a database's log waits for a source. None stands for what is not known."""
+    """A source's backlog in its database's log, in bytes. None stands for what is not known."""
 
     behind_bytes: int | None = None
     """The log after the committed offset."""

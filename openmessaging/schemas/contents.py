@@ -20,7 +20,7 @@ Progress = Callable[[int, int], None]
 
 
 class Held(msgspec.Struct, frozen=True):
-    """What a registry holds as one version."""
+    """One version of a subject, with its schema."""
 
     id: int
     definition: Definition
@@ -33,7 +33,7 @@ class Contents(msgspec.Struct):
 
     versions: dict[Place, Held] = {}
     settings: dict[str, Settings] = {}
-    """Those that a subject has itself, and under `GLOBAL` the defaults."""
+    """Each subject's own settings, and under `GLOBAL` the defaults."""
     unsupported: dict[str, list[str]] = {}
     """The names of a subject's settings that only other registries have."""
     implied: Settings = Settings()

@@ -35,7 +35,7 @@ class Report(msgspec.Struct):
 
     subjects: int
     versions: int
-    """Those of the source, with the soft-deleted ones."""
+    """The number of versions in the source, with the soft-deleted ones."""
     copied: int = 0
     """The versions that this run has added."""
     deleted: int = 0
@@ -191,7 +191,7 @@ async def _is_same(one: Definition, other: Definition, target: ManagedRegistry) 
 
 
 def _differences(wanted: Contents, found: Contents, refused: dict[Place, str], complete: bool) -> list[Difference]:
-    """What the target lacks. `refused` has the reasons that it gave, for a subject's settings under the number 0.
+    """The contents that the target lacks. `refused` has its reasons, for a subject's settings under the number 0.
 
     A target that lacks something, or for which `wanted` is not `complete`, is meant to be in the mode IMPORT.
     """

@@ -1,4 +1,4 @@
-"""When two definitions are the same schema: the GUID under which one is stored, and the search for it in a subject."""
+"""The identity of a schema: the GUID under which it is stored, and the search for it in a subject."""
 
 from __future__ import annotations
 

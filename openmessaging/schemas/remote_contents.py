@@ -26,11 +26,11 @@ _SHORT = 10
 _USUAL_CAP = 1000
 """The subjects that Apicurio lists by default."""
 _GAPS = 200
-"""How many of the ids that no listed version has are asked for, from the highest down."""
+"""The number of unlisted ids that are probed, from the highest down."""
 _MISSES = 20
 """Unknown ids or versions in a row that end a search above the highest listed one."""
 _BEYOND = 10_000
-"""The most ids that such a search finds."""
+"""The limit on ids that such a search finds."""
 
 
 class Reader:

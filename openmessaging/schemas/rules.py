@@ -20,7 +20,7 @@ from openmessaging.schemas.state import GLOBAL, MAX_ID, RESERVED, Change, Entry,
 
 ACCESS_MODES = ("READWRITE", "READONLY", "READONLY_OVERRIDE", "IMPORT")
 _CURES = ("Install", "Register", "Add")
-"""How the next steps begin that leave a definition's text as it is."""
+"""The first words of next steps that need no change to a definition's text."""
 
 
 def lookup(state: State, name: str, definition: Definition, deleted: bool = False) -> Version:

@@ -139,6 +139,6 @@ def counted(count: int, noun: str) -> str:
 
 
 def skipped(tasks: Iterable[TaskStatus]) -> list[str]:
-    """What tasks have skipped, each kind as `empty rows: 3`."""
+    """The counts of skipped input, one line for each reason, such as `empty rows: 3`."""
     counts = sum((Counter(task.skipped) for task in tasks), Counter[str]())
     return [f"{escape_controls(reason)}: {count:,}" for reason, count in counts.most_common()]

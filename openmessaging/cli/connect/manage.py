@@ -265,7 +265,7 @@ def delete(pipeline: str, yes: bool, url: str | None, state: str | None, as_json
 
 
 def _left_in_postgres(pipeline: str, settings: dict[str, Any]) -> str:
-    """What a deleted `postgres_cdc` pipeline leaves on the server, and how to remove it."""
+    """A note with the statements that drop the slot and publication of a deleted `postgres_cdc` pipeline."""
     try:
         from openmessaging.connectors.builtin.postgres.source import slot_name
     except ImportError:  # only its workers need the driver

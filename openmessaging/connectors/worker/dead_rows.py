@@ -34,7 +34,7 @@ _LOCK_SECONDS = 30.0
 
 
 class Change(NamedTuple):
-    """What a record overwrites. Rows without a key are told apart by all their values."""
+    """The row that a record overwrites. Rows without a key are told apart by all their values."""
 
     table: str
     row: str

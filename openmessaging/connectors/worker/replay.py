@@ -45,9 +45,9 @@ class Replayed(tuple[int, int]):
     outdated = 0
     """Letters that were dropped, because their row has changed again."""
     unknown = 0
-    """Those of the staying letters that might undo a later change."""
+    """The number of letters that stay because they might undo a later change."""
     unreadable = 0
-    """Those of them that hold no whole record: input that the source could not read, or a record that was cut."""
+    """The number of letters that stay because the source could not read their input, or they were cut."""
 
 
 class Replay:

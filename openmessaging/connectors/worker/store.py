@@ -44,7 +44,7 @@ class Heartbeat(msgspec.Struct, frozen=True):
     assignable: bool
     """Whether it takes tasks of applied pipelines."""
     backlogs: dict[str, Backlog] = {}
-    """Those of the pipelines that it measures, by name."""
+    """The backlogs that it has measured, by pipeline."""
 
 
 class Report(msgspec.Struct, frozen=True):

@@ -45,7 +45,7 @@ class Schema(ABC):
     normal_form: str
     """A text that is equal for definitions that differ only in layout. It covers the references."""
     detail: str = ""
-    """What tells definitions with one `normal_form` apart: digits beyond a double's, or how messages are counted."""
+    """The difference between definitions of one `normal_form`: digits beyond a double's, or message indexes."""
     name: str
     """The full name of the record or message, or the title of a JSON Schema; empty if there is none."""
     message_indexes: bytes = b""
@@ -70,7 +70,7 @@ class Schema(ABC):
         return self.normal_form
 
     def may_be(self, definition: str) -> bool:  # noqa: ARG002
-        """Whether a text could have the same `lookup_form`, as far as can be told without parsing it."""
+        """A quick check, without parsing, whether a definition could have the same `lookup_form`."""
         return True
 
     @property

@@ -61,7 +61,7 @@ class Table:
         ] == []
 
     def assert_copied(self, copy, expression, but=()):
-        """Compare with another table by what the server makes of each value, which no code of ours has touched."""
+        """Compare with another table, using the server's own rendering of each value instead of our conversions."""
         listed = ", ".join(map(expression.format, self.types))
         both = (execute(self.url, f"SELECT id, {listed} FROM {name}") for name in ("t", copy))
         # A record does not keep the spacing of JSON.

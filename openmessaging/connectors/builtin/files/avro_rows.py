@@ -24,7 +24,7 @@ from openmessaging.connectors.record import Record
 _MAGIC = b"Obj\x01"
 _BLOCK_BYTES = 64 << 20
 _MAX_VALUES = 1_000_000
-"""The most values in a record. One byte of a file can stand for 200 in memory, and no bytes for any number of nulls."""
+"""The limit on values in one record. A file's size is no limit, since a null takes no bytes in it."""
 _UNCOUNTED_BYTES = 1 << 18
 _CODECS = ("null", "deflate", "snappy", "zstandard", "bzip2", "xz", "lz4")
 _WIDTHS = {"null": 0, "boolean": 1, "float": 4, "double": 8}

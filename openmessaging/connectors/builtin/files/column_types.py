@@ -130,7 +130,7 @@ class ColumnTypes:
                 )
 
     def checkpoint(self) -> Checkpoint | None:
-        """What stores the types, unless they are stored."""
+        """The checkpoint that stores the column types; None if they are stored."""
         offset = {
             "types": {name: each.type for name, each in self.settled.items()},
             "scales": {name: each.scale for name, each in self.settled.items() if each.scale},

@@ -18,7 +18,7 @@ from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.record import FieldType, Schema
 
 Origin = Literal["csv", "verbatim", "sheet"]
-"""Where cells come from. In the last two, a cell that is not `KnownText` was written by a program, in one way."""
+"""The kind of file that cells come from. In the last two, all but `KnownText` has one fixed spelling."""
 NO_VALUES = Schema(FieldType.STRING, doc="no values")
 """The schema of an empty column. Parquet leaves its type open, since the next file may have numbers in it."""
 MISSING = frozenset({"NA", "N/A", "n/a", "#N/A", "NULL", "null", "NaN", "nan", "\\N"})
@@ -75,7 +75,7 @@ class Column:
         self._values: dict[str, Any] = {}
 
     def _readings(self, cell: str, kind: str | None) -> dict[str, Any]:
-        """What a cell can mean as a value of a type, or of any."""
+        """The possible values of a cell, by type; only those of `kind` if it is given."""
         text = cell.strip()
         by_program = self._origin != "csv" and type(cell) is str
         in_sheet = by_program and self._origin == "sheet"
@@ -165,7 +165,7 @@ class Column:
         return self.declared or common_kind({"int64" if kind in ("point", "comma") else kind for kind in self.counts})
 
     def traits(self, in_file: set[str], delimiter: str) -> set[str]:
-        """What the cells are like, given the conventions that the file's columns have evidence for."""
+        """The traits of the cells, under the number and date conventions found in the file."""
         comma = self.evidence.get(",") if delimiter == "," and not self._decimal else None
         if comma and "," in comma[1] and "." not in self.evidence:
             self._doubtful_comma = comma
@@ -202,7 +202,7 @@ class Column:
                 self._convention = self._choose("date_format", (DAY_FIRST, MONTH_FIRST), in_file, usual)
 
     def warning(self) -> str | None:
-        """What a user may not expect of the inferred type, with the first cell that shows it."""
+        """A warning about an unexpected inferred type, with the first cell that shows it."""
         if not self._settled or self._origin == "verbatim":
             return None
         first, cure = self._first, "Give it a type in `columns`"

@@ -15,7 +15,7 @@ _NULL = "__HIVE_DEFAULT_PARTITION__"
 
 
 def folder_values(root: str, name: str) -> dict[str, str | None]:
-    """The values that a file has from its folders below a directory, or from the first wildcard of a glob on."""
+    """The columns in a file's folder names, such as `country=DE`, below `root` or from a glob's first wildcard on."""
     if "=" not in name or name == root:
         return {}
     parts, above = name.replace(os.sep, "/").split("/"), root.replace(os.sep, "/").rstrip("/").split("/")

@@ -1,4 +1,4 @@
-"""What tells a file on this machine from all others, whatever its name.
+"""The identity of a local file, which a rename does not change.
 
 The inode alone does not: a file system gives that of a deleted file to the next new one. The time of birth does.
 """

@@ -14,7 +14,7 @@ from openmessaging.connectors.builtin.files.splitting import MAX_COLUMNS, split
 from openmessaging.connectors.interface import ConnectException
 
 SAMPLE_ROWS, SAMPLE_BYTES = 200, 4 << 20
-"""How much of a table is looked at."""
+"""The rows and bytes that are sampled to detect a table's layout."""
 _DELIMITERS = "\t;,|"
 _Lines = list[tuple[int, str]]
 

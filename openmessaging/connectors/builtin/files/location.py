@@ -40,9 +40,9 @@ class File(NamedTuple):
     reliable: bool
     """Whether every further change is sure to show in `version`."""
     modified: float | None = None
-    """When the content last changed, in seconds since 1970."""
+    """The time of the last change, in seconds since 1970."""
     identity: str | None = None
-    """What stays the same when the file is renamed, and no other file has."""
+    """An id that is unique to the file, and survives a rename."""
 
 
 def locate(path: str, options: Mapping[str, Any] | None) -> Local | Remote:
@@ -99,7 +99,7 @@ class Local:
         return []
 
     def target(self, name: str) -> str:
-        """The file that a symbolic link leads to; for any other, its own name."""
+        """The target of a symbolic link; `name` itself if it is no link."""
         return os.path.realpath(name) if os.path.islink(name) else name
 
     def _files(self, names: Iterable[str]) -> list[File]:

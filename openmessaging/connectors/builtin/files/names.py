@@ -1,4 +1,4 @@
-"""What the name of a file says: that it is no input, or that it is a rotated or compressed form of another."""
+"""File names that mark a side file, or a rotated or compressed copy of another file."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How much memory the rows of a Parquet file take, told from the headers of its pages before they are unpacked.
+"""Estimates of the memory for a Parquet file's rows, from its page headers and before they are unpacked.
 
 A file's own figures do not tell: a thousand rows may all refer to one long value of a dictionary.
 """
@@ -16,7 +16,7 @@ _CODECS = {"SNAPPY": "snappy", "GZIP": "gzip", "BROTLI": "brotli", "ZSTD": "zstd
 _SMALL_DICTIONARY, _LARGE_DICTIONARY = 2 << 10, 8 << 20
 """Between these sizes in bytes, the longest value of a dictionary is looked for."""
 _VALUE_BYTES = 16
-"""What a value takes at most beside its own bytes, if it has any."""
+"""The largest overhead of one value, in bytes."""
 
 
 class Weight(NamedTuple):

@@ -28,7 +28,7 @@ _FIELD_TYPES = {str(kind): name for name, kind in ARROW_TYPES.items()} | {
     "uint32": FieldType.INT64,
 }
 _BATCH_ROWS, _BATCH_BYTES, _SLICE_BYTES = 1000, 16 << 20, 1 << 20
-"""The most that Arrow decodes at once, and that becomes Python's objects at once."""
+"""The limits of a batch that Arrow decodes, and of a slice that is converted to Python objects."""
 _PAGES_BYTES, _PAGES_RATIO = 512 << 20, 8
 """The open pages of a row group may take so many bytes, or so many times its size in the file."""
 _DAMAGE = re.compile("crc|thrift|corrupt|decompress|inflate|page|end of stream|decod|invalid", re.IGNORECASE)
@@ -88,7 +88,7 @@ class _Reader:
                 yield from self._entries(coarse.slice(start, step))
 
     def _batch_rows(self, index: int) -> int:
-        """How many rows of a row group are decoded at once. Refuses one that cannot be read in bounded memory."""
+        """The batch size for a row group, in rows. Refuses one that cannot be read in bounded memory."""
         group, weights, stored = self.parquet.metadata.row_group(index), {}, 0
         for number in range(group.num_columns):
             chunk = group.column(number)

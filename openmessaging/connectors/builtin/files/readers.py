@@ -194,7 +194,7 @@ class Readers:
     def _traits(
         self, files: list[tuple[File, Format]], own: IO[bytes], text: Text
     ) -> Generator[None, None, dict[str, set[str]]]:
-        """What the cells of the first files are like. A file that cannot be read says so when its turn comes.
+        """The traits of each column in the first files. A file that cannot be read says so when its turn comes.
 
         `own` and `text` are of the file whose turn it is, which is not opened again.
         """

@@ -27,7 +27,7 @@ Search = Generator[Batch, None, T]
 
 
 class Changes(NamedTuple):
-    """What a listing changes in the offsets."""
+    """The changes to the offsets that follow from a listing of the files."""
 
     offsets: dict[str, Offset]
     renamed: dict[str, str]

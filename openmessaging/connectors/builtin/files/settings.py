@@ -12,7 +12,7 @@ ColumnType = Literal[
 
 @dataclass(frozen=True)
 class TableSettings:
-    """How files are made into rows. `read_files` describes each."""
+    """The settings for reading files as rows. `read_files` describes each."""
 
     columns: dict[str, ColumnType]
     delimiter: str | None

@@ -269,7 +269,7 @@ def _spelled(moment: datetime, meaning: str) -> str:
 
 @lru_cache(1024)
 def _meaning(code: str) -> str:
-    """What a number format makes of a number: date, time, datetime, duration, a pattern of zeros, or nothing."""
+    """The meaning of a cell's number format: date, time, datetime, duration, a pattern of zeros, or nothing."""
     pattern = re.sub(r'[\\"]', "", code)
     if re.fullmatch(r"0[0 -]{0,30}0", pattern):
         return pattern

@@ -61,7 +61,7 @@ class Table:
                 yield _REPEAT if item[1] == header else item
 
     def raw(self, row: list[str]) -> bytes:
-        """What stands for a row in the file's checksum. Stored offsets depend on it."""
+        """The bytes of a row that go into the file's checksum. Stored offsets depend on it."""
         if self.origin == "sheet":
             return "\x1f".join(row).rstrip("\x1f").encode()
         return "\x1f".join(map(str.strip, row) if self.settings.trim else row).encode()
@@ -75,7 +75,7 @@ class Table:
 
 @dataclass
 class Survey:
-    """What the first pass over a table has found."""
+    """The result of the first pass over a table."""
 
     columns: list[Column]
     count: int = 0
@@ -85,7 +85,7 @@ class Survey:
     """The indexes of the columns that records have, in their order."""
     conventions: set[str] = field(default_factory=set)
     traits: dict[str, set[str]] = field(default_factory=dict)
-    """What the cells are like in each column that is not declared."""
+    """The traits of each column that is not declared."""
     warnings: list[str] = field(default_factory=list)
 
 

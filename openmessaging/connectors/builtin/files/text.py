@@ -24,7 +24,7 @@ from openmessaging.system.text import detect_encoding
 _CHUNK_BYTES = 1 << 18
 _NOT_SPACE = re.compile(r"[^ \t\r\n]")
 _UNFINISHED = re.compile(r"[\w.+\\-]{0,6}")
-"""What is left of JSON that ends in the middle of a word, a number or an escape."""
+"""The end of JSON that was cut off in the middle of a word, a number or an escape."""
 _NOT_FINITE = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")
 _ENCODER = msgspec.json.Encoder(enc_hook=digits.as_json)
 _RAW = msgspec.json.Decoder(msgspec.Raw)

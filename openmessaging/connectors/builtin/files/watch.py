@@ -32,18 +32,18 @@ _RETRY = 60.0
 
 @dataclass
 class _State:
-    """What is known of a file besides its offset."""
+    """The state of a file besides its offset."""
 
     version: str
     since: float
-    """When this version was first listed."""
+    """The time at which this version was first listed."""
     looked: Literal["growing", "settled"] | None = None
-    """When this version was last read."""
+    """Whether this version was last read while it grew or after it had settled."""
     retry_at: float = 0
     waiting: float | None = None
-    """When a CSV was first seen with rows that are unread."""
+    """The time at which a CSV was first seen with unread rows."""
     problem: str | None = None
-    """Why not all of the file is read, as it was last reported."""
+    """The last reported reason why a part of the file is unread."""
 
 
 @dataclass
@@ -59,7 +59,7 @@ class Watch:
     on_error: str
     _states: dict[str, _State] = field(default_factory=dict)
     _differing: dict[str, float] = field(default_factory=dict)
-    """When each file was first found to lack the records of its offset."""
+    """For each file, the time at which it was first found to lack the records of its offset."""
     _passed: set[str] = field(default_factory=set)
     """The names that were counted as passed over."""
     _files: dict[str, File] | None = None

@@ -34,7 +34,7 @@ _FORMATS = {
     46: "[h]",
     79: "[h]",
 }
-"""What matters of the built-in number formats, among them those of East Asia and Thailand."""
+"""Excel's built-in number formats that affect a value, among them those of East Asia and Thailand."""
 Attributes = dict[str, str]
 
 

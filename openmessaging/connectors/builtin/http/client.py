@@ -22,7 +22,7 @@ _log = logging.getLogger(__name__)
 
 MAX_RESPONSE_BYTES = 64 << 20
 MAX_RETRY_AFTER = 60
-"""The most seconds that a sink waits, because its task cannot stop meanwhile."""
+"""A sink's longest wait in seconds. It is short, because its task cannot stop meanwhile."""
 _ERROR_BYTES = 8192
 _WRONG_SETTINGS = {
     401: "Check `token`, or `username` and `password`",

@@ -1,4 +1,4 @@
-"""What the headers of an answer say about the next page, and about when to ask again."""
+"""The response headers that give the next page and the time to retry."""
 
 from __future__ import annotations
 

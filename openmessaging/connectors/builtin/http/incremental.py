@@ -1,4 +1,4 @@
-"""What is new since the last poll."""
+"""Incremental polling: asking only for records that are new since the last poll."""
 
 from __future__ import annotations
 

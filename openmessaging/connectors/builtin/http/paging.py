@@ -1,4 +1,4 @@
-"""How the HTTP source finds the next page of a poll, and knows the last."""
+"""Pagination of the HTTP source: finding the next page, and recognising the last."""
 
 from __future__ import annotations
 
@@ -132,7 +132,7 @@ class Pagination(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Position(msgspec.Struct, omit_defaults=True):
-    """Where a poll goes on."""
+    """The position at which a poll resumes."""
 
     page: Any = None
     digest: str | None = None
@@ -178,7 +178,7 @@ class Pager:
         self._hollow = 0
         """The pages in a row that were one record each, with nothing in its lists."""
         self._missing: int | None = None
-        """How many items are yet to come by the total on the first page, if that is page 1 only by default."""
+        """The number of items still expected from the first page's total, if that is page 1 only by default."""
         self._beyond: int | None = None
         """The page after a repeat. It is not stored, so that a poll whose `param` is corrected skips nothing."""
 

@@ -45,7 +45,7 @@ def _first_list(node: Any, value: Any) -> Any:
 
 
 def error_in(document: Any) -> Any:
-    """What an answer says of a failure, as GraphQL and many other APIs do with the status 200. None if nothing."""
+    """The error in a response, as GraphQL and many other APIs send it with the status 200. None if nothing."""
     if not isinstance(document, dict):
         return None
     if said := document.get("errors") or document.get("error"):

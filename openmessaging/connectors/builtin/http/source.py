@@ -30,9 +30,9 @@ _log = logging.getLogger(__name__)
 
 MAX_CONTAINERS = 2_000_000
 MAX_RECORDS = 1_000_000
-"""The most objects and arrays, and the most records, of a page. Each takes many times the bytes of its JSON."""
+"""The limits of a page: its objects and arrays, and its records. Each takes many times the bytes of its JSON."""
 MAX_WAIT = 3600
-"""The most seconds that the source waits for a rate limit before it asks again."""
+"""The source's longest wait for a rate limit, in seconds."""
 
 
 class _Offset(Position, omit_defaults=True, forbid_unknown_fields=True):

@@ -1,4 +1,4 @@
-"""What the server must be asked before rows can be read from its log: character sets, and the tables' definitions."""
+"""The character sets and table definitions that are fetched from the server to decode the rows in its log."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ class Catalog:
 
 
 def cascade_warning(table: str) -> str:
-    """What to say of a table whose foreign keys change its rows."""
+    """The warning for a table whose foreign keys change its rows."""
     return (
         f"Changes that foreign keys cascade to {table} are missing from the binary log. Make them with statements of "
         f"their own. After a cascade, {copy_again(table)}"

@@ -24,7 +24,7 @@ else:
     from backports import zstd
 
 FIRST_POSITION = 4
-"""Where the first event of a file starts."""
+"""The position of the first event in a file."""
 FORMAT_DESCRIPTION, XID, TABLE_MAP, INCIDENT, HEARTBEAT, PREVIOUS_GTIDS, XA_PREPARE = 15, 16, 19, 26, 27, 35, 38
 _QUERY, _ROTATE, _LOAD_DATA, _GTID, _ANONYMOUS_GTID, _PAYLOAD, _TAGGED_GTID = 2, 4, 18, 33, 34, 40, 42
 _MARIADB_GTID, _START_ENCRYPTION, _COMPRESSED_QUERY = 162, 164, 165
@@ -47,7 +47,7 @@ _STATUS_SIZES = {0: 4, 1: 8, 3: 4}
 """The status variables of fixed size that precede a statement's character set: flags, sql_mode, auto_increment."""
 _NO_BACKSLASH_ESCAPES = 1 << 20
 _STATEMENT_BYTES = 1 << 20
-"""How much of a statement is read. Only the values of an INSERT are longer."""
+"""The number of bytes that are read of a statement. Only the values of an INSERT are longer."""
 
 
 class Unavailable(Exception):
@@ -80,7 +80,7 @@ class Event(NamedTuple):
 
 
 class Beginning(NamedTuple):
-    """What the first event of a transaction says."""
+    """The content of a transaction's first event."""
 
     gtid: Gtid | None
     is_open: bool = False

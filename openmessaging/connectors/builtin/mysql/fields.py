@@ -47,7 +47,7 @@ def _checked(value: Any) -> Any:
 
 
 class Field(NamedTuple):
-    """How the values of a column are read."""
+    """The decoder of one column."""
 
     type: ColumnType
     size: int
@@ -55,7 +55,7 @@ class Field(NamedTuple):
     read: Read
     """Raises ValueError."""
     convert: Convert = _checked
-    """What is left to do for a row that becomes a record, which the row before an update seldom does."""
+    """The conversion for a row that becomes a record. The row before an update seldom needs it."""
 
     @property
     def schema(self) -> Schema:

@@ -144,7 +144,7 @@ class RowDecoder:
         return row, position
 
     def _visible(self, row: Row | None) -> Row | None:
-        """What a query shows of a row."""
+        """A row as a query would show it."""
         if row is None or (self._row_end and row[self._row_end] not in _NO_END):
             return None
         for name in self._hidden:

@@ -25,15 +25,15 @@ class Position(msgspec.Struct, omit_defaults=True, kw_only=True):
     """Empty after a failover, until the new server's log has been read to where it ended then."""
     position: int
     created: int = 0
-    """When the file was begun, in seconds since the epoch."""
+    """The file's creation time, in seconds since the epoch."""
     gtids: str | None = None
     """The transactions before it; None if they are not known, or have no GTIDs."""
     failovers: int = 0
-    """How many logs the pipeline has read before this one."""
+    """The number of logs that the pipeline has read before this one."""
 
     @property
     def place(self) -> Place:
-        """Where it is in its log."""
+        """The place in its log."""
         return place_of(self.file, self.position)
 
     def stored(self) -> dict[str, Any]:
@@ -42,7 +42,7 @@ class Position(msgspec.Struct, omit_defaults=True, kw_only=True):
 
 
 class Prepared(msgspec.Struct):
-    """Where an XA transaction that waits for its commit has its rows."""
+    """The location of the rows of an XA transaction that waits for its commit."""
 
     tables: list[str]
     file: str

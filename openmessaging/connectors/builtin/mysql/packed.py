@@ -138,7 +138,7 @@ def read_address(data: bytes) -> str:
 
 
 def inflate(data: bytes) -> bytes:
-    """What MariaDB compressed: a COMPRESSED column's value, or the rows of an event. Raises ValueError."""
+    """Decompress a COMPRESSED column's value, or the rows of a MariaDB event. Raises ValueError."""
     if not data or not data[0]:
         return data[1:]
     # The first byte has the method, whether zlib's own header is left out, and the size of the length.

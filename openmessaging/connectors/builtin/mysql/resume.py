@@ -1,4 +1,4 @@
-"""Where a pipeline goes on in a server's log, once it is sure that this is the log that it has read so far."""
+"""Finding the position to resume at, after checking that the server's log is the one that was read so far."""
 
 from __future__ import annotations
 
@@ -172,7 +172,7 @@ def _check_gtids(server: Server, offset: Offset) -> None:
 
 
 def _obstacle(server: Server, gtids: str) -> str:
-    """Why the server cannot send just the transactions after some GTIDs; empty if it can."""
+    """The reason why the server cannot resume after some GTIDs; empty if it can."""
     lacking = f"this server lacks some of the transactions {gtids}. If it is still catching up, start again later"
     if server.is_mariadb != (":" not in gtids):
         return "MySQL and MariaDB have different GTIDs"

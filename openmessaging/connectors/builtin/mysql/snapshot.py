@@ -15,7 +15,7 @@ from openmessaging.connectors.builtin.sql.reader import table_reader
 from openmessaging.connectors.interface import RetriableException
 
 _LOCKERS = 32
-"""The most connections that hold locks."""
+"""The limit on connections that hold locks."""
 _LOCK_WAIT, _SHORT_LOCK_WAIT = 5, 1
 """Seconds to wait for a lock: the first, and those for which the writers of other tables wait too."""
 _ATTEMPTS = 3

@@ -1,4 +1,4 @@
-"""What a statement in the binary log does to tables. The log has no rows for these.
+"""The effects that statements in the binary log have on tables. The log has no rows for these.
 
 The server has accepted each statement, so this finds the names in it and checks nothing.
 """
@@ -29,7 +29,7 @@ _FILLING = {"DEFAULT", "AS", "AUTO_INCREMENT", "SERIAL", "PRIMARY", "KEY"}
 
 
 class Kind(Enum):
-    """What happens to a table."""
+    """The kind of change to a table."""
 
     TRUNCATED = auto()
     CREATED = auto()
@@ -51,7 +51,7 @@ class Kind(Enum):
 
 
 class Effect(NamedTuple):
-    """What happens to one table, or to all of a database if `table` is None."""
+    """A change to one table, or to all of a database if `table` is None."""
 
     kind: Kind
     database: str
@@ -259,7 +259,7 @@ def _alter(reader: _Reader) -> Iterator[Effect]:
 
 
 def _clause(verb: str, clause: _Reader) -> Kind | None:
-    """What a clause of ALTER TABLE does to the rows; None for indexes, defaults, options and the like."""
+    """The effect of an ALTER TABLE clause on the rows; None for indexes, defaults, options and the like."""
     match verb:
         case "ADD" if clause.next.word not in (*_NOT_COLUMNS, "PRIMARY"):
             words = [token.word for token in clause.until()]

@@ -26,9 +26,9 @@ from openmessaging.connectors.builtin.mysql.statements import savepoint_of
 from openmessaging.connectors.builtin.mysql.tablemap import table_of
 
 HELD_BYTES = 4 << 20
-"""How much of a transaction is held until its end. A larger one is then read from the server again."""
+"""The size up to which a transaction is buffered until its end. A larger one is then read from the server again."""
 _STEP_BYTES = 400
-"""What the objects of a step take."""
+"""The memory overhead of one step."""
 _ANCHORED = 3
 """The events after the first that are part of an anchor, which reach to the first rows."""
 

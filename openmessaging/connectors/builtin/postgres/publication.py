@@ -85,7 +85,7 @@ class Publication(msgspec.Struct):
         return str(select(cursor, statement, entry.oid)[0][0])
 
     def why_unreadable(self, table: Table) -> str | None:
-        """Why a table's changes would not arrive under its name although it has the table, and the next step."""
+        """The error, with the next step, if a published table's changes would not arrive under its name."""
         if table.is_partitioned and not self.pubviaroot:
             return (
                 f"{table.label} is partitioned, but the publication {self.pubname} lacks publish_via_partition_root. "
@@ -107,7 +107,7 @@ class Publication(msgspec.Struct):
         return None
 
     def why_unidentified(self, table: Table) -> str | None:
-        """Why an update or delete would not say which row of the copy it is for, and the next step."""
+        """The error, with the next step, if an update or delete would not identify its row in the copy."""
         key = self.key(table)
         if table.key and not key and not table.is_full:
             return (
@@ -125,7 +125,7 @@ class Publication(msgspec.Struct):
         return None
 
     def why_harmful(self, table: Table) -> str | None:
-        """Why PostgreSQL refuses UPDATE and DELETE on a table while it is in the publication, and the next step."""
+        """The error, with the next step, if publishing a table makes PostgreSQL refuse UPDATE and DELETE on it."""
         refuses = "PostgreSQL refuses UPDATE and DELETE on it while it is published"
         if bare := [part.name for part in table.parts if not (part.is_full or part.key)]:
             return (

@@ -55,7 +55,7 @@ class Slot(msgspec.Struct):
 
     @property
     def loss(self) -> str | None:
-        """Why the server has invalidated it, if it has."""
+        """The reason why the server has invalidated the slot, if it has."""
         if reason := self.invalidation_reason:
             return _INVALIDATED.get(reason, reason)
         if self.conflicting:

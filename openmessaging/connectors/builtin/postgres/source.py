@@ -168,7 +168,7 @@ def _database(url: str, password: str | None) -> Database:
 
 
 def _resume(context: Context, server: wal.Log, publication: str) -> Position | None:
-    """Where earlier runs have ended. Raises ConnectException if the server's log is not the one that they read."""
+    """The position at which earlier runs have ended. Raises ConnectException if they read another log."""
     if not (offset := context.offsets.get(STREAM)):
         return None
     known, position = context.offsets.get(SERVER) or {}, Position.of(offset)

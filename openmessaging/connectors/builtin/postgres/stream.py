@@ -211,7 +211,7 @@ class Changes:
 
 
 class _Age:
-    """How far the stream is behind, by the server's clock."""
+    """The lag of the stream, by the server's clock."""
 
     def __init__(self, changes: Changes) -> None:
         self._changes = changes

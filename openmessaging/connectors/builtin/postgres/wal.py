@@ -62,17 +62,17 @@ class Log(NamedTuple):
     """The identifier that `initdb` drew, which standbys and physical backups share."""
     timeline: int
     forks: Mapping[int, int]
-    """Where it left each of its earlier timelines, in a promotion or a recovery to a point in time."""
+    """The end position of each earlier timeline, left in a promotion or a recovery to a point in time."""
     end: int
     is_standby: bool
 
     @property
     def identity(self) -> dict[str, Any]:
-        """What is stored of it. A standby changes its timeline without ending the stream, so that says nothing."""
+        """The identity that is stored. A standby's timeline says nothing, since it changes in mid-stream."""
         return {"system": self.system, "timeline": None if self.is_standby else self.timeline}
 
     def resume(self, known: Mapping[str, Any], position: Position, snapshots: Iterable[int]) -> Position:
-        """Where to go on in this log, after reading the log with the identity `known` and taking `snapshots` of it.
+        """The position to resume at, after reading the log with the identity `known` and taking `snapshots` of it.
 
         Raises ConnectException if it lacks some of that. The stream notices a restore whose log has grown again.
         """

@@ -1,4 +1,4 @@
-"""What happens to captured tables without appearing in the stream, found by comparing their definitions over time.
+"""Detecting changes to captured tables that are not in the stream, by comparing their definitions over time.
 
 If a table's changes no longer arrive, the task fails. If its rows were changed once, the stream goes on, and a warning
 says so at every start until the table is copied again.
@@ -32,7 +32,7 @@ _REASONS = 5
 
 
 class Column(NamedTuple):
-    """What is stored of a column."""
+    """The stored definition of a column."""
 
     name: str
     oid: int
@@ -44,7 +44,7 @@ class Column(NamedTuple):
 
 
 class Partition(NamedTuple):
-    """What is stored of a partition, or of a table without any."""
+    """The stored definition of a partition, or of a table without any."""
 
     name: str
     file: int
@@ -65,11 +65,11 @@ class Definition(msgspec.Struct, omit_defaults=True):
     truncated_by: int = 0
     """The last transaction that truncated the whole table, which the stream has."""
     differs: str = ""
-    """Why the copy may differ."""
+    """The reason why the copy may differ."""
 
 
 def define(table: Table, publication: Publication) -> Definition:
-    """What is stored of a table."""
+    """The definition of a table, as it is stored with the offsets."""
     filled = {name for part in table.parts for name in part.filled}
     columns = {
         each.number: Column(
@@ -83,7 +83,7 @@ def define(table: Table, publication: Publication) -> Definition:
 
 
 def column_changes(old: Definition, new: Definition, *, was_rewritten: bool) -> Iterator[str]:
-    """What may have happened to the values of rows that were there."""
+    """The column changes that may have altered existing rows."""
     for number, was in old.columns.items():
         if (column := new.columns.get(number)) is None:
             yield f"the column {was.name} was dropped or is no longer published"

@@ -1,4 +1,4 @@
-"""How the columns of a table or query are selected and converted, so that no value changes on the way."""
+"""Selecting and converting the columns of a table or query, so that no value changes on the way."""
 
 from __future__ import annotations
 

@@ -175,7 +175,7 @@ class Definition:
 
 
 def kind_of(declared: str) -> str | None:
-    """What a type holds, such as `number` or `text`; None for a type that no field has."""
+    """The kind of a type's values, such as `number` or `text`; None for a type that no field has."""
     return next((kind for kind, pattern in _KINDS.items() if re.match(pattern, declared, re.IGNORECASE)), None)
 
 

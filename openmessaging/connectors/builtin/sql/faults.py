@@ -1,4 +1,4 @@
-"""Why a table refuses a record, and whose fault that is.
+"""Explaining a refused record, and deciding whether the record or the table is at fault.
 
 A row of a source table is valid there. If the target could hold it after an ALTER TABLE, the target is at fault, and
 the rows after this one would fail as well. That stops the task whatever its tolerance, with the statement to run.

@@ -22,7 +22,7 @@ from openmessaging.connectors.builtin.sql.values import Convert, as_text
 from openmessaging.connectors.converters.digits import as_float
 
 REFUSALS = (ValueError, TypeError, ArithmeticError)
-"""What a function of `fit` may raise."""
+"""The exceptions that a function of `fit` may raise."""
 
 _INTEGER = re.compile(r"0|-?[1-9][0-9]*")
 _NUMBER = re.compile(r"-?((0|[1-9][0-9]*)(\.[0-9]*)?|\.[0-9]+)(e[-+]?[0-9]{1,4})?|nan|[-+]?inf(inity)?", re.IGNORECASE)
@@ -41,7 +41,7 @@ _BELOW_FIELD = {
     "hour": r":(?!00(:00)?$)",
     "minute": r":\d+:(?!00$)",
 }
-"""What an interval that ends with a field would drop of PostgreSQL's own text for one."""
+"""The part of PostgreSQL's text that an interval column would drop, by the column's last field."""
 
 
 def type_name(declared: str) -> str:

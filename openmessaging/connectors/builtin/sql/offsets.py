@@ -82,7 +82,7 @@ def are_kept(connection: sa.Connection, context: Context, target: str) -> bool:
 
 
 def owner(connection: sa.Connection, context: Context, target: str) -> tuple[str, ...] | None:
-    """What `keep_owner` has stored for a table."""
+    """The owner that `keep_owner` has stored for a table."""
     try:
         if not sa.inspect(connection).has_table(TABLE.name):
             return None

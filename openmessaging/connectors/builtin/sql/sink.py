@@ -177,7 +177,7 @@ class SqlSink:
         return self.mode == "upsert" and record.schema is not None
 
     def _overwrites(self, connection: sa.Connection, name: TableName, records: list[Record]) -> Overwrite:
-        """Which row a create without a key may replace."""
+        """The rule for overwriting when a create has no key."""
         first = next(filter(self._is_keyless_change, records), None)
         if first is None or not self._key_of(name, first):
             return "none"

@@ -24,16 +24,16 @@ from openmessaging.connectors.record import Record
 log = logging.getLogger(__name__)
 
 STATEMENT_BYTES = 4 << 20
-"""The most that the values of one statement take, unless it has a single row."""
+"""The size limit for the values of one statement, unless it has a single row."""
 _VALUE_BYTES = 80
-"""The most that a value other than text or bytes takes in a statement."""
+"""The largest size in a statement of a value other than text or bytes."""
 _KEYS_PER_QUERY = 500
 _UNTYPED = sa.types.NullType()
 _COMPARED_AS_TEXT = {"xml", "point", "line", "lseg", "box", "path", "polygon", "circle", "interval", "json", "jsonpath"}
 """PostgreSQL's types that have no `=`, or one that holds for different values."""
 
 Overwrite = Literal["none", "equal", "any"]
-"""Which row with its key a create may replace. An equal one is its own, from an earlier attempt."""
+"""The row that a create may overwrite: none, an equal one (its own, from an earlier attempt), or any."""
 Chunk = tuple[Sequence[Record], list[Row]]
 """Records, and their values as the parameters of a statement."""
 
@@ -71,7 +71,7 @@ class Target:
         self._has_upsert = definition.has_upsert and not (is_mysql and "%" in "".join(self._columns))
         self._packet: int | None = connection.scalar(sa.text("SELECT @@max_allowed_packet")) if is_mysql else None
         self._frame = 200 + sum(4 * len(each.name.encode()) + 30 for each in columns)
-        """The most bytes of a statement besides its values."""
+        """The largest size of a statement without its values."""
 
     def column_of(self, field: str) -> str | None:
         """The name of a field's column."""

@@ -37,7 +37,7 @@ _LITERAL = re.compile(r"""'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|`[^`]*`""")
 
 
 class Comparison(msgspec.Struct):
-    """How a table of a sink compares with its sources."""
+    """The result of comparing one table of a sink with its sources."""
 
     sink: str
     copy: str
@@ -55,14 +55,14 @@ class Comparison(msgspec.Struct):
 
 
 class Verdict(msgspec.Struct):
-    """What `verify` has found."""
+    """The result of `verify`."""
 
     equal: bool
     tables: list[Comparison]
     refused: dict[str, int]
     """By source table, the rows that a transform fails on, and that therefore reach no copy."""
     notes: list[str]
-    """What was not compared, and why."""
+    """Notes on what was not compared, and why."""
 
 
 def verify(

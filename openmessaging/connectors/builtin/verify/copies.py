@@ -20,7 +20,7 @@ from openmessaging.connectors.builtin.verify.origins import Origin
 from openmessaging.connectors.record import FieldType, Record, Schema
 
 _UNINDEXED_LOOKUPS = 1_000
-"""The most keys to look up in a copy that has another primary key. For more, reading all of it is quicker."""
+"""The limit on keys to look up in a copy that has another primary key. For more, reading all of it is quicker."""
 
 
 class Copy:
@@ -75,7 +75,7 @@ class Copy:
         ]
 
     def expected(self, record: Record, row: Row, origin: Origin) -> Entry:
-        """What the copy should hold of a record that was made of a source's row."""
+        """The entry that the copy should have for a record made of a source's row."""
         data = (record.key if isinstance(record.key, dict) else {}) | record.data
         if self.key is None:
             self.key = self._key_of(record, data)

@@ -52,7 +52,7 @@ class Entry(NamedTuple):
 
 
 class Values(msgspec.Struct):
-    """What a column holds on each side, as text; None is NULL."""
+    """The values of one column in the source and in the copy, as text; None is NULL."""
 
     source: str | None
     copy: str | None
@@ -66,7 +66,7 @@ class Difference(msgspec.Struct):
     """Without a key, the whole row but its nulls."""
     columns: dict[str, Values]
     count: int
-    """How many such rows there are."""
+    """The number of such rows."""
 
 
 class Ledger:

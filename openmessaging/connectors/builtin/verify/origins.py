@@ -1,4 +1,4 @@
-"""What a pipeline's database source reads, found from its settings, for comparing it with a copy."""
+"""The tables and queries that a pipeline's database source reads, for comparing them with a copy."""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ class Definition:
     recursive = False
     """Whether a record may contain itself."""
     empty_item_width = 0
-    """The most values that an item of an array is made of if it takes no bytes; 0 if all items take some."""
+    """The number of values in an array item that takes no bytes, at most; 0 if all items take some."""
 
     def __init__(self, text: str, references: Mapping[str, str]) -> None:
         self.named: dict[str, Type] = {}

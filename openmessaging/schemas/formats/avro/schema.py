@@ -21,7 +21,7 @@ from openmessaging.schemas.formats.schema import Incompatibility, Schema
 _NUMBERS = ("int", "long", "float", "double")
 _SYMBOLS = f"{IGNORED}symbols"
 _KINDS = {*NAMED, "array", "map", "union", "error", "request", "error_union"}
-"""The names that fastavro takes for a kind of type, wherever they stand."""
+"""The names that fastavro always reads as Avro's own types."""
 MAX_EMPTY_VALUES = 1_000_000
 """The values in one message that are in arrays and take no bytes."""
 
