@@ -16,8 +16,8 @@ import click
 from openmessaging import blocking as oms
 from openmessaging.model.access_point import resolve
 from openmessaging.model.errors import error
+from openmessaging.runtime.environment import attributes_in, emulated_in
 from openmessaging.runtime.positions import no_position
-from openmessaging.transport.credentials import ATTRIBUTES
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 _BARE = re.compile(r"\s*([\w.-]+)\s*=\s*(?!(?:true|false|null)\s*$)([^\W\d][\w-]*)\s*", re.IGNORECASE)
@@ -60,7 +60,8 @@ def connected(url: str | None, *, create: bool = False) -> Iterator[oms.AccessPo
             decide about queues.
 
     Credentials come from the environment (OMS_ACCOUNT_KEY, OMS_TLS and so on; see
-    `openmessaging.transport.credentials`). OMS_EMULATE lists the features to emulate, separated by commas.
+    `openmessaging.transport.credentials`). OMS_ATTRIBUTES holds any attributes as a JSON object, and OMS_EMULATE the
+    features to emulate, separated by commas.
 
     Raises OMSRuntimeException 10000 if the store does not exist, and the errors of `connect`.
     """
@@ -88,8 +89,7 @@ def connection(url: str | None, create: bool) -> tuple[str, dict[str, Any], list
         from openmessaging.drivers.embedded.factory import IF_OWNER
 
         options = {IF_OWNER: options}
-    shown = {name: value for name in ATTRIBUTES if (value := os.environ.get(f"OMS_{name}"))}
-    return where, {**options, **shown}, os.environ.get("OMS_EMULATE", "").replace(",", " ").split()
+    return where, {**options, **attributes_in(os.environ)}, emulated_in(os.environ)
 
 
 def confirm(question: str, yes: bool) -> None:

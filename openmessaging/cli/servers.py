@@ -25,12 +25,12 @@ def command() -> None:
 @json_option
 def list_servers(as_json: bool) -> None:
     """List the systems that can be started here, those that run, and their memory."""
-    from openmessaging.testing.servers import SYSTEMS, Missing
+    from openmessaging.testing.servers import SETUPS, Missing
     from openmessaging.testing.servers.background import running
 
     runs = running()
     rows = []
-    for name, system in SYSTEMS.items():
+    for name, system in SETUPS.items():
         missing = None
         try:
             system.require()

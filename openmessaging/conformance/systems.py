@@ -20,7 +20,7 @@ from openmessaging.conformance.child import Child
 from openmessaging.conformance.protocol import Implementation
 from openmessaging.model.access_point import resolve
 from openmessaging.model.errors import error
-from openmessaging.testing.servers import SYSTEMS, Server
+from openmessaging.testing.servers import SETUPS, Server
 from openmessaging.testing.servers.oms import OmsServer, child_environment
 
 
@@ -224,7 +224,7 @@ ATTRIBUTES: dict[str, dict[str, Any]] = {"rabbitmq": {"streams": True}}
 
 def names() -> list[str]:
     """Every system that has a name."""
-    return [*OURS, *SYSTEMS]
+    return [*OURS, *SETUPS]
 
 
 def find(name: str, attributes: dict[str, Any] | None = None, adapter: Sequence[str] | None = None) -> System:
@@ -240,7 +240,7 @@ def find(name: str, attributes: dict[str, Any] | None = None, adapter: Sequence[
         return Memory(adapter)
     if name in OURS:
         return Served(name, adapter)
-    if name not in SYSTEMS:
+    if name not in SETUPS:
         step = f"Give a URL, or one of {', '.join(names())}"
         raise error(1418, f"there is no system {name!r}", next_step=step, field="name")
-    return Real(SYSTEMS[name](), {**ATTRIBUTES.get(name, {}), **(attributes or {})})
+    return Real(SETUPS[name](), {**ATTRIBUTES.get(name, {}), **(attributes or {})})

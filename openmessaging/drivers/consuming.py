@@ -13,8 +13,8 @@ import asyncio
 import random
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from enum import Enum
 from itertools import accumulate, groupby, islice
 from operator import attrgetter
@@ -261,6 +261,27 @@ class ForeignSubscription(SubscriptionDefaults):
         self._enqueue(_Action.EXTEND, list(lease.left.values()), invisible_time)
         self._schedule_expiry()
         return time.time_ns() // 1_000_000 + int(invisible_time * 1000)
+
+    @contextmanager
+    def committing(self, lease_id: int, offsets: Sequence[int] | None) -> Iterator[list[Received]]:
+        """Take messages out of a lease while `Driver.commit` acknowledges them; if the block raises, they return to it.
+
+        Raises OMSRuntimeException 1418 if the lease has expired, or no longer contains one of the offsets.
+        """
+        lease = self._active_lease(lease_id)
+        before = dict(lease.left)
+        if offsets is not None and not lease.lost and not before.keys() >= set(offsets):
+            reason = f"a message of lease {lease_id} of group {self._spec.group} is settled already"
+            raise error(1418, reason, next_step="Acknowledge it in the transaction only", field="receipt")
+        messages = self._remove(lease_id, offsets)
+        taken = {number: message for number, message in before.items() if number not in lease.left}
+        try:
+            yield messages
+        except BaseException:
+            lease.left.update(taken)
+            self._leases[lease_id] = lease
+            self._schedule_expiry()
+            raise
 
     async def move(self, *_: Any) -> Any:
         """Unsupported: dead letters cannot be redriven and settled atomically."""

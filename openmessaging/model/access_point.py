@@ -5,10 +5,10 @@
     oms:memory:[NAME]                                                             this process, for tests
 
 `parse` takes exactly these forms. `resolve` also takes the short ones that people type: `./orders`, `kafka://a,b`,
-`oms:redis://host`.
+`oms:redis://host`, and options after a server's URL (`url_options.py`).
 
-The driver ends at the first colon, the account at the first `@`; the region starts after the last slash. Nothing is
-percent-decoded, and there are no options: they belong in the attributes.
+The driver ends at the first colon, the account at the first `@`; the region starts after the last slash. Nothing but
+options is percent-decoded.
 
 Source: specification 1.0.0, "access point"; the splits are those of the Java interface; embedded and memory are this
 project's.
@@ -27,6 +27,7 @@ from openmessaging.model.destination import check_namespace
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.other_words import SCHEMES, advice
 from openmessaging.model.timing import FOREVER
+from openmessaging.model.url_options import merged, options_of
 
 DEFAULT_PORT = 80
 DEFAULT_PORTS = {
@@ -61,6 +62,8 @@ _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+._-]+(?=:)")
 _ADDRESS = re.compile(r"(?:localhost|\d+(?:\.\d+){3}|\[[\w:]+\]|\w[\w.-]+(?=:\d))(?::(\d+))?(?:[,/].*)?")
 _RABBITMQ = re.compile(r"(amqps?|pyamqp|librabbitmq|rabbitmq)://(?:([^:/@]*)(:.*)?@)?([^/?@]*)/?([^?@]*)(?:\?.*)?")
 """A URL as RabbitMQ's clients take it: scheme, user, password, hosts and virtual host."""
+_WITH_OPTIONS = re.compile(r"((?!(?:oms:)?(?:embedded|file|memory):)(?:oms:)?[\w+.-]{2,}://[^?]*)\?(.*)", re.IGNORECASE)
+"""A server's URL and its options. A directory's name may hold a `?`."""
 _PASSWORD = re.compile(r"(?<=://)([^:/@]*):.*@")
 
 
@@ -85,6 +88,13 @@ class AccessPoint(msgspec.Struct, frozen=True):
     """The namespace to start in, None when the URL names none."""
     path: str | None = None
     """Directory of an embedded store (`~` expanded), or name of a memory store (perhaps empty)."""
+    query: str = ""
+    """Its options as written, without the `?`."""
+
+    @property
+    def options(self) -> dict[str, Any]:
+        """The attributes that the URL sets by its options."""
+        return options_of(self.query, self.url.partition("?")[0])
 
     @property
     def addresses(self) -> list[tuple[str, int]]:
@@ -93,7 +103,7 @@ class AccessPoint(msgspec.Struct, frozen=True):
         return [(host, default if port is None else port) for host, port in self.hosts]
 
     def attributes(self, given: Mapping[str, Any] | None = None) -> dict[str, Any]:
-        """The caller's attributes, overwritten by those the URL sets: ACCESS_POINTS, REGION, ACCOUNT_ID.
+        """The caller's attributes, overwritten by those the URL sets: ACCESS_POINTS, REGION, ACCOUNT_ID, options.
 
         What the URL does not say stays the caller's or absent. DRIVER_IMPL is the caller's if given. ACCOUNT_KEY comes
         from the caller only. A timedelta becomes a number in its attribute's unit.
@@ -102,7 +112,7 @@ class AccessPoint(msgspec.Struct, frozen=True):
         said = {"ACCESS_POINTS": hosts or self.path, "REGION": self.region, "ACCOUNT_ID": self.account_id}
         return {
             "DRIVER_IMPL": f"io.openmessaging.{self.driver}.MessagingAccessPointImpl",
-            **{name: _attribute(name, value) for name, value in (given or {}).items()},
+            **{name: _attribute(name, value) for name, value in merged(given or {}, self.options).items()},
             **{name: value for name, value in said.items() if value},
         }
 
@@ -123,10 +133,26 @@ def resolve(where: str | PathLike) -> AccessPoint:
         return parse(f"oms:embedded://{where.__fspath__()}")
     if not isinstance(where, str) or not where.strip():
         return parse(where)
+    server = _WITH_OPTIONS.fullmatch(where)
+    if server is None or _PASSWORD.search(where):
+        return _resolve(where)
+    point = _resolve(server[1])
+    query = "&".join(filter(None, (point.query, server[2])))
+    options_of(query, server[1])
+    return _with_query(point, query)
+
+
+def _with_query(point: AccessPoint, query: str) -> AccessPoint:
+    url = point.url.partition("?")[0]
+    return msgspec.structs.replace(point, url=f"{url}?{query}" if query else url, query=query)
+
+
+def _resolve(where: str) -> AccessPoint:
     full = where
     try:
-        full = _expand(where)
-        return parse(full)
+        bare, query = _native_path(where)
+        full = _expand(bare)
+        return _with_query(parse(full), query) if query else parse(full)
     except OMSRuntimeException as failure:
         scheme = where.partition("://")[0]
         step = _for_rabbitmq(where) or advice(SCHEMES, scheme) or failure.next_step
@@ -151,6 +177,18 @@ def _for_rabbitmq(url: str) -> str:
     call = f"connect('rabbitmq://{user and f'{user}@'}{hosts or 'localhost'}'{given and f', {{{given}}}'})"
     step = f"For RabbitMQ, write {call}{password and '; the command line reads OMS_ACCOUNT_KEY'}"
     return f"{step}. `amqp://` is AMQP 1.0 here, for ActiveMQ Artemis" if scheme.startswith("amqp") else step
+
+
+def _native_path(url: str) -> tuple[str, str]:
+    """A short URL without its path, and the option that the path means to the system's own clients, if it does."""
+    scheme, _, rest = url.partition("://")
+    hosts, _, path = rest.partition("/")
+    if not _PASSWORD.search(url):
+        if scheme.lower() == "redis" and path.isdecimal() and path != "0":
+            return f"{scheme}://{hosts}", f"database={int(path)}"
+        if scheme.lower() == "rabbitmq" and path.partition(":")[0] not in ("", DEFAULT_REGION):
+            return f"{scheme}://{hosts}", f"vhost={path.replace('&', '%26')}"
+    return url, ""
 
 
 def _expand(text: str) -> str:
@@ -181,12 +219,6 @@ def _expand(text: str) -> str:
     hosts, _, path = rest[2:].partition("/")
     if not hosts:
         raise error(10001, f"[{text}] a host is missing", next_step=f"A right one is `{driver}://localhost`")
-    # Where the system's own clients give the path a meaning, taking it for a region would use the wrong data.
-    if driver == "redis" and path.isdecimal() and path != "0":
-        raise error(10001, f"[{text}] only database 0 is used", next_step=f"Write `redis://{hosts}`, with a namespace")
-    if driver == "rabbitmq" and path.partition(":")[0] not in ("", DEFAULT_REGION):
-        step = f"Write connect('rabbitmq://{hosts}', {{'vhost': {path!r}}})"
-        raise error(10001, f"[{text}] the virtual host is an attribute, not part of the URL", next_step=step)
     if driver == "oms" and path:
         return text  # a URL of the standard whose driver was forgotten
     return f"oms:{driver}://{hosts}/{path or DEFAULT_REGION}"

@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
 from openmessaging.model.backup import BackupPlan
+from openmessaging.model.checking import Problem, Use
 from openmessaging.model.in_flight import InFlightTracker
 from openmessaging.model.replay import CopyInfo, Delivery, Refused, TableView
 from openmessaging.model.routing import Explanation, Route, RouteInfo
@@ -36,6 +37,7 @@ class BlockingDriverDefaults(Protocol):
     in_process: bool = False
 
     def recent_partition_count(self, destination: str) -> int | None: ...
+    def check_uses(self, uses: Sequence[Use]) -> list[Problem]: ...
     def begin_to_close(self) -> None: ...
 
 

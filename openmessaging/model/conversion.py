@@ -36,6 +36,7 @@ from typing import (
 import msgspec
 
 from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.keys import key_of_bytes
 from openmessaging.model.other_words import check_keywords
 
 T = TypeVar("T")
@@ -76,15 +77,12 @@ def as_str(value: object) -> Any:
 
 
 def as_key(value: object) -> Any:
-    """Text, decoded UTF-8, or the text of an integer, a Decimal or a date; or `WRONG`."""
+    """Text, the key that stands for bytes, or the text of an integer, a Decimal or a date; or `WRONG`."""
     value = unwrapped(value)
     if isinstance(value, date):
         return value.isoformat()
     if isinstance(value, bytes | bytearray | memoryview):
-        try:
-            return bytes(value).decode()
-        except UnicodeDecodeError:
-            return WRONG
+        return key_of_bytes(bytes(value))
     return str(value) if type(value) in (int, Decimal) else as_str(value)
 
 

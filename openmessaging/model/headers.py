@@ -8,6 +8,7 @@ Source: specification 1.0.0, "message header" and "message extension header"; `o
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
@@ -87,6 +88,7 @@ NAMES: dict[str, str] = {field.attribute: field.name for field in _TABLE}
 """The standard name of each snake_case name."""
 
 _STRINGS = frozenset(field.name for field in _TABLE if field.kind == "String")
+_NOT_IN_KEYS = re.compile(r"[\r\n\ud800-\udfff]")
 _SHORT = MAX_STRING_BYTES // 4
 """A string of this many characters always fits `MAX_STRING_BYTES`."""
 
@@ -167,7 +169,8 @@ def _check_string(name: str, value: Any) -> str:
     text: str = value
     if not text:
         raise bad_format(name, "it is empty", next_step="Leave it unset instead")
-    if not text.isprintable():
+    # A key may be any bytes: those of Java's numbers and of schema registries begin with zeros.
+    if not text.isprintable() and (name != "messageKey" or _NOT_IN_KEYS.search(text)):
         raise bad_format(name, f"{shown(text)} holds characters that are not printable")
     if len(text) > _SHORT and len(text.encode()) > MAX_STRING_BYTES:
         raise OMSMessageFormatException(

@@ -5,7 +5,7 @@ A `TypedDict` may not repeat a named parameter of its function, which is why the
 
 from collections.abc import Mapping
 from datetime import datetime
-from typing import Annotated, Literal, TypeAlias, TypedDict
+from typing import Annotated, Any, Literal, TypeAlias, TypedDict
 
 from openmessaging.model.conversion import as_given
 from openmessaging.model.key_value import PropertyValue
@@ -52,7 +52,10 @@ class MessageFields(SendHeaders, total=False):
 
 
 class QueueSettings(TypedDict, total=False):
-    """The settings of a queue, which `QueueConfig` describes."""
+    """The settings of a queue, which `QueueConfig` describes.
+
+    Those named after a system hold its own settings, as its page lists them. All other systems ignore them.
+    """
 
     retention: Literal["consumed", "keep"]
     retention_age: Seconds | None
@@ -62,6 +65,12 @@ class QueueSettings(TypedDict, total=False):
     deduplication_window: Seconds | None
     expired_queue: str | None
     filter: str | None
+    kafka: Mapping[str, Any]
+    nats: Mapping[str, Any]
+    pulsar: Mapping[str, Any]
+    rabbitmq: Mapping[str, Any]
+    redis: Mapping[str, Any]
+    rocketmq: Mapping[str, Any]
 
 
 class ReceiveOptions(TypedDict, total=False):

@@ -11,7 +11,6 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Any, Protocol, TypeVar, overload
 
-import google_crc32c
 import msgspec
 
 from openmessaging.model.codec import JsonCodec
@@ -19,6 +18,8 @@ from openmessaging.model.conversion import convert
 from openmessaging.model.errors import OMSMessageFormatException, bad_format
 from openmessaging.model.headers import PROVIDER_FIELDS, ExtensionHeader, Header, check_header
 from openmessaging.model.key_value import KeyValue
+from openmessaging.model.keys import bytes_of_key
+from openmessaging.model.keys import partition_of_key as partition_of_key
 from openmessaging.model.other_words import explains_attributes
 
 VERSION = "1.0.0"
@@ -89,6 +90,12 @@ class Message(msgspec.Struct, eq=False, gc=False):
     def key(self) -> str | None:
         """The key; `message_key` is its name in the standard."""
         return self.record.message_key
+
+    @property
+    def key_bytes(self) -> bytes | None:
+        """The key as bytes, exactly as they were sent: for keys that are not text, such as Java's numbers."""
+        key = self.record.message_key
+        return None if key is None else bytes_of_key(key)
 
     @property
     def queue(self) -> str:
@@ -252,8 +259,3 @@ def body_too_large(size: int, limit: int) -> OMSMessageFormatException:
         next_step="Send a reference to it instead",
         field="data",
     )
-
-
-def partition_of_key(key: str, count: int) -> int:
-    """The partition for a key, the same for every sender: CRC-32C of its UTF-8, modulo `count`."""
-    return 0 if count == 1 else int(google_crc32c.value(key.encode())) % count

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from collections.abc import Mapping
+from typing import Any, Literal
 
 import msgspec
 
@@ -74,3 +75,12 @@ class QueueConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Queue that gets a copy of each message that expires before a group has received it."""
     filter: str | None = None
     """An SQL condition: all groups get only messages that match it, and their own filter. None or empty: all."""
+
+
+NATIVE_SETTINGS = frozenset(("kafka", "nats", "pulsar", "rabbitmq", "redis", "rocketmq"))
+"""The settings of a queue that are for one system, and named after its driver."""
+
+
+def settings_for(driver: str, settings: Mapping[str, Any]) -> dict[str, Any]:
+    """A queue's settings without those that are for other systems."""
+    return {name: value for name, value in settings.items() if name == driver or name not in NATIVE_SETTINGS}

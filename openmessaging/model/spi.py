@@ -24,6 +24,7 @@ import msgspec
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.backup import BackupPlan
 from openmessaging.model.batch import Batch
+from openmessaging.model.checking import Problem, Use
 from openmessaging.model.errors import OMSUnsupportException, error, unsupported
 from openmessaging.model.in_flight import InFlightTracker
 from openmessaging.model.replay import CopyInfo, Refused, TableView
@@ -242,6 +243,11 @@ class DriverDefaults(Protocol):
         """Return a queue's number of partitions if it is cached, else None. Thread-safe, and never waits."""
         return None
 
+    async def check_uses(self, uses: Sequence[Use]) -> list[Problem]:  # noqa: ARG002 - the default knows none
+        """Return what stands in the way of these uses or weakens them: missing rights, settings that the system
+        refuses, queues and groups that exist with other guarantees. Changes nothing. Capabilities are not its job."""
+        return []
+
     def begin_to_close(self) -> None:
         """Note that the access point is closing, so that the remaining calls can share one timeout."""
         return
@@ -285,7 +291,10 @@ class CoreDriver(DriverDefaults, Protocol):
         """
 
     def partition_count(self, destination: str) -> int | Awaitable[int]:
-        """Return a queue's number of partitions, creating the queue if auto-creation is on. Raises 1404."""
+        """Return a queue's number of partitions, creating the queue if auto-creation is on. Raises 1404.
+
+        Return `openmessaging.model.keys.Partitions` to place keys as the system's own clients do.
+        """
 
     async def subscribe(self, spec: SubscriptionSpec) -> Subscription:
         """Join a consumer group, creating it if needed. Raises 1404 if the queue is missing and cannot be created."""

@@ -114,18 +114,21 @@ class Options(dict[str, Any]):
         self.seen.update(super().keys())
         return super().items()
 
-    def warn_of_unused(self, access_point: AccessPoint) -> None:
-        """Warn about attributes that the driver did not read."""
+    def check_unused(self, access_point: AccessPoint) -> None:
+        """Warn about attributes that the driver did not read. Raises OMSRuntimeException 10001 for one in the URL."""
         unknown = super().keys() - self.seen
         if unknown:
             from openmessaging.transport.credentials import ATTRIBUTES
 
             unknown.difference_update(ATTRIBUTES)  # credentials and TLS are common to many drivers
+        known = ", ".join(sorted(self.seen - _COMMON)) or "none of its own"
+        if mistyped := sorted(unknown & access_point.options.keys()):
+            step = f"Names are case-sensitive. It knows {known}; TLS=true turns on TLS"
+            raise error(10001, f"[{access_point.url}] there is no option {', '.join(mistyped)}", next_step=step)
         if unknown:
-            known = ", ".join(sorted(self.seen - _COMMON)) or "none of its own"
             text = "%s does not know the option(s) %s, and ignores them; it knows %s"
             logger.warning(text, access_point.url, ", ".join(sorted(unknown)), known)
         in_url = _IN_URL.search(access_point.path or "")
         if in_url:
-            text = "%s: a URL has no options, this is all one name; give connect a second argument, as {%r: …}"
+            text = "%s: a directory has no options, this is all one name; give connect a second argument, as {%r: …}"
             logger.warning(text, access_point.url, in_url[1])

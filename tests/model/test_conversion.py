@@ -68,7 +68,7 @@ WRONG = [
     (bool, ["never", b"1", SimpleNamespace()]),
     (str, [17, b"a", None, ["a"], "\ud800"]),
     (Literal["id", "key"], ["", "ID", None]),
-    (Key, [1.5, True, b"\xff", ("a", 1), "\ud800"]),
+    (Key, [1.5, True, ("a", 1), "\ud800"]),
     (str | Iterable[str], [None, 5, b"a", ["a", None]]),
     (Mapping[int, int], ["01", [1], {0: "1"}]),
     (Backoff | None, [3, 0, False, {}]),

@@ -40,7 +40,7 @@ def test_vectors(case: dict[str, Any]) -> None:
 def test_each_field_keeps_its_type_and_range(field: Any) -> None:
     if field.kind == "String":
         assert check_header(field.name, "x y") == "x y"
-        wrong: list[Any] = [1, b"x", "", "\x1b", "\ud800", True]
+        wrong: list[Any] = [1, b"x", "", "\n" if field.name == "messageKey" else "\x1b", "\ud800", True]
     else:
         assert check_header(field.name, field.low) == field.low
         assert check_header(field.name, field.high) == field.high

@@ -8,7 +8,7 @@ import pytest
 import openmessaging as oms
 from openmessaging.model import keywords
 from openmessaging.model.headers import FIELDS
-from openmessaging.model.settings import QueueConfig
+from openmessaging.model.settings import NATIVE_SETTINGS, QueueConfig, settings_for
 from openmessaging.model.timing import Seconds
 from openmessaging.runtime.packer import TIMES
 from openmessaging.runtime.schedule import scheduled_message
@@ -51,7 +51,9 @@ def test_the_settings_of_a_schedule():
 def test_the_settings_of_a_queue_are_those_stored_and_take_timedeltas():
     widened = {float: Seconds, float | None: Seconds | None}
     wanted = {name: widened.get(kind, kind) for name, kind in get_type_hints(QueueConfig).items()}
-    assert get_type_hints(keywords.QueueSettings) == wanted
+    declared = get_type_hints(keywords.QueueSettings)
+    assert declared.keys() - wanted.keys() == NATIVE_SETTINGS
+    assert settings_for("oms", declared) == wanted
 
 
 def test_the_options_of_receive_are_those_of_a_pull_consumer():

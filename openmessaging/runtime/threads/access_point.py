@@ -18,6 +18,7 @@ from openmessaging.model.conversion import (
     converting,
 )
 from openmessaging.model.destination import DEFAULT_NAMESPACE, check_name, check_namespace, full_name
+from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.keywords import (
     Properties,
     ReceiveOptions,
@@ -104,9 +105,12 @@ class AccessPoint(Openable):
     def __init__(
         self, url: str | PathLike, attributes: Mapping[str, Any] | None, namespace: str, requirements: Requirements
     ) -> None:
-        self._requirements = requirements
         self._parsed = resolve(url)
         self._attributes = self._parsed.attributes(attributes)
+        self._requirements = requirements
+        if "emulate" in self._parsed.options:
+            names = str(self._attributes.pop("emulate")).replace(",", " ").split()
+            self._requirements = requirements_of(requirements.requires, [*requirements.emulate, *names])
         self.namespace = check_namespace(self._parsed.namespace or namespace)
         """The current namespace; `resource_manager().switch_namespace` changes it."""
         self.operation_timeout = operation_timeout(self._attributes)
@@ -123,6 +127,11 @@ class AccessPoint(Openable):
             return version("openmessaging")
         except PackageNotFoundError:
             return "UnKnown"
+
+    @property
+    def system(self) -> str:
+        """The name of the driver in the URL: `embedded`, `oms`, `kafka`…"""
+        return self._parsed.driver
 
     @property
     def spec_version(self) -> str:
@@ -507,8 +516,13 @@ class AccessPoint(Openable):
                     raise not_started("access point", ServiceState.STOPPED)
                 if scope.driver is None:
                     options = Options(self._attributes)
-                    scope.driver = open_driver(self._parsed, options, self._requirements)
-                    options.warn_of_unused(self._parsed)
+                    driver = open_driver(self._parsed, options, self._requirements)
+                    try:
+                        options.check_unused(self._parsed)
+                    except OMSRuntimeException:
+                        driver.close()
+                        raise
+                    scope.driver = driver
         return scope.driver
 
     def attach(self, service: Service) -> None:

@@ -1,7 +1,9 @@
 """Real messaging systems on this machine, for tests and trials: started on loopback, ended by their process ids."""
 
+from openmessaging.testing.servers import artemis, kafka, mosquitto, nats, pulsar, rabbitmq, redis, rocketmq
 from openmessaging.testing.servers.artemis import Artemis
 from openmessaging.testing.servers.cluster import ClusterNode, LocalCluster
+from openmessaging.testing.servers.clustered import Account, Cluster
 from openmessaging.testing.servers.kafka import Kafka
 from openmessaging.testing.servers.mosquitto import Mosquitto
 from openmessaging.testing.servers.nats import Nats
@@ -15,11 +17,20 @@ from openmessaging.testing.servers.server import Missing, Server, free_port
 SYSTEMS: dict[str, type[Server]] = {
     system.name: system for system in (Artemis, Kafka, Mosquitto, Nats, Pulsar, Rabbitmq, Redis, Rocketmq)
 }
-"""Every system that can be started, by name."""
+"""One node of every system, by name. It syncs each message, and starts fast."""
+SETUPS: dict[str, type[Server]] = {
+    setup.name: setup
+    for module in (artemis, kafka, mosquitto, nats, pulsar, rabbitmq, redis, rocketmq)
+    for setup in module.SETUPS
+}
+"""Everything that can be started, by name: `SYSTEMS`, single nodes with stock settings, and clusters."""
 
 __all__ = [
+    "SETUPS",
     "SYSTEMS",
+    "Account",
     "Artemis",
+    "Cluster",
     "ClusterNode",
     "Kafka",
     "LocalCluster",

@@ -12,7 +12,8 @@ from pathlib import Path
 import msgspec
 import platformdirs
 
-from openmessaging.testing.servers import SYSTEMS
+from openmessaging.model.url_options import with_options
+from openmessaging.testing.servers import SETUPS, Server
 
 PATIENCE = 10.0
 """Seconds between SIGTERM and SIGKILL."""
@@ -68,18 +69,23 @@ def up(name: str) -> BackgroundServer:
         return there
     folder = state_folder() / name
     folder.mkdir(parents=True, exist_ok=True)
-    server = SYSTEMS[name](folder)
+    server = SETUPS[name](folder)
     server.outlives = True
     try:
         server.begin()
-        processes = [(process.pid, born(process.pid)) for process in server.processes]
-        record = BackgroundServer(name, server.url, str(folder), processes)
-        (state_folder() / f"{name}.json").write_bytes(msgspec.json.encode(record))
-        server.wait()
+        _record(server)  # for `down`, should this process be killed while it waits
+        record = _record(server.wait())
     except BaseException:
         server.kill()
         _forget(BackgroundServer(name, "", str(folder), []))
         raise
+    return record
+
+
+def _record(server: Server) -> BackgroundServer:
+    processes = [(process.pid, born(process.pid)) for process in server.all_processes]
+    record = BackgroundServer(server.name, with_options(server.url, server.attributes), str(server.folder), processes)
+    (state_folder() / f"{server.name}.json").write_bytes(msgspec.json.encode(record))
     return record
 
 

@@ -82,3 +82,6 @@ class Kafka(JavaServer):
         with socket.create_connection(("127.0.0.1", self.port), 1) as connection:
             connection.sendall(VERSIONS_ASKED)
             return connection.recv(10)[4:] == b"\x00\x00\x00\x07\x00\x00"
+
+
+SETUPS = (Kafka,)

@@ -38,3 +38,6 @@ class Nats(Server):
         """Whether its health check passes, including JetStream."""
         with urllib.request.urlopen(f"http://127.0.0.1:{self.monitor_port}/healthz", timeout=1) as answer:
             return bool(answer.status == 200)
+
+
+SETUPS = (Nats,)

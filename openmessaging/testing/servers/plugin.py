@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from openmessaging.model.access_point import DEFAULT_PORTS
-from openmessaging.testing.servers import SYSTEMS, Missing, Server
+from openmessaging.testing.servers import SETUPS, Missing, Server
 from openmessaging.testing.servers.server import listens
 
 MISSING = "real server missing: "
@@ -70,7 +70,7 @@ def pytest_addoption(parser: Any) -> None:
         action="append",
         default=[],
         metavar="NAME=URL",
-        help=f"use a server that runs already; NAME is one of {', '.join(SYSTEMS)}",
+        help=f"use a server that runs already; NAME is one of {', '.join(SETUPS)}",
     )
 
 
@@ -78,8 +78,8 @@ def given(config: pytest.Config) -> dict[str, str]:
     """The servers that run already, by name. Raises pytest.UsageError."""
     pairs = [text.partition("=") for text in config.getoption("--oms-server")]
     for name, _, url in pairs:
-        if name not in SYSTEMS:
-            raise pytest.UsageError(f"--oms-server {name}: the systems are {', '.join(SYSTEMS)}")
+        if name not in SETUPS:
+            raise pytest.UsageError(f"--oms-server {name}: the systems are {', '.join(SETUPS)}")
         try:
             address_of(url)
         except ValueError as wrong:
@@ -105,7 +105,7 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
 
 def serve(request: pytest.FixtureRequest, name: str) -> Iterator[Server]:
     """A system by name, started unless it was given; for fixtures of your own with another scope."""
-    system, url = SYSTEMS[name], given(request.config).get(name)
+    system, url = SETUPS[name], given(request.config).get(name)
     server = Existing(system, url) if url else system()
     try:
         server.start()

@@ -127,3 +127,6 @@ class Pulsar(JavaServer):
             f"http://127.0.0.1:{self.web_port}/admin/v2/namespaces/public", timeout=2
         ) as all_of:
             return b"public/default" in all_of.read()
+
+
+SETUPS = (Pulsar,)

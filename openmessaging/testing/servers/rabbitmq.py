@@ -99,3 +99,6 @@ class Rabbitmq(Server):
         with socket.create_connection(("127.0.0.1", self.port), 1) as connection:
             connection.sendall(PROTOCOL)
             return connection.recv(1) == b"\x01"
+
+
+SETUPS = (Rabbitmq,)

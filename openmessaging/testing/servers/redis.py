@@ -26,3 +26,6 @@ class Redis(Server):
         with socket.create_connection(("127.0.0.1", self.port), 1) as connection:
             connection.sendall(b"PING\r\n")
             return connection.recv(16).startswith(b"+PONG")
+
+
+SETUPS = (Redis,)

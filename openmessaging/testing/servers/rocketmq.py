@@ -131,3 +131,6 @@ def ask_cluster(port: int) -> bytes:
     with socket.create_connection(("127.0.0.1", port), 2) as connection:
         connection.sendall((len(header) + 4).to_bytes(4, "big") + len(header).to_bytes(4, "big") + header)
         return connection.recv(65536)
+
+
+SETUPS = (Rocketmq,)

@@ -68,6 +68,11 @@ class Server(ABC):
         """Attributes that an access point needs in addition to the URL."""
         return {}
 
+    @property
+    def all_processes(self) -> list[subprocess.Popen[bytes]]:
+        """The processes that it consists of."""
+        return self.processes
+
     @classmethod
     def program(cls, name: str) -> str:
         """Find a required program. Raises Missing, which says how to install it.
@@ -108,7 +113,7 @@ class Server(ABC):
         """Wait until it answers. Raises TimeoutError with the end of its log, and ends it."""
         deadline = time.monotonic() + self.ready_within
         while not self._answers():
-            dead = [process for process in self.processes if process.poll() is not None]
+            dead = [process for process in self.all_processes if process.poll() is not None]
             if dead or time.monotonic() > deadline:
                 self.kill()
                 what = f"ended with {dead[0].returncode}" if dead else f"did not answer in {self.ready_within:g} s"
@@ -143,7 +148,7 @@ class Server(ABC):
         """Stop it gracefully: SIGTERM, then SIGKILL after ten seconds."""
         self._signal(signal.SIGTERM)
         deadline = time.monotonic() + 10
-        for process in self.processes:
+        for process in self.all_processes:
             with contextlib.suppress(subprocess.TimeoutExpired):
                 process.wait(max(deadline - time.monotonic(), 0.1))
         self.kill()
@@ -167,7 +172,7 @@ class Server(ABC):
     def pause(self) -> None:
         """Let it hang (SIGSTOP) until `resume`."""
         self._signal(signal.SIGSTOP)
-        for process in self.processes:
+        for process in self.all_processes:
             wait_until_stopped(process.pid)
 
     def resume(self) -> None:
@@ -175,7 +180,7 @@ class Server(ABC):
         self._signal(signal.SIGCONT)
 
     def _signal(self, number: signal.Signals) -> None:
-        for process in self.processes:
+        for process in self.all_processes:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(process.pid, number)
 

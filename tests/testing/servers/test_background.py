@@ -12,7 +12,7 @@ from tests.testing.servers.test_server import Broken, Small
 @pytest.fixture(autouse=True)
 def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    monkeypatch.setattr(background, "SYSTEMS", {"small": Small, "broken": Broken})
+    monkeypatch.setattr(background, "SETUPS", {"small": Small, "broken": Broken})
     return background.state_folder()
 
 

@@ -10,7 +10,7 @@ import sys
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import datetime
-from typing import TYPE_CHECKING, Unpack
+from typing import TYPE_CHECKING, Any, Unpack
 
 from openmessaging.model.conversion import (
     Key,
@@ -36,6 +36,7 @@ from openmessaging.model.rate import per_second
 from openmessaging.model.replay import CopyInfo
 from openmessaging.model.routing import Explanation, Operator, Route, RouteInfo
 from openmessaging.model.schedule import ScheduleInfo
+from openmessaging.model.settings import settings_for
 from openmessaging.model.spi import (
     Backoff,
     Capability,
@@ -118,12 +119,15 @@ class ResourceManager:
         1418 for a wrong name, number of partitions or setting.
         """
         driver = await self._access_point.get_driver()
-        await driver.create_queue(self._access_point.full(queue), partitions, convert(config, QueueSettings, "config"))
+        await driver.create_queue(self._access_point.full(queue), partitions, self._settings(config))
 
     async def update_queue(self, queue: str, **config: Unpack[QueueSettings]) -> None:
         """Change the given settings of a queue. Raises OMSDestinationException 1404 when missing."""
         driver = await self._access_point.get_driver()
-        await driver.update_queue(self._access_point.full(queue), convert(config, QueueSettings, "config"))
+        await driver.update_queue(self._access_point.full(queue), self._settings(config))
+
+    def _settings(self, config: QueueSettings) -> dict[str, Any]:
+        return settings_for(self._access_point.system, convert(config, QueueSettings, "config"))
 
     async def delete_queue(self, queue: str) -> None:
         """Delete a queue with its messages and groups. Raises OMSDestinationException 1404 when missing."""

@@ -197,7 +197,7 @@ class Requester:
         partition = priority = None
         if record.message_key is not None or record.headers or message.record.headers:
             counted = self._driver.partition_count(name)
-            partition, _, priority = route_of(message, counted if type(counted) is int else await settled(counted))
+            partition, _, priority = route_of(message, counted if isinstance(counted, int) else await settled(counted))
         now_ms = clock.time_ns() // 1_000_000
         deadline_ms = now_ms + int(timeout * 1000)
         deliver_direct = self._deliver_direct

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime
-from typing import TYPE_CHECKING, Unpack
+from typing import TYPE_CHECKING, Any, Unpack
 
 from openmessaging.model.conversion import (
     Key,
@@ -37,6 +37,7 @@ from openmessaging.model.rate import per_second
 from openmessaging.model.replay import CopyInfo
 from openmessaging.model.routing import Explanation, Operator, Route, RouteInfo
 from openmessaging.model.schedule import ScheduleInfo
+from openmessaging.model.settings import settings_for
 from openmessaging.model.spi import (
     Backoff,
     Capability,
@@ -119,12 +120,15 @@ class ResourceManager:
         1418 for a wrong name, number of partitions or setting.
         """
         driver = self._access_point.get_driver()
-        driver.create_queue(self._access_point.full(queue), partitions, convert(config, QueueSettings, "config"))
+        driver.create_queue(self._access_point.full(queue), partitions, self._settings(config))
 
     def update_queue(self, queue: str, **config: Unpack[QueueSettings]) -> None:
         """Change the given settings of a queue. Raises OMSDestinationException 1404 when missing."""
         driver = self._access_point.get_driver()
-        driver.update_queue(self._access_point.full(queue), convert(config, QueueSettings, "config"))
+        driver.update_queue(self._access_point.full(queue), self._settings(config))
+
+    def _settings(self, config: QueueSettings) -> dict[str, Any]:
+        return settings_for(self._access_point.system, convert(config, QueueSettings, "config"))
 
     def delete_queue(self, queue: str) -> None:
         """Delete a queue with its messages and groups. Raises OMSDestinationException 1404 when missing."""

@@ -1,0 +1,34 @@
+"""The types of `Driver.check_uses`, which asks a system what would fail before anything is sent."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from openmessaging.model.settings import GroupConfig
+
+
+class Use(msgspec.Struct, frozen=True):
+    """One thing that a program does with a queue: declare it, send to it, or receive from it in a group."""
+
+    queue: str
+    """Full name."""
+    sends: bool = False
+    group: str | None = None
+    """The group that receives, and that needs its dead-letter queue."""
+    config: GroupConfig = GroupConfig()
+    """The group's settings."""
+    settings: dict[str, Any] | None = None
+    """The queue's settings, as for `Driver.create_queue`, if the program declares it."""
+    partitions: int = 1
+
+
+class Problem(msgspec.Struct, frozen=True):
+    """A feature, right or guarantee that a program lacks on a system."""
+
+    reason: str
+    """What is missing or weaker, with the queue or group that it concerns."""
+    next_step: str
+    fatal: bool = True
+    """Whether the program certainly fails. If not, it runs with a weaker guarantee, or fails only in some cases."""

@@ -1,0 +1,86 @@
+"""A messaging system as teams run it: several nodes, stock settings, and accounts with few rights."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from pathlib import Path
+from subprocess import Popen
+from typing import Any, ClassVar
+
+import msgspec
+
+from openmessaging.testing.servers.server import Server
+
+
+class Account(msgspec.Struct, frozen=True):
+    """The arguments of `connect` for one user of a system."""
+
+    url: str
+    attributes: dict[str, Any]
+
+
+class Cluster(Server):
+    """Several servers that form one system. `url` and `attributes` are those of a user who may do everything.
+
+    A subclass fills `nodes` with servers in folders below its own.
+    """
+
+    ready_within: ClassVar[float] = 180.0
+
+    def __init__(self, folder: Path | None = None) -> None:
+        super().__init__(folder)
+        self.nodes: list[Server] = []
+
+    @abstractmethod
+    def leader_of(self, queue: str | None) -> Server:
+        """The node whose loss hurts a queue most. For None, any node that holds messages."""
+
+    @abstractmethod
+    def make_queue(self, queue: str, partitions: int = 1) -> None:
+        """Create a queue with the system's own client, as a team would that does not use this library."""
+
+    @abstractmethod
+    def make_group(self, queue: str, group: str) -> None:
+        """Create a consumer group with the system's own client. It begins with the queue's first message."""
+
+    @abstractmethod
+    def guest(self, prefix: str) -> Account:
+        """Create a user with the least rights to send and receive on existing queues and groups with this prefix."""
+
+    def launch(self) -> None:
+        """Start the nodes that do not run."""
+        for node in self.nodes:
+            if not node.processes:
+                node.folder.mkdir(parents=True, exist_ok=True)
+                node.outlives = self.outlives
+                node.begin()
+
+    def answers(self) -> bool:
+        """Whether all nodes serve clients."""
+        return all(node.answers() for node in self.nodes)
+
+    def kill_node(self, queue: str | None = None) -> Server:
+        """End the leader of a queue at once, as a crash would, and return it. `start` brings it back."""
+        node = self.leader_of(queue)
+        node.kill()
+        return node
+
+    def restart(self) -> None:
+        """Kill one node and start it again, on its data. Raises TimeoutError with the end of its log."""
+        self.kill_node()
+        self.start()
+
+    @property
+    def all_processes(self) -> list[Popen[bytes]]:
+        """The processes of all nodes."""
+        return [*self.processes, *(process for node in self.nodes for process in node.all_processes)]
+
+    def kill(self) -> None:
+        """End all nodes at once."""
+        for node in self.nodes:
+            node.kill()
+        super().kill()
+
+    def log_tail(self) -> str:
+        """The last lines of each node's log."""
+        return "\n".join(f"{node.folder.name}: {node.log_tail()[-700:]}" for node in self.nodes)
