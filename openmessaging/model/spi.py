@@ -669,6 +669,6 @@ def capabilities_of(names: Iterable[str], argument: str) -> frozenset[Capability
         try:
             found.add(Capability(name))
         except ValueError:
-            known = ", ".join(sorted(EMULATIONS if argument == "emulate" else Capability))
+            known = ", ".join(["all", *sorted(EMULATIONS)] if argument == "emulate" else sorted(Capability))
             raise error(1418, f"{argument}: {name!r}", next_step=f"There are: {known}", field=argument) from None
     return frozenset(found)

@@ -26,6 +26,13 @@ class Requirements(msgspec.Struct, frozen=True):
 
     requires: frozenset[Capability] = frozenset()
     emulate: frozenset[Capability] = frozenset()
+    named: frozenset[Capability] = frozenset()
+    """Those of `emulate` that were named, and not only meant by `all`: opening fails if one is unsafe."""
+
+    def also_emulating(self, names: Iterable[str]) -> Requirements:
+        """Return these requirements with more emulations allowed. Raises as `requirements_of`."""
+        more = requirements_of((), names)
+        return Requirements(self.requires, self.emulate | more.emulate, self.named | more.named)
 
     def check(self, driver: Any) -> None:
         """Raises OMSUnsupportException listing the missing capabilities and the alternatives."""
@@ -42,8 +49,9 @@ NOTHING = Requirements()
 def requirements_of(requires: Iterable[str], emulate: Iterable[str]) -> Requirements:
     """Parse `requires` and `emulate`. Raises OMSRuntimeException 1418 for a name that is unknown or cannot be
     emulated."""
-    allowed = capabilities_of(emulate, "emulate")
-    for name in sorted(allowed - EMULATIONS):
+    names = emulate.replace(",", " ").split() if isinstance(emulate, str) else list(emulate)
+    named = capabilities_of([name for name in names if name != "all"], "emulate")
+    for name in sorted(named - EMULATIONS):
         step = f"What can be emulated: {', '.join(sorted(EMULATIONS))}"
         raise error(
             1418,
@@ -51,7 +59,7 @@ def requirements_of(requires: Iterable[str], emulate: Iterable[str]) -> Requirem
             next_step=step,
             field="emulate",
         )
-    return Requirements(capabilities_of(requires, "requires"), allowed)
+    return Requirements(capabilities_of(requires, "requires"), EMULATIONS if "all" in names else named, named)
 
 
 class CheckedFactory:
@@ -65,13 +73,10 @@ class CheckedFactory:
         """Open the driver. Raises its errors, and OMSUnsupportException."""
         driver = complete_driver(await self._inner.open(access_point, attributes))
         try:
-            wanted = self._requirements.emulate - driver.capabilities
-            if wanted:
-                from openmessaging.drivers.emulation.driver import EmulatingDriver  # most programs need none
+            if not self._requirements.emulate <= driver.capabilities:
+                from openmessaging.drivers.emulation.stack import stacked  # most programs need none
 
-                emulating: Any = EmulatingDriver(driver, wanted)
-                self._requirements.check(emulating)
-                return emulating  # type: ignore[no-any-return] # what it does not define is the driver's
+                driver = stacked(driver, self._requirements.emulate, self._requirements.named)
             self._requirements.check(driver)
         except BaseException:
             await driver.close()

@@ -34,6 +34,19 @@ def test_an_emulation_is_enough(memory: str) -> None:
         assert access_point.emulated == {"delay"}
 
 
+@pytest.mark.parametrize(("option", "emulate"), [("", "all"), ("?emulate=all", ()), ("?emulate=delay", ["all"])])
+def test_all_is_what_the_system_lacks(option: str, emulate: object, tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    attributes = {"DRIVER_IMPL": "examples.sqlite_driver:driver"}
+    with blocking.connect(f"oms:sqlite://localhost/all{option}", attributes, emulate=emulate) as access_point:
+        assert access_point.emulated >= {"delay", "filter"}
+
+
+def test_all_is_nothing_where_nothing_lacks(memory: str) -> None:
+    with blocking.connect(memory, emulate="all") as access_point:
+        assert access_point.emulated == frozenset()
+
+
 def test_a_driver_that_is_called_straight_is_asked_too(memory: str) -> None:
     attributes = {"DRIVER_IMPL": "tests.drivers.emulation.reduced_driver:straight"}
     with pytest.raises(OMSUnsupportException, match="delay: required"):
@@ -48,8 +61,8 @@ def test_a_driver_that_is_called_straight_is_asked_too(memory: str) -> None:
     ("requires", "emulate", "field", "words"),
     [
         (("dely",), (), "requires", "There are: admin, atomic-batch"),
-        ((), ("dely",), "emulate", "There are: dead-letter, delay, expiry, filter"),
-        ((), ("priority",), "emulate", "What can be emulated: dead-letter, delay"),
+        ((), ("dely",), "emulate", "There are: all, dead-letter, delay, expiry, filter"),
+        ((), ("backup",), "emulate", "What can be emulated: dead-letter, delay"),
         ((), "lease", "emulate", "What can be emulated"),
     ],
 )

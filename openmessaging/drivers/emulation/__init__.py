@@ -1,4 +1,4 @@
-"""Opt-in emulation of filters, expiry, delays and dead-letter queues for systems that lack them.
+"""Opt-in emulations of the features that a system lacks.
 
-It runs in the consumer and wraps the driver interface, so it works with any driver unchanged.
+Each is a `layer.Layer` that wraps the driver interface, so it works with any driver. `stack` puts them in order.
 """

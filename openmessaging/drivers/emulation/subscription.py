@@ -16,13 +16,14 @@ from typing import Any
 
 import msgspec
 
+from openmessaging.drivers.emulation.layer import Layer, LayerSubscription
 from openmessaging.filters import Condition
 from openmessaging.model import dead_letter
 from openmessaging.model.batch import HOLE, with_own
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.message import Record
 from openmessaging.model.replay import Delivery, Refused, contents
-from openmessaging.model.spi import Subscription, SubscriptionDefaults, SubscriptionSpec
+from openmessaging.model.spi import Subscription, SubscriptionSpec
 from openmessaging.model.timing import NEVER, due_ms, expires_ms
 from openmessaging.model.transaction import Settlement
 
@@ -127,11 +128,12 @@ class _Held(msgspec.Struct, order=True):
         return self.delivery.base_offset + self.delivery.first
 
 
-class EmulatingSubscription(SubscriptionDefaults):
+class EmulatingSubscription(LayerSubscription):
     """Wraps a subscription. With `store_dead`, messages are dead-lettered here after `max_delivery` attempts."""
 
     def __init__(
         self,
+        layer: Layer,
         inner: Subscription,
         spec: SubscriptionSpec,
         delivery_filter: DeliveryFilter,
@@ -139,7 +141,7 @@ class EmulatingSubscription(SubscriptionDefaults):
         store_dead: StoreDeadLetters | None,
         max_delivery: int,
     ) -> None:
-        self._inner = inner
+        super().__init__(layer, inner)
         self._spec = spec
         self._filter = delivery_filter
         self._expired = expired
@@ -165,7 +167,7 @@ class EmulatingSubscription(SubscriptionDefaults):
                 left = min(left, max(self._held[0].due_ms / 1000 - time.time(), 0.0))
             arrived: list[Delivery] = []
             if len(self._held) < MAX_HELD:
-                arrived = await self._inner.fetch(max_messages, max_bytes, left)
+                arrived = await self.inner.fetch(max_messages, max_bytes, left)
                 found = self._apply_filter(arrived)
             else:
                 await asyncio.sleep(min(left, _LONGEST_SLEEP))
@@ -201,7 +203,7 @@ class EmulatingSubscription(SubscriptionDefaults):
             found = self._filter.classify(delivery, now_ms)
             base = delivery.base_offset
             if found.dropped:
-                self._inner.ack(delivery.lease_id, [base + place for place in found.dropped])
+                self.inner.ack(delivery.lease_id, [base + place for place in found.dropped])
             if found.expired:
                 self._expired(found.expired)
             for at_ms, place in found.early:
@@ -228,7 +230,7 @@ class EmulatingSubscription(SubscriptionDefaults):
 
     def _extend(self, inner: int) -> bool:
         try:
-            self._inner.extend(inner, self._spec.config.invisible_time)
+            self.inner.extend(inner, self._spec.config.invisible_time)
         except OMSRuntimeException:
             return False
         return True
@@ -253,7 +255,7 @@ class EmulatingSubscription(SubscriptionDefaults):
     def ack(self, lease_id: int, offsets: Sequence[int] | None) -> None:
         """Acknowledge offsets of a lease."""
         lease, chosen = self._select(lease_id, offsets)
-        self._inner.ack(lease.inner, chosen)
+        self.inner.ack(lease.inner, chosen)
         self._settled(lease_id, chosen)
 
     def nack(self, lease_id: int, offsets: Sequence[int] | None, delay: float | None, reason: str) -> None:
@@ -267,14 +269,14 @@ class EmulatingSubscription(SubscriptionDefaults):
                 self.reject(lease_id, last, reason)
         back = [each for each in chosen if each not in last]
         if back:
-            self._inner.nack(lease.inner, back, delay, reason)
+            self.inner.nack(lease.inner, back, delay, reason)
             self._settled(lease_id, back)
 
     def reject(self, lease_id: int, offsets: Sequence[int] | None, reason: str) -> None:
         """Dead-letter messages now."""
         lease, chosen = self._select(lease_id, offsets)
         if self._store_dead is None:
-            self._inner.reject(lease.inner, chosen, reason)
+            self.inner.reject(lease.inner, chosen, reason)
         else:
             self._start_dead_letter(self._store_dead, lease.inner, lease.deliveries, chosen, reason)
         self._settled(lease_id, chosen)
@@ -282,13 +284,13 @@ class EmulatingSubscription(SubscriptionDefaults):
     def release(self, lease_id: int, offsets: Sequence[int] | None) -> None:
         """Release unprocessed messages."""
         lease, chosen = self._select(lease_id, offsets)
-        self._inner.release(lease.inner, chosen)
+        self.inner.release(lease.inner, chosen)
         self._settled(lease_id, chosen)
 
     def extend(self, lease_id: int, invisible_time: float) -> int:
         """Extend the underlying lease, which also affects other messages fetched with it."""
         lease, _ = self._select(lease_id, ())
-        deadline = self._inner.extend(lease.inner, invisible_time)
+        deadline = self.inner.extend(lease.inner, invisible_time)
         lease.until = self._loop.time() + invisible_time
         return deadline
 
@@ -297,15 +299,15 @@ class EmulatingSubscription(SubscriptionDefaults):
     ) -> list[Refused]:
         """Redrive dead letters."""
         lease, chosen = self._select(lease_id, offsets)
-        refused = await self._inner.move(lease.inner, chosen, target, max_redrives)
+        refused = await self.inner.move(lease.inner, chosen, target, max_redrives)
         stay = {each.offset for each in refused}
         self._settled(lease_id, [each for each in chosen if each not in stay])
         return refused
 
-    def translated(self, asked: Settlement) -> Settlement:
+    def translated(self, asked: Settlement) -> list[Settlement]:
         """Translate a settlement to the underlying subscription and lease."""
         lease, chosen = self._select(asked.lease_id, asked.offsets)
-        return Settlement(self._inner, lease.inner, chosen, asked.passage)
+        return [Settlement(self.inner, lease.inner, chosen, asked.passage)]
 
     def committed(self, asked: Settlement) -> None:
         """Record that a settlement was committed."""
@@ -353,7 +355,7 @@ class EmulatingSubscription(SubscriptionDefaults):
         try:
             if records:
                 await store_dead(dead_letter.queue_of(self._spec.destination, self._spec.group), records, now_ms)
-                self._inner.ack(inner, gone)
+                self.inner.ack(inner, gone)
         except OMSRuntimeException as failure:
             self._failure = self._failure or failure
 
@@ -362,7 +364,7 @@ class EmulatingSubscription(SubscriptionDefaults):
         if self._dead_letter_tasks:
             await asyncio.wait(self._dead_letter_tasks)
         failure, self._failure = self._failure, None
-        await self._inner.flush()
+        await self.inner.flush()
         if failure is not None:
             raise failure
 
@@ -372,7 +374,7 @@ class EmulatingSubscription(SubscriptionDefaults):
             self._renewal.cancel()
         held, self._held = self._held, []
         for each in held:
-            self._inner.release(each.delivery.lease_id, [each.offset])
+            self.inner.release(each.delivery.lease_id, [each.offset])
         if self._dead_letter_tasks:
             await asyncio.wait(self._dead_letter_tasks)
-        await self._inner.close()
+        await self.inner.close()

@@ -72,7 +72,7 @@ def connect(
         attributes: standard options (`OPERATION_TIMEOUT` in ms, `CONSUMER_ID`, `ACCOUNT_KEY`) and driver options.
         namespace: the namespace of bare queue names. A namespace in the URL takes precedence.
         requires: capabilities (`delay`, `filter`, …) that the system must have, or opening fails.
-        emulate: capabilities to emulate if the system lacks them: `filter`, `expiry`, `delay`, `dead-letter`.
+        emulate: capabilities to emulate if the system lacks them (`delay`, `key-order`, …), or `all` that are safe.
 
     Raises OMSRuntimeException 10001 for an invalid URL, 1418 for an invalid namespace or capability.
     """
@@ -108,8 +108,7 @@ class AccessPoint(Openable):
         self._attributes = self._parsed.attributes(attributes)
         self._requirements = requirements
         if "emulate" in self._parsed.options:
-            names = str(self._attributes.pop("emulate")).replace(",", " ").split()
-            self._requirements = requirements_of(requirements.requires, [*requirements.emulate, *names])
+            self._requirements = requirements.also_emulating(str(self._attributes.pop("emulate")))
         self.namespace = check_namespace(self._parsed.namespace or namespace)
         """The current namespace; `resource_manager().switch_namespace` changes it."""
         self.operation_timeout = operation_timeout(self._attributes)

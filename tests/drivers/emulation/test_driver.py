@@ -6,14 +6,17 @@ Both faces; pull and push consumers and applications.
 import asyncio
 import time
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 import openmessaging as oms
 import openmessaging.blocking as blocking
+from openmessaging.drivers.emulation.stack import stacked
+from openmessaging.drivers.interface import complete_driver
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
-from openmessaging.model.spi import Capability
+from openmessaging.model.spi import EMULATIONS, Capability
 from tests.drivers.emulation.reduced_driver import ATTRIBUTES
 from tests.waiting import until
 
@@ -213,14 +216,10 @@ def test_what_is_neither_there_nor_allowed_is_refused(place: Place, field: str, 
 
 
 def test_a_delay_needs_leases_that_can_be_extended() -> None:
-    from openmessaging.drivers.emulation.driver import EmulatingDriver
-
-    class Short:
-        capabilities = frozenset({Capability.LEASE})
-        max_body_bytes = 1
-
-    with pytest.raises(OMSUnsupportException, match="extend"):
-        EmulatingDriver(Short(), frozenset({Capability.DELAY}))  # type: ignore[arg-type]
+    short = complete_driver(SimpleNamespace(capabilities=frozenset({Capability.LEASE})))
+    assert "delay" not in stacked(short, EMULATIONS, frozenset()).capabilities
+    with pytest.raises(OMSUnsupportException, match="'delay' cannot be emulated on this system: its leases"):
+        stacked(short, EMULATIONS, frozenset({Capability.DELAY}))
 
 
 async def listening(place: Place) -> None:

@@ -1,0 +1,32 @@
+"""The order of the emulations, and the choice of those that a system needs."""
+
+from __future__ import annotations
+
+from openmessaging.drivers.emulation.driver import EmulatingDriver
+from openmessaging.drivers.emulation.layer import Layer
+from openmessaging.model.errors import OMSUnsupportException
+from openmessaging.model.spi import Capability, Driver
+
+LAYERS: tuple[type[Layer], ...] = (
+    # The lowest comes first. Each sees the capabilities of those before it.
+    EmulatingDriver,
+)
+
+
+def stacked(driver: Driver, allowed: frozenset[Capability], named: frozenset[Capability]) -> Driver:
+    """Wrap a driver in the emulations of the allowed capabilities that it lacks, leaving out those that are unsafe.
+
+    Raises OMSUnsupportException if an unsafe one is among `named`.
+    """
+    refused: dict[Capability, str] = {}
+    for layer in LAYERS:
+        wanted = (layer.provides & allowed) - driver.capabilities
+        obstacles = {each: reason for each in wanted if (reason := layer.obstacle(driver, each)) is not None}
+        refused |= obstacles
+        if adds := wanted.difference(obstacles):
+            driver = layer(driver, adds).as_driver()
+    if unsafe := sorted(named.intersection(refused) - driver.capabilities):
+        reason = "; ".join(f"{each.value!r} cannot be emulated on this system: {refused[each]}" for each in unsafe)
+        step = "Leave it out, or write emulate='all' for all that is safe here"
+        raise OMSUnsupportException(1400, f"emulate: {reason}", next_step=step, field="emulate")
+    return driver
