@@ -247,7 +247,7 @@ class Health(msgspec.Struct, frozen=True):
     live: bool
     """False if a restart may help: a listener, service or route has stopped receiving, or a call cannot be ended."""
     ready: bool
-    """Whether all listeners, services and routes are receiving."""
+    """Whether all listeners, services and routes are receiving, and their dead letters can be stored."""
     reasons: list[str]
     """The current problems; empty when healthy."""
 
@@ -263,4 +263,5 @@ def check(running: AppResources | None) -> Health:
     reasons = [f"{what.name}, {problem}" for what, at_work in parts for problem in at_work.problems()]
     if running.router is not None:
         reasons += running.router.problems()
-    return Health(live=not reasons, ready=not reasons, reasons=reasons)
+    held_up = [f"{what.name}, {each}" for what, consumer in running.consumers.items() for each in consumer.obstacles()]
+    return Health(live=not reasons, ready=not (reasons or held_up), reasons=reasons + held_up)

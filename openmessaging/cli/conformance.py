@@ -35,6 +35,11 @@ def _file_option(option: str, what: str) -> Callable[[Any], Any]:
     help="Attribute of the connection; may be repeated.",
 )
 @click.option("--adapter", metavar="COMMAND", help="Drive an implementation in another process by the kit's protocol.")
+@click.option(
+    "--guest",
+    is_flag=True,
+    help="On a cluster of `oms servers`: use the least rights, and queues and groups made by the system's own client.",
+)
 @click.option("--jobs", type=click.IntRange(1, 100), default=12, show_default=True, help="Cases run in parallel.")
 @click.option("--list", "listing", is_flag=True, help="List the cases and run none.")
 @_file_option("--junit", "Write the outcomes as JUnit's XML.")
@@ -46,6 +51,7 @@ def command(
     names: tuple[str, ...],
     attributes: tuple[str, ...],
     adapter: str | None,
+    guest: bool,
     jobs: int,
     listing: bool,
     junit: Path | None,
@@ -81,7 +87,7 @@ def command(
     if not systems:
         raise click.UsageError("name a system or give its URL.")
     given = dict(map(_attribute, attributes))
-    reports = asyncio.run(_run(systems, cases, given, shlex.split(adapter) if adapter else None, jobs))
+    reports = asyncio.run(_run(systems, cases, given, shlex.split(adapter) if adapter else None, jobs, guest))
     _write(reports, {case.id: case for case in cases}, junit, json, html)
     _print(reports)
     return FAILED if any(report.failed for report in reports) else 0
@@ -98,7 +104,12 @@ def _attribute(text: str) -> tuple[str, Any]:
 
 
 async def _run(
-    systems: Sequence[str], cases: list[Case], attributes: dict[str, Any], adapter: list[str] | None, jobs: int
+    systems: Sequence[str],
+    cases: list[Case],
+    attributes: dict[str, Any],
+    adapter: list[str] | None,
+    jobs: int,
+    guest: bool,
 ) -> list[Report]:
     import logging
 
@@ -111,7 +122,7 @@ async def _run(
     logging.getLogger("openmessaging").setLevel(
         logging.CRITICAL
     )  # errors that cases provoke are reported in their outcomes
-    found = [find(name, attributes, adapter) for name in systems]
+    found = [find(name, attributes, adapter, guest=guest) for name in systems]
     reports = []
     for system in found:
         with _showing(system.name, len(cases)) as show:

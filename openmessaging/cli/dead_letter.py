@@ -100,8 +100,10 @@ def redrive(
     """Send the dead letters of GROUP of QUEUE back to that group. Other groups do not get them again.
 
     They keep their message id, key and body, and lose the properties that said why they failed; the property
-    dead-letter.redrives counts how often they were sent back. Sending a message back and removing the dead letter is
-    one step, so a crash neither loses nor repeats one. A message whose origin is unknown stays.
+    dead-letter.redrives counts how often they were sent back. A message whose origin is unknown stays.
+
+    A crash loses none. On Kafka and the other systems it may repeat a few, and groups that do not use this library get
+    the messages again.
     """
     chosen = choice(where)
     with connected(url) as access_point:

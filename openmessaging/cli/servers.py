@@ -6,7 +6,16 @@ import click
 
 from openmessaging.cli.output import print_json, print_table
 
-NAMES = ("artemis", "kafka", "mosquitto", "nats", "pulsar", "rabbitmq", "redis", "rocketmq")
+NAMES = (
+    "artemis",
+    *("kafka", "kafka-stock", "kafka-cluster"),
+    "mosquitto",
+    *("nats", "nats-stock", "nats-cluster"),
+    *("pulsar", "pulsar-stock", "pulsar-cluster"),
+    *("rabbitmq", "rabbitmq-stock", "rabbitmq-cluster"),
+    *("redis", "redis-stock", "redis-sentinel", "valkey-cluster"),
+    *("rocketmq", "rocketmq-stock", "rocketmq-cluster"),
+)
 """Names from `openmessaging.testing.servers`, repeated here to keep that import lazy."""
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import re
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any
@@ -11,8 +12,9 @@ from typing import Any
 from openmessaging.chaos.proxy import Proxy
 from openmessaging.conformance.case import Broken, Skip, equal, that
 from openmessaging.conformance.protocol import Gone, Implementation, Refusal
-from openmessaging.conformance.systems import System
+from openmessaging.conformance.systems import PREFIX, System
 from openmessaging.model.access_point import resolve
+from openmessaging.model.errors import Code
 from openmessaging.model.json_form import from_value
 
 SOON = 10.0
@@ -212,6 +214,17 @@ class Push:
         return await self._kit.call(operation, consumer=self.handle, **arguments)
 
 
+def _messages_in(arguments: dict[str, Any]) -> list[dict[str, Any]]:
+    return [*(arguments.get("messages") or ()), *([arguments["message"]] if arguments.get("message") else ())]
+
+
+def _is_ordinary(operation: str, arguments: dict[str, Any]) -> bool:
+    """Whether an operation is one that the least rights must allow."""
+    if arguments.get("broadcast") or len(_messages_in(arguments)) > 1:  # Kafka stores a list in a transaction
+        return False
+    return operation in ("send", "createPullConsumer", "bindListener", "receive", "ack", "nack", "reject", "flush")
+
+
 class Kit:
     """The context of one case. `system` controls the system under test; `point` is an open access point."""
 
@@ -223,6 +236,8 @@ class Kit:
         self._prefix = prefix
         self._handles: list[tuple[Implementation, str]] = []
         self._proxies: list[Proxy] = []
+        self._groups: dict[str, str] = {}
+        """The group of each consumer, by its handle."""
 
     @property
     def declared(self) -> frozenset[str]:
@@ -245,13 +260,42 @@ class Kit:
     async def call(self, operation: str, **arguments: Any) -> Any:
         """Perform an operation; arguments named in Python's way, None left out. Raises Refusal."""
         given = {camel(name): value for name, value in arguments.items() if value is not None}
-        return await self.implementation.perform(operation, given)
+        if not self.system.is_guest:
+            return await self.implementation.perform(operation, given)
+        if await self._provide(operation, arguments):
+            return None
+        try:
+            return await self.implementation.perform(operation, given)
+        except Refusal as refusal:
+            if refusal.code == Code.FORBIDDEN and not _is_ordinary(operation, arguments):
+                raise Skip(f"{operation} needs more than the least rights") from None
+            raise
+
+    async def _provide(self, operation: str, arguments: dict[str, Any]) -> bool:
+        """Have the system's own client make what an operation uses. Returns whether that was all of the operation."""
+        queues = [each["message"]["header"]["destination"] for each in _messages_in(arguments)]
+        queues += arguments.get("queues") or ()
+        queues += [arguments["queue"]] if operation == "createQueue" else []
+        if not all(isinstance(each, str) and re.fullmatch(rf"{PREFIX}[\w.-]+", each, re.ASCII) for each in queues):
+            raise Skip("it uses a queue that was not made for the account")
+        if operation == "createQueue" and arguments.get("config"):
+            raise Skip("a queue's settings need more than the least rights")
+        if arguments.get("start") not in (None, "earliest"):
+            raise Skip("the start of a group is chosen by whoever makes it")
+        group = None if arguments.get("broadcast") else arguments.get("group")
+        for queue in dict.fromkeys(queues):
+            await self.system.provide(
+                queue, arguments.get("partitions", 1), group or self._groups.get(arguments.get("consumer", ""))
+            )
+        return operation == "createQueue"
 
     async def handle(self, operation: str, **arguments: Any) -> str:
         """Perform an operation that returns a handle, which is released when the case ends."""
         made = await self.call(operation, **arguments)
         handle: str = made["point"] if isinstance(made, dict) else made
         self._handles.append((self.implementation, handle))
+        if arguments.get("group") and not arguments.get("broadcast"):
+            self._groups[handle] = arguments["group"]
         return handle
 
     async def do(self, operation: str, **arguments: Any) -> Any:
@@ -317,6 +361,8 @@ class Kit:
     @asynccontextmanager
     async def child(self) -> AsyncIterator[Any]:
         """Another process of the implementation under test on the same system, that may be killed. Raises Skip."""
+        if self.system.is_guest:
+            await self.system.provide(self.queue(), group=self.group())
         child = await self.system.child()
         if child is None:
             raise Skip("this system lives in one process")

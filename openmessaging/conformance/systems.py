@@ -19,8 +19,10 @@ from openmessaging.conformance.adapter.main import Direct
 from openmessaging.conformance.child import Child
 from openmessaging.conformance.protocol import Implementation
 from openmessaging.model.access_point import resolve
+from openmessaging.model.dead_letter import queue_of
 from openmessaging.model.errors import error
-from openmessaging.testing.servers import SETUPS, Server
+from openmessaging.model.url_options import with_options
+from openmessaging.testing.servers import SETUPS, Cluster, Server
 from openmessaging.testing.servers.oms import OmsServer, child_environment
 
 
@@ -46,6 +48,8 @@ class System:
 
     restarts = False
     """Whether `restart` works."""
+    is_guest = False
+    """Whether the account may only send and receive, on queues and groups that `provide` makes."""
 
     def __init__(
         self,
@@ -73,6 +77,10 @@ class System:
 
     async def restart(self) -> None:
         """Kill the system and restart it on the same data."""
+        raise NotImplementedError
+
+    async def provide(self, queue: str, partitions: int = 1, group: str | None = None) -> None:
+        """Make a queue, and a group of it, as another team would. Only called if `is_guest`."""
         raise NotImplementedError
 
     async def secured(self) -> Secured | None:
@@ -113,9 +121,12 @@ class System:
             return None
         proxy = await Proxy.start(*self.between)
         account = f"{point.account_id}@" if point.account_id else ""
-        return f"oms:{point.driver}://{account}127.0.0.1:{proxy.port}/{point.region or 'local'}", proxy
+        url = f"oms:{point.driver}://{account}127.0.0.1:{proxy.port}/{point.region or 'local'}"
+        return with_options(url, point.options), proxy
 
 
+PREFIX = "k"
+"""The beginning of the names of all queues and groups that cases use."""
 MINE = "mine"
 """The queue prefix that the user of a secured node may use."""
 
@@ -146,7 +157,7 @@ class Real(System):
 
     def __init__(self, server: Server, attributes: dict[str, Any]) -> None:
         self._server = server
-        super().__init__("", server.name, {**server.attributes, **attributes})
+        super().__init__("", server.name, attributes)
 
     @property
     def url(self) -> str:
@@ -158,17 +169,61 @@ class Real(System):
         """The proxy addresses that the server requires."""
         return "127.0.0.1", *self._server.between
 
+    async def proxied(self) -> tuple[str, Proxy] | None:
+        """A URL through a proxy; None for a cluster, whose clients find all its nodes."""
+        return None if isinstance(self._server, Cluster) else await super().proxied()
+
     async def start(self) -> None:
         """Start it. Raises Missing."""
         await asyncio.to_thread(self._server.start)
+        self._attributes = {**self._server.attributes, **self._attributes}
 
     async def stop(self) -> None:
         """Stop it, and delete what it wrote."""
         await asyncio.to_thread(self._server.__exit__)
 
     async def restart(self) -> None:
-        """Kill it, and start it on the same data."""
+        """Kill it, or one node of a cluster, and start it on the same data."""
         await asyncio.to_thread(self._server.restart)
+
+
+class Guest(Real):
+    """A cluster, used by an account with the least rights on queues and groups that the system's own client made."""
+
+    is_guest = True
+
+    def __init__(self, cluster: Cluster, attributes: dict[str, Any]) -> None:
+        super().__init__(cluster, {})
+        self.name = f"{cluster.name}-guest"
+        self._cluster = cluster
+        self._given = attributes
+        self._made: set[tuple[str, str | None]] = set()
+        self._making = asyncio.Lock()
+
+    @property
+    def url(self) -> str:
+        """The account's URL, known once the cluster runs."""
+        return self._url
+
+    async def start(self) -> None:
+        """Start the cluster, and create the account. Raises Missing."""
+        await super().start()
+        account = await asyncio.to_thread(self._cluster.guest, PREFIX)
+        self._url, self._attributes = account.url, {**account.attributes, **self._given}
+
+    async def provide(self, queue: str, partitions: int = 1, group: str | None = None) -> None:
+        """Make what does not exist yet: the queue, the group, and the group's dead-letter queue."""
+        wanted: list[tuple[str, str | None]] = [(queue, None)]
+        if group is not None:
+            wanted += [(queue, group), (queue_of(queue, group), None)]
+        async with self._making:
+            for name, of in wanted:
+                if (name, of) not in self._made:
+                    if of is None:
+                        await asyncio.to_thread(self._cluster.make_queue, name, partitions if name == queue else 1)
+                    else:
+                        await asyncio.to_thread(self._cluster.make_group, name, of)
+                    self._made.add((name, of))
 
 
 class Served(System):
@@ -227,11 +282,18 @@ def names() -> list[str]:
     return [*OURS, *SETUPS]
 
 
-def find(name: str, attributes: dict[str, Any] | None = None, adapter: Sequence[str] | None = None) -> System:
-    """The system for a name, URL or directory, not yet started.
+def find(
+    name: str, attributes: dict[str, Any] | None = None, adapter: Sequence[str] | None = None, *, guest: bool = False
+) -> System:
+    """The system for a name, URL or directory, not yet started; with `guest`, a cluster as `Guest`.
 
     Raises OMSRuntimeException 1418 for an unknown name, 10001 for an invalid URL.
     """
+    if guest:
+        clusters = {each: setup for each, setup in SETUPS.items() if issubclass(setup, Cluster)}
+        if name not in clusters:
+            raise error(1418, f"{name} has no guest accounts", next_step=f"Give one of {', '.join(clusters)}")
+        return Guest(clusters[name](), attributes or {})
     if ":" in name or "/" in name:
         return System(resolve(name).url, name, attributes, adapter)  # adapters get the standard's form
     if name == "embedded":
@@ -243,4 +305,4 @@ def find(name: str, attributes: dict[str, Any] | None = None, adapter: Sequence[
     if name not in SETUPS:
         step = f"Give a URL, or one of {', '.join(names())}"
         raise error(1418, f"there is no system {name!r}", next_step=step, field="name")
-    return Real(SETUPS[name](), {**ATTRIBUTES.get(name, {}), **(attributes or {})})
+    return Real(SETUPS[name](), {**ATTRIBUTES.get(name.partition("-")[0], {}), **(attributes or {})})

@@ -10,12 +10,14 @@ of the driver interface: leases, batched settlement, the group's back-off and de
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from enum import Enum
+from functools import partial
 from itertools import accumulate, groupby, islice
 from operator import attrgetter
 from typing import Any, Protocol
@@ -23,11 +25,15 @@ from typing import Any, Protocol
 import msgspec
 
 from openmessaging.drivers.connecting import RECONNECT_TIMEOUT
+from openmessaging.drivers.dead_letters import UnstoredLetters
 from openmessaging.drivers.mapping import is_expired, packed
+from openmessaging.drivers.partial import unexpected
 from openmessaging.model import dead_letter
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error, unsupported
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Delivery, SubscriptionDefaults, SubscriptionSpec
+
+logger = logging.getLogger("openmessaging")
 
 _KIND = attrgetter("partition", "attempt")
 """The attributes that all messages of one delivery share."""
@@ -152,10 +158,20 @@ class ForeignSubscription(SubscriptionDefaults):
         self._failure: OMSRuntimeException | None = None
         self._expiry: asyncio.TimerHandle | None = None
         self._closed = False
+        lease = spec.config.invisible_time
+        self._unstored: UnstoredLetters[Received] = UnstoredLetters(
+            self.dead_letter_queue,
+            self._store_dead_letters,
+            partial(self._enqueue, _Action.ACK),
+            lambda messages: source.extend(messages, lease),
+            lease,
+        )
 
     async def fetch(self, max_messages: int, max_bytes: int, wait: float) -> list[Delivery]:
         """Return messages as soon as there are any, or none after `wait` seconds. If the fetch is cancelled, its pull
         continues and the next fetch gets the result."""
+        if self._unstored.is_full and self._unstored.failure is not None:
+            raise self._unstored.failure
         deadline = self._loop.time() + wait
         while not self._ready:
             left = max(deadline - self._loop.time(), 0.0)
@@ -190,9 +206,17 @@ class ForeignSubscription(SubscriptionDefaults):
         if exhausted:
             self._enqueue(_Action.REJECT, exhausted, reason=f"its lease ended {last} times")
             pulled = [message for message in pulled if message.attempt <= last]
+        skipped: list[Received] = []
         for message in pulled:
             message.until = until
-        self._ready.extend(pulled)
+            properties = message.record.properties
+            if properties and properties.get(dead_letter.ONLY_FOR, self._spec.group) != self._spec.group:
+                skipped.append(message)  # another group's dead letter that was sent back
+            else:
+                if properties:
+                    properties.pop(dead_letter.ONLY_FOR, None)
+                self._ready.append(message)
+        self._enqueue(_Action.ACK, skipped)
         self._schedule_expiry()
 
     def _deliver(self, max_messages: int, max_bytes: int) -> list[Delivery]:
@@ -284,7 +308,7 @@ class ForeignSubscription(SubscriptionDefaults):
             raise
 
     async def move(self, *_: Any) -> Any:
-        """Unsupported: dead letters cannot be redriven and settled atomically."""
+        """Unsupported: the runtime sends dead letters back and acknowledges them in two steps."""
         raise unsupported("redrive", next_step="Use a system whose capabilities name it")
 
     def _active_lease(self, lease_id: int) -> _Lease:
@@ -298,6 +322,7 @@ class ForeignSubscription(SubscriptionDefaults):
         """Drop the messages that match `gone`, which the system reassigned to another consumer. Settling one afterwards
         raises error 1418."""
         self._ready = deque(message for message in self._ready if not gone(message))
+        self._unstored.drop(gone)
         for lease_id, lease in list(self._leases.items()):
             lost = {place for place, message in lease.left.items() if gone(message)}
             if lost == lease.left.keys():
@@ -340,14 +365,12 @@ class ForeignSubscription(SubscriptionDefaults):
                 for step in steps:
                     try:
                         await self._settle(step)
-                    except OMSRuntimeException as failure:
-                        self._failure = self._failure or failure
-                    except Exception as failure:
-                        wrapped = error(
-                            1500, f"{type(failure).__name__}: {failure}", next_step="Check the system's log"
-                        )
-                        wrapped.__cause__ = failure
-                        self._failure = self._failure or wrapped
+                    except Exception as cause:
+                        failure = unexpected(cause)
+                        if self._failure is None:
+                            text = "messages of %s will come again for the group %s: %s"
+                            logger.warning(text, self._spec.destination, self._spec.group, failure)
+                            self._failure = failure
         finally:
             self._settling = None
 
@@ -363,15 +386,30 @@ class ForeignSubscription(SubscriptionDefaults):
             case _Action.EXTEND:
                 await source.extend(messages, step.delay)
             case _Action.REJECT:
+                records = [self._to_dead_letter(each, step.reason) for each in messages]
                 try:
-                    await self._dead_letter(
-                        self.dead_letter_queue, [self._to_dead_letter(each, step.reason) for each in messages]
-                    )
-                except Exception:
-                    if not self._redelivers:  # otherwise they would never be redelivered
-                        await self._nack(messages, self._spec.config.backoff.initial, False)
-                    raise
-                await source.acknowledge(messages)
+                    await self._store_dead_letters(records)
+                except OMSRuntimeException as failure:
+                    self._unstored.add(messages, records, failure)
+                else:
+                    await source.acknowledge(messages)
+
+    async def _store_dead_letters(self, records: list[Record]) -> None:
+        try:
+            await self._dead_letter(self.dead_letter_queue, records)
+        except OMSRuntimeException:
+            raise
+        except Exception as cause:
+            raise unexpected(cause) from cause
+
+    def obstacle(self) -> str | None:
+        """The reason why dead letters cannot be stored, while they cannot."""
+        failure = self._unstored.failure
+        return None if failure is None else f"dead letters cannot be stored in {self.dead_letter_queue}: {failure}"
+
+    def forget_failures(self) -> None:
+        """Keep the next `flush` from raising for settlements that have failed already."""
+        self._failure = None
 
     @property
     def dead_letter_queue(self) -> str:
@@ -415,9 +453,8 @@ class ForeignSubscription(SubscriptionDefaults):
 
     async def flush(self) -> None:
         """Return when every settlement made so far is durable; raises the first failure since the last call."""
-        while self._settling is not None:
-            await asyncio.wait([self._settling])
-        failure, self._failure = self._failure, None
+        await self._settled()
+        failure, self._failure = self._failure or self._unstored.failure, None
         if failure is not None:
             raise failure
 
@@ -430,6 +467,7 @@ class ForeignSubscription(SubscriptionDefaults):
         try:
             await self._release_all()
         except asyncio.CancelledError:  # the close timed out: a source left open would keep its place in the group
+            self._unstored.stop()
             self._parting = asyncio.ensure_future(self._source.close())
             raise
         await self._source.close()
@@ -447,6 +485,13 @@ class ForeignSubscription(SubscriptionDefaults):
             held += [message for lease in self._leases.values() for message in lease.left.values()]
             self._leases.clear()
         self._enqueue(_Action.RELEASE, held)
+        await self._settled()
+        unstored = self._unstored.stop()
+        if not self._redelivers:  # counted, so that the next consumer dead-letters them without calling its listener
+            self._enqueue(_Action.NACK, unstored)
+            await self._settled()
+
+    async def _settled(self) -> None:
         while self._settling is not None:
             await asyncio.wait([self._settling])
 

@@ -9,6 +9,7 @@ subscriptions back.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from types import FunctionType
 from typing import Any, NoReturn, TypeVar, cast
@@ -16,6 +17,7 @@ from typing import Any, NoReturn, TypeVar, cast
 from openmessaging.model.errors import unsupported
 from openmessaging.model.rpc import Mailboxes
 from openmessaging.model.spi import (
+    Capability,
     Driver,
     DriverDefaults,
     DriverFactory,
@@ -56,7 +58,15 @@ def complete_driver(driver: T) -> T:
     for method in ("describe_queues", "find_delayed", "pause_group", "limit_group"):
         if not hasattr(driver, method):
             _add(driver, method, partial(_refusing, method))
+    if getattr(type(driver), "redrives_by_sending", False):
+        _allow_redrive(driver)
     return _complete(driver, DriverDefaults)
+
+
+def _allow_redrive(driver: Any) -> None:
+    if {Capability.KEEP, Capability.DEAD_LETTER} <= driver.capabilities:
+        with suppress(AttributeError):  # a property
+            driver.capabilities = driver.capabilities | {Capability.REDRIVE, Capability.GROUP_REDRIVE}
 
 
 def complete_subscription(subscription: T) -> T:

@@ -46,6 +46,9 @@ class PartialDriver(DriverDefaults):
     one_answer = False
     """Set this if one server response covers all queues; their batches then share one `put`."""
 
+    redrives_by_sending = True
+    """Whether REDRIVE comes with KEEP and DEAD_LETTER: the runtime sends a dead letter back, then acknowledges it."""
+
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._submitted: list[tuple[OutgoingBatch, Done]] = []
@@ -170,12 +173,8 @@ class PartialDriver(DriverDefaults):
             return [closed()] * len(batches)
         try:
             return await self.put(batches)
-        except OMSRuntimeException as failure:
-            return [failure] * len(batches)
         except Exception as failure:
-            wrapped = error(1500, f"{type(failure).__name__}: {failure}", next_step="Check the messaging system's log")
-            wrapped.__cause__ = failure
-            return [wrapped] * len(batches)
+            return [unexpected(failure)] * len(batches)
 
     async def close(self) -> None:
         """Wait for pending sends, then disconnect. If cancelled, disconnect in the background."""
@@ -195,6 +194,15 @@ class PartialDriver(DriverDefaults):
 def closed() -> OMSRuntimeException:
     """Build the error for a call on a closed driver."""
     return error(1503, "the access point is closed", next_step="Connect again", kind=ErrorKind.CLOSED)
+
+
+def unexpected(failure: Exception) -> OMSRuntimeException:
+    """An error of the standard for any exception of a system's client."""
+    if isinstance(failure, OMSRuntimeException):
+        return failure
+    wrapped = error(1500, f"{type(failure).__name__}: {failure}", next_step="Check the messaging system's log")
+    wrapped.__cause__ = failure
+    return wrapped
 
 
 def check_partition(queue: str, partition: int, count: int) -> None:

@@ -47,6 +47,9 @@ class BlockingSubscriptionDefaults(Protocol):
     in_flight_tracker: InFlightTracker | None = None
     reported: Callable[[], Any] | None = None
 
+    def obstacle(self) -> str | None: ...
+    def forget_failures(self) -> None: ...
+
 
 class BlockingCoreDriver(BlockingDriverDefaults, Protocol):
     capabilities: frozenset[Capability]

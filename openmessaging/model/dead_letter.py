@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 from openmessaging.model.key_value import PropertyValue
 
 PREFIX = "dead-letter."
 """Prefix of the properties added to a dead letter."""
 REDRIVES = f"{PREFIX}redrives"
 """Property that counts how often a message was sent back."""
+ONLY_FOR = f"{PREFIX}redriven-for"
+"""Property that names the one group which gets a redriven message, on a system that cannot address a group."""
 REASON_CHARACTERS = 1_000
 """Maximum length of the reason."""
 TRACEBACK = f"{PREFIX}traceback"
@@ -49,3 +54,22 @@ def gained(
     if traceback:
         facts[TRACEBACK] = end_of(traceback)
     return facts
+
+
+def why_it_stays(properties: Mapping[str, Any], queue: object, max_redrives: int) -> str | None:
+    """The reason why a dead letter cannot be sent back to `queue`, or None."""
+    if not isinstance(queue, str):
+        return "it does not say which queue it came from"
+    times = _redrives(properties)
+    return f"it was sent back {times} times and failed again each time" if times >= max_redrives else None
+
+
+def sent_back(properties: Mapping[str, Any]) -> dict[str, Any]:
+    """The properties of a dead letter that is redriven: without those it gained, and with one more redrive."""
+    kept = {name: value for name, value in properties.items() if not name.startswith(PREFIX)}
+    return {**kept, REDRIVES: _redrives(properties) + 1}
+
+
+def _redrives(properties: Mapping[str, Any]) -> int:
+    times = properties.get(REDRIVES, 0)
+    return times if isinstance(times, int) else 0

@@ -266,6 +266,14 @@ class SubscriptionDefaults(Protocol):
     """Waits until what the tracker was told would survive this process: a coroutine function, or a plain one in a
     blocking subscription. None if there is nothing to wait for."""
 
+    def obstacle(self) -> str | None:
+        """Describe what holds up some messages until somebody acts, such as a dead letter that is refused."""
+        return None
+
+    def forget_failures(self) -> None:
+        """Keep the next `flush` from raising for settlements that have failed already, and were logged."""
+        return
+
 
 class CoreDriver(DriverDefaults, Protocol):
     """The methods that every driver needs: sending, subscribing and closing."""

@@ -11,7 +11,8 @@ from openmessaging.drivers.partial import check_spec
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, error
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Backoff, GroupConfig, SubscriptionSpec
-from tests.drivers.clock import skip
+from tests.drivers.clock import hurried, skip
+from tests.waiting import until_async
 
 
 class Script:
@@ -244,8 +245,39 @@ async def having_no_grave(redelivers: bool) -> list[tuple[str, Any]]:
 
 
 def test_a_dead_letter_that_nobody_takes_is_not_acknowledged() -> None:
-    assert asyncio.run(having_no_grave(redelivers=True)) == []
-    assert asyncio.run(having_no_grave(redelivers=False)) == [("back", ([0], 2.0, False))]
+    assert asyncio.run(having_no_grave(redelivers=True)) == [("extend", [0])]
+    assert asyncio.run(having_no_grave(redelivers=False)) == [("extend", [0]), ("back", ([0], 0.0, True))]
+
+
+async def test_a_refused_dead_letter_waits_in_plain_sight_until_it_can_be_stored(caplog) -> None:
+    it = Fixture(redelivers=False)
+    it.no_grave = True
+    it.arrive(3)
+    (delivery,) = await it.subscription.fetch(1, 1 << 20, 1.0)
+    it.subscription.nack(delivery.lease_id, None, None, "never")
+    with pytest.raises(OMSRuntimeException, match="1404"):
+        await it.subscription.flush()
+    await hurried(asyncio.sleep(60))
+    assert {what for what, _ in it.source.told} == {"extend"}
+    assert "q.g.dead-letter" in it.subscription.obstacle()
+    assert caplog.text.count("nobody takes dead letters") == 1
+    it.no_grave = False
+    await hurried(asyncio.sleep(10))
+    await it.subscription.flush()
+    assert (len(it.buried), it.source.told[-1], it.subscription.obstacle()) == (1, ("ack", [0]), None)
+    await it.subscription.close()
+
+
+async def test_a_failed_acknowledgement_is_logged_at_once_and_can_be_forgotten(caplog) -> None:
+    it = Fixture()
+    it.source.failure = error(1503, "the node is gone")
+    it.arrive(1)
+    (delivery,) = await it.subscription.fetch(1, 1 << 20, 1.0)
+    it.subscription.ack(delivery.lease_id, None)
+    await until_async(lambda: "the node is gone" in caplog.text)
+    it.subscription.forget_failures()
+    await it.subscription.flush()
+    await it.subscription.close()
 
 
 async def going_steady() -> None:

@@ -37,7 +37,7 @@ from openmessaging.model.errors import (
 from openmessaging.model.message import Message, partition_of_key
 from openmessaging.model.spi import Capability, Driver, QueueInfo
 from openmessaging.runtime import clock
-from openmessaging.runtime.aio.admin.replay import GROUP as REDRIVING
+from openmessaging.runtime.aio.admin.dead_letters import GROUP as REDRIVING
 from openmessaging.runtime.aio.producing.producer import Producer
 
 MAX_DELAYED = 100_000

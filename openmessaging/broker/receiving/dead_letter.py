@@ -15,7 +15,7 @@ from openmessaging.broker.group import HeldLease
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.state import Contents
 from openmessaging.model.batch import size_of
-from openmessaging.model.dead_letter import PREFIX, REDRIVES, gained
+from openmessaging.model.dead_letter import PREFIX, gained, sent_back, why_it_stays
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Record
 from openmessaging.model.replay import Refused
@@ -114,25 +114,20 @@ def move(
             record = original(contents, partition.id, offset)
             properties = record.properties or {}
             name = target or properties.get(f"{PREFIX}queue")
-            times = properties.get(REDRIVES, 0)
-            times = times if isinstance(times, int) else 0
-            if not isinstance(name, str):
-                refused.append(Refused(offset, "it does not say which queue it came from"))
-                continue
-            if allowed is not None and not allowed(name):
+            if allowed is not None and isinstance(name, str) and not allowed(name):
                 refused.append(Refused(offset, f"no right to send to {name}"))
                 continue
-            if times >= max_redrives:
-                refused.append(Refused(offset, f"it was sent back {times} times and failed again each time"))
+            if reason := why_it_stays(properties, name, max_redrives):
+                refused.append(Refused(offset, reason))
                 continue
+            assert isinstance(name, str)
             failed_in = None if target else properties.get(f"{PREFIX}group")
             group = draft.groups(name).get(failed_in) if isinstance(failed_in, str) else None
             if failed_in is not None and group is None and draft.groups(name):
                 refused.append(Refused(offset, f"{name} has no group {failed_in} any more"))
                 continue
             number = properties.get(f"{PREFIX}partition")
-            kept = {key: value for key, value in properties.items() if not key.startswith(PREFIX)}
-            record.properties = {**kept, REDRIVES: times + 1}
+            record.properties = sent_back(properties)
             draft.require_queue(name)
             if isinstance(number, int):
                 number = draft.base(str(properties.get(f"{PREFIX}queue")), number)

@@ -11,7 +11,7 @@ from openmessaging.model.batch import size_of
 from openmessaging.model.destination import DEFAULT_NAMESPACE, full_name
 from openmessaging.model.errors import error
 from openmessaging.model.message import Message
-from openmessaging.runtime.aio.admin.replay import MAX_REDRIVES, letters, other_groups_warning
+from openmessaging.runtime.aio.admin.dead_letters import MAX_REDRIVES, letters, other_groups_warning
 from openmessaging.runtime.positions import choice
 from openmessaging.server.http.groups import GROUP, MessageList, group_of
 from openmessaging.server.http.messages import PAGE_BYTES, BodyForm, MessageView, to_view, within_page

@@ -11,7 +11,7 @@ from msgspec import Meta
 from openmessaging.broker.maintenance.statistics import QueueTotals
 from openmessaging.model.destination import DEAD_LETTER_SUFFIX, DEFAULT_NAMESPACE, full_name
 from openmessaging.model.errors import OMSDestinationException
-from openmessaging.runtime.aio.admin.replay import GROUP as REDRIVE_GROUP
+from openmessaging.runtime.aio.admin.dead_letters import GROUP as REDRIVE_GROUP
 from openmessaging.server.http.auth import require
 from openmessaging.server.http.request import Request, Response
 from openmessaging.server.http.router import Route, tagged

@@ -112,8 +112,10 @@ def serve(request: pytest.FixtureRequest, name: str) -> Iterator[Server]:
     except Missing as missing:
         refuse = pytest.fail if os.environ.get("CI") else pytest.skip
         refuse(f"{MISSING}{name}: {missing}")
-    yield server
-    server.__exit__()
+    try:
+        yield server
+    finally:
+        server.__exit__()
 
 
 def _fixture(name: str) -> Any:

@@ -48,15 +48,8 @@ from openmessaging.model.spi import (
 from openmessaging.model.timing import Seconds
 from openmessaging.model.transaction import InDoubt
 from openmessaging.routing.text import read_operator
-from openmessaging.runtime.aio.admin.replay import (
-    COPY_MESSAGES,
-    MAX_REDRIVES,
-    PEEK_BYTES,
-    Redrive,
-    find_key,
-    letters,
-    resolve,
-)
+from openmessaging.runtime.aio.admin.dead_letters import MAX_REDRIVES, Redrive, letters
+from openmessaging.runtime.aio.admin.replay import COPY_MESSAGES, PEEK_BYTES, find_key, resolve
 from openmessaging.runtime.aio.primitives import Driver, sleep
 from openmessaging.runtime.arguments import message_of
 from openmessaging.runtime.packer import encode_single
@@ -422,7 +415,9 @@ class ResourceManager:
         max_redrives: Limit = MAX_REDRIVES,
         progress: Callable[[int], object] | None = None,
     ) -> RedriveReport:
-        """Move dead letters back to their queue, for this group only. A crash loses and duplicates nothing.
+        """Move dead letters back to their queue, for this group only.
+
+        A crash loses none. The embedded store and `oms serve` duplicate none either; other systems may repeat a few.
 
         Messages keep their id, key, body and own properties. The `dead-letter.*` properties are removed, except the
         counter `dead-letter.redrives`. A message that cannot be moved is skipped. Where the queue's other groups get

@@ -66,15 +66,8 @@ from openmessaging.runtime.positions import (
 from openmessaging.runtime.requirements import require
 from openmessaging.runtime.result import QueueMetaData, RedriveReport
 from openmessaging.runtime.schedule import Rule, scheduled_message, spec_of
-from openmessaging.runtime.threads.admin.replay import (
-    COPY_MESSAGES,
-    MAX_REDRIVES,
-    PEEK_BYTES,
-    Redrive,
-    find_key,
-    letters,
-    resolve,
-)
+from openmessaging.runtime.threads.admin.dead_letters import MAX_REDRIVES, Redrive, letters
+from openmessaging.runtime.threads.admin.replay import COPY_MESSAGES, PEEK_BYTES, find_key, resolve
 from openmessaging.runtime.threads.primitives import Driver, sleep
 
 if TYPE_CHECKING:
@@ -423,7 +416,9 @@ class ResourceManager:
         max_redrives: Limit = MAX_REDRIVES,
         progress: Callable[[int], object] | None = None,
     ) -> RedriveReport:
-        """Move dead letters back to their queue, for this group only. A crash loses and duplicates nothing.
+        """Move dead letters back to their queue, for this group only.
+
+        A crash loses none. The embedded store and `oms serve` duplicate none either; other systems may repeat a few.
 
         Messages keep their id, key, body and own properties. The `dead-letter.*` properties are removed, except the
         counter `dead-letter.redrives`. A message that cannot be moved is skipped. Where the queue's other groups get

@@ -24,7 +24,7 @@ from openmessaging.runtime.membership import Membership
 from openmessaging.runtime.threads.consuming.consumer import Consumer, PatternBinder, is_pattern
 from openmessaging.runtime.threads.consuming.dispatcher import Dispatcher
 from openmessaging.runtime.threads.consuming.failure_handler import FailureHandler
-from openmessaging.runtime.threads.primitives import AWAITS, Driver, Event, Timer, call
+from openmessaging.runtime.threads.primitives import AWAITS, Driver, Event, Subscription, Timer, call
 
 if TYPE_CHECKING:
     from openmessaging.runtime.threads.access_point import AccessPoint
@@ -73,6 +73,7 @@ class PushConsumer(Consumer):
         self._max_delivery = membership.config.backoff.max_delivery
         self._listeners: dict[str, tuple[Callable[..., Any], bool]] = {}
         self._dispatchers: dict[str, Dispatcher] = {}
+        self._subscriptions: dict[str, Subscription] = {}
         self._timer: Timer | None = None
         self._serving = False
         self._binder = PatternBinder(access_point, self._unbind)
@@ -158,6 +159,11 @@ class PushConsumer(Consumer):
 
     troubles = problems  # its name in 0.1.0
 
+    def obstacles(self) -> list[str]:
+        """List what holds up some messages although the consumer works, each prefixed with its queue."""
+        found = [(queue, self._subscriptions[queue].obstacle()) for queue in list(self._dispatchers)]
+        return [f"{queue}: {obstacle}" for queue, obstacle in found if obstacle is not None]
+
     def flush(self) -> None:
         """Wait until every acknowledgement made so far is durable."""
         for dispatcher in list(self._dispatchers.values()):
@@ -176,6 +182,7 @@ class PushConsumer(Consumer):
             subscription.close()
             raise
         failure_handler = FailureHandler(driver.describe_group, queue, self.group, self._max_delivery, self.intervals)
+        self._subscriptions[queue] = subscription
         self._dispatchers[queue] = Dispatcher(
             self,
             subscription,
@@ -215,7 +222,8 @@ class PushConsumer(Consumer):
         self._stop_dispatchers()
 
     def _stop_dispatchers(self) -> None:
-        for dispatcher in self._dispatchers.values():
+        for queue, dispatcher in self._dispatchers.items():
+            self._subscriptions[queue].forget_failures()  # their messages came again long ago
             dispatcher.wind_down()
         deadline = monotonic() + self._grace
         while self._dispatchers:

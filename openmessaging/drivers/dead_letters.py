@@ -1,0 +1,96 @@
+"""The dead letters of one consumer that are not stored yet."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Generic, TypeVar
+
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.message import Record
+
+logger = logging.getLogger("openmessaging")
+M = TypeVar("M")
+MAX_WAITING = 1_000
+"""Dead letters that may wait before their consumer stops receiving."""
+MAX_PAUSE = 5.0
+"""Seconds between attempts, unless the lease is shorter."""
+
+
+class UnstoredLetters(Generic[M]):
+    """Messages whose dead letters were refused. They stay leased, so that no listener gets them again, and storing is
+    repeated until it works.
+
+    Args:
+        queue: the dead-letter queue, for the log.
+        store: stores dead letters.
+        stored: acknowledges the messages whose dead letters are stored.
+        keep: extends the messages' leases.
+        lease: the seconds for which `keep` extends them.
+    """
+
+    def __init__(
+        self,
+        queue: str,
+        store: Callable[[list[Record]], Awaitable[None]],
+        stored: Callable[[list[M]], None],
+        keep: Callable[[Sequence[M]], Awaitable[None]],
+        lease: float,
+    ) -> None:
+        self._queue = queue
+        self._store = store
+        self._stored = stored
+        self._keep = keep
+        self._pause = min(MAX_PAUSE, lease / 3)
+        self._waiting: list[tuple[M, Record]] = []
+        self._retrying: asyncio.Task[None] | None = None
+        self.failure: OMSRuntimeException | None = None
+        """The reason for the last refusal, while dead letters wait."""
+
+    @property
+    def is_full(self) -> bool:
+        """Whether so many wait that no more messages should be received."""
+        return len(self._waiting) >= MAX_WAITING
+
+    def add(self, messages: Sequence[M], records: Sequence[Record], failure: OMSRuntimeException) -> None:
+        """Keep messages whose dead letters were just refused."""
+        self._waiting += zip(messages, records, strict=True)
+        self._refused(failure)
+        if self._retrying is None:
+            self._retrying = asyncio.get_running_loop().create_task(self._retry())
+
+    def drop(self, gone: Callable[[M], bool]) -> None:
+        """Forget the messages that went to another consumer."""
+        self._waiting = [each for each in self._waiting if not gone(each[0])]
+
+    def stop(self) -> list[M]:
+        """End the attempts, and return the messages that still wait."""
+        if self._retrying is not None:
+            self._retrying.cancel()
+        waiting, self._waiting = self._waiting, []
+        return [message for message, _ in waiting]
+
+    def _refused(self, failure: OMSRuntimeException) -> None:
+        if self.failure is None or self.failure.code != failure.code:
+            logger.error("dead letters cannot be stored in %s, so their messages wait: %s", self._queue, failure)
+        self.failure = failure
+
+    async def _retry(self) -> None:
+        while self._waiting:
+            with suppress(OMSRuntimeException):  # then the system delivers them again
+                await self._keep([message for message, _ in self._waiting])
+            await asyncio.sleep(self._pause)
+            for letter in list(self._waiting):  # singly: one that is too large must not hold up the others
+                try:
+                    await self._store([letter[1]])
+                except OMSRuntimeException as failure:
+                    self._refused(failure)
+                    self._waiting.sort(key=lambda each: each is letter)
+                    break
+                if any(each is letter for each in self._waiting):
+                    self._waiting = [each for each in self._waiting if each is not letter]
+                    self._stored([letter[0]])
+        logger.info("no dead letters for %s wait any more", self._queue)
+        self._retrying = self.failure = None

@@ -1,0 +1,203 @@
+"""Listing and redriving dead letters on a system that cannot move messages itself.
+
+Each is sent back first and acknowledged second, so a crash can repeat a few, and loses none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from time import monotonic
+from typing import NamedTuple, Self
+
+from openmessaging.model import dead_letter
+from openmessaging.model.batch import encode_own
+from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, OMSUnsupportException
+from openmessaging.model.headers import DEFAULT_PRIORITY
+from openmessaging.model.keys import partition_of_key
+from openmessaging.model.message import Message, Record
+from openmessaging.model.replay import Refused
+from openmessaging.model.spi import Backoff, Capability, GroupConfig, OutgoingBatch, SubscriptionSpec
+from openmessaging.runtime import clock
+from openmessaging.runtime.aio.admin.replay import between
+from openmessaging.runtime.aio.primitives import Driver, call
+from openmessaging.runtime.positions import READ_MESSAGES, messages_of
+
+GROUP = "redrive"
+"""The group of a dead-letter queue that records what was sent back."""
+MAX_BYTES = 8 << 20
+FETCH_WAIT = 5.0
+"""Seconds to wait for dead letters that are known to exist. With no wait, a slow transfer looks like an empty queue."""
+LEASE = 30.0
+"""Seconds for which the dead letters stay hidden if this process dies."""
+SEND_BYTES = 256 << 10
+"""Bytes of bodies in one send, unless one alone is larger. Every system takes that much."""
+_CONFIG = GroupConfig(invisible_time=LEASE, backoff=Backoff(max_delivery=1_000_000))
+_OF_THE_LETTER = frozenset(("offset", "storeTimestamp", "partition", "deliveryCount", "delayTime", "expireTime"))
+
+
+class Letter(NamedTuple):
+    """A dead letter under a lease; `number` is its place there."""
+
+    message: Message
+    lease_id: int
+    number: int
+
+
+async def browsed(driver: Driver, queue: str, maximum: int, max_bytes: int) -> list[Message] | None:
+    """Read a dead-letter queue without receiving from it; None where that cannot tell which letters are left."""
+    if Capability.BROWSE not in driver.capabilities:
+        return None
+    found: list[Message] = []
+    try:
+        info = await driver.describe_queue(queue)
+        starts, left = [start for start, _ in info.offsets], None
+        if GROUP in info.groups:
+            group = await driver.describe_group(queue, GROUP)
+            starts, left = group.committed_offsets, group.lag
+        if left == 0:
+            return []
+        if len(starts) != len(info.offsets):
+            return None
+        for partition, (start, (first, end)) in enumerate(zip(starts, info.offsets, strict=True)):
+            async for messages in between(driver, queue, partition, max(start, first), end):
+                found += messages
+                max_bytes -= sum(len(message.data) for message in messages)
+                if len(found) >= maximum or max_bytes <= 0:
+                    return found[:maximum] if left is None else None
+    except OMSUnsupportException:
+        return None
+    # Otherwise some were sent back out of turn, or this queue cannot be read by offset.
+    return found if (len(found) == left if left is not None else bool(found) or not info.messages) else None
+
+
+class HeldLetters:
+    """The dead letters of a dead-letter queue, received by the group `redrive`. Those not sent back are released."""
+
+    def __init__(self, driver: Driver, queue: str, maximum: int, max_bytes: int) -> None:
+        self._driver = driver
+        self._queue = queue
+        self._maximum = maximum
+        self._max_bytes = max_bytes
+        self._leases: set[int] = set()
+        self._renewed = monotonic()
+        self.letters: list[Letter] = []
+
+    async def __aenter__(self) -> Self:
+        self._subscription = await self._driver.subscribe(SubscriptionSpec(self._queue, GROUP, _CONFIG, update=True))
+        try:
+            await self._receive()
+        except BaseException:
+            await self.__aexit__()
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        try:
+            for lease_id in sorted(self._leases):
+                with suppress(OMSRuntimeException):  # it is settled, or over
+                    self._subscription.release(lease_id, None)
+            await self._subscription.flush()
+        finally:
+            await self._subscription.close()
+
+    async def _receive(self) -> None:
+        wanted, room = self._maximum, self._max_bytes
+        with suppress(OMSUnsupportException):  # then it ends with a fetch that brings nothing
+            wanted = min(wanted, (await self._driver.describe_group(self._queue, GROUP)).lag)
+        while (left := wanted - len(self.letters)) > 0 and room > 0:
+            deliveries = await self._subscription.fetch(min(left, READ_MESSAGES), MAX_BYTES, FETCH_WAIT)
+            if not deliveries:
+                break
+            for delivery in deliveries:
+                self._leases.add(delivery.lease_id)
+                for number, message in enumerate(messages_of([delivery]), delivery.base_offset + delivery.first):
+                    self.letters.append(Letter(message, delivery.lease_id, number))
+                    room -= len(message.data)
+            self.renew()
+        self.letters.sort(key=lambda letter: _time_of(letter.message))  # released ones may come back in any order
+
+    def renew(self) -> None:
+        """Extend the leases, if a third of their time has passed."""
+        if monotonic() - self._renewed > LEASE / 3:
+            self._renewed = monotonic()
+            for lease_id in self._leases:
+                with suppress(OMSRuntimeException):  # all of it was sent back
+                    self._subscription.extend(lease_id, LEASE)
+
+    async def send_back(
+        self, letters: Sequence[Letter], target: str | None, group: str | None, max_redrives: int
+    ) -> list[Refused]:
+        """Send letters to `target` (None: each one's own queue), and acknowledge them. Returns those that stay.
+
+        With `group`, this library's other groups skip them.
+        """
+        refused: list[Refused] = []
+        batches: dict[tuple[str, int | None, int | None], list[tuple[Letter, Record]]] = {}
+        for letter in letters:
+            properties = letter.message.record.properties or {}
+            queue = target or properties.get(f"{dead_letter.PREFIX}queue")
+            if reason := dead_letter.why_it_stays(properties, queue, max_redrives):
+                refused.append(Refused(letter.message.offset or 0, reason))
+                continue
+            assert isinstance(queue, str)
+            record = _sent_back(letter.message, group)
+            batches.setdefault((queue, *await self._place(queue, record)), []).append((letter, record))
+        for place, members in batches.items():
+            while members:
+                count = _fitting([len(record.data) for _, record in members])
+                await self._send(*place, members[:count])
+                del members[:count]
+        await self._subscription.flush()
+        return refused
+
+    async def _place(self, queue: str, record: Record) -> tuple[int | None, int | None]:
+        """The partition and priority of a message that is sent back."""
+        count: int = await call(self._driver.partition_count, queue)
+        priority = (record.headers or {}).get("priority")
+        if priority == DEFAULT_PRIORITY or Capability.PRIORITY not in self._driver.capabilities:
+            priority = None
+        return None if record.message_key is None else partition_of_key(record.message_key, count), priority
+
+    async def _send(
+        self, queue: str, partition: int | None, priority: int | None, members: Sequence[tuple[Letter, Record]]
+    ) -> None:
+        batch = encode_own([record for _, record in members], clock.time_ns() // 1_000_000)
+        await self._driver.send([OutgoingBatch(queue, partition, batch, priority)])
+        for letter, _ in members:
+            self._subscription.ack(letter.lease_id, (letter.number,))
+        self.renew()
+
+
+async def exists(driver: Driver, queue: str) -> bool:
+    """Whether a queue exists; True if the system cannot tell."""
+    try:
+        await driver.describe_queue(queue)
+    except OMSUnsupportException:
+        pass
+    except OMSDestinationException:
+        return False
+    return True
+
+
+def _sent_back(letter: Message, group: str | None) -> Record:
+    record = letter.record
+    properties = dead_letter.sent_back(record.properties or {})
+    if group is not None:
+        properties[dead_letter.ONLY_FOR] = group
+    headers = {name: value for name, value in (record.headers or {}).items() if name not in _OF_THE_LETTER}
+    return Record(record.data, record.message_key, properties, headers)
+
+
+def _fitting(sizes: Sequence[int]) -> int:
+    total = 0
+    for count, size in enumerate(sizes):
+        total += size
+        if count and total > SEND_BYTES:
+            return count
+    return len(sizes)
+
+
+def _time_of(letter: Message) -> int:
+    stored = (letter.record.properties or {}).get(f"{dead_letter.PREFIX}time")
+    return stored if isinstance(stored, int) else 0
