@@ -1,0 +1,378 @@
+"""The state that the emulations of all clients share, kept in a queue of the system itself.
+
+The queue has one partition and is the log of `replica.py`. To change the state, a client appends a record and reads up
+to it. Snapshots in the same log let the system delete its beginning.
+
+A driver takes part if it has BROWSE and ADMIN. These members of a driver are optional:
+
+- `keeps_logs`: whether a queue can keep messages for as long as no new ones push them out.
+- `logs`: the object that has `Logs`' methods, if that is not the driver itself.
+- `trim_before(queue, offset)`: deletes older messages. Without it, the queue gets `retention_bytes`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from itertools import count
+from typing import Any, Protocol, TypeVar
+
+from openmessaging.drivers.emulation.replica import (
+    SNAPSHOT_AFTER_BYTES,
+    GapError,
+    Replica,
+    View,
+    decoded,
+    encoded,
+)
+from openmessaging.model.batch import HOLE, PRODUCER_BITS, encode, encode_shared
+from openmessaging.model.checking import Problem, Use
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMSSecurityException, error
+from openmessaging.model.message import Record
+from openmessaging.model.replay import Delivery, contents
+from openmessaging.model.spi import Capability, Driver, OutgoingBatch, Placement, QueueInfo
+
+T = TypeVar("T")
+logger = logging.getLogger("openmessaging.emulation")
+
+STATE_QUEUE = "oms-state"
+"""The log of what changes rarely: settings, schedules, owners."""
+COMMITS_QUEUE = "oms-commits"
+"""The log of what changes with each message: transactions and deduplication."""
+STATE_QUEUES = (STATE_QUEUE, COMMITS_QUEUE)
+MAX_STATE_BYTES = 32 << 20
+RETENTION_BYTES = 8 * MAX_STATE_BYTES
+"""Room for the last whole snapshot, the changes since, and snapshots whose authors died."""
+MAX_AGE = 0.5
+"""Seconds by which a read may be behind."""
+_MAX_RECORD_BYTES = 512 << 10
+_READ_AT_ONCE = 500
+_TIMEOUT = 30.0
+"""Seconds within which a record that was stored must be readable."""
+_NOTHING_SHARED = encode_shared({})
+
+
+class Logs(Protocol):
+    """The methods of a driver that shared state needs."""
+
+    async def create_queue(self, name: str, partitions: int, config: dict[str, Any]) -> None:
+        """Create a queue."""
+
+    async def describe_queue(self, name: str) -> QueueInfo:
+        """Return a queue's offsets, without creating it."""
+
+    async def send(self, batches: Sequence[OutgoingBatch]) -> list[Placement]:
+        """Store batches."""
+
+    async def read(
+        self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0
+    ) -> list[Delivery]:
+        """Read from an offset."""
+
+
+def state_obstacle(driver: Driver) -> str | None:
+    """Return why a system cannot hold shared state, as a clause; None if it can."""
+    browses = hasattr(driver, "logs") or {Capability.BROWSE, Capability.ADMIN} <= driver.capabilities
+    if getattr(driver, "keeps_logs", browses):
+        return None
+    return "it has no queue that all clients can read in one order and that keeps its messages without a time limit"
+
+
+def shared_state(driver: Driver, queue: str = STATE_QUEUE) -> SharedState:
+    """Return a driver's one `SharedState` in a queue. Does no I/O."""
+    states: dict[str, SharedState] = vars(driver).setdefault("_shared_states", {})
+    if queue not in states:
+        states[queue] = SharedState(getattr(driver, "logs", driver), queue, driver.max_body_bytes)
+    return states[queue]
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+class SharedState:
+    """Keys and values that all clients of a system share. The first update creates its queue; reads create nothing."""
+
+    def __init__(
+        self,
+        logs: Logs,
+        queue: str,
+        max_body_bytes: int,
+        now_ms: Callable[[], int] = _now_ms,
+        snapshot_after_bytes: int = SNAPSHOT_AFTER_BYTES,
+    ) -> None:
+        self.queue = queue
+        self.now_ms = now_ms
+        self.record_bytes = min(max_body_bytes * 3 // 4, _MAX_RECORD_BYTES)
+        """The most that one update can read and write, keys included."""
+        self._logs = logs
+        self._snapshot_after_bytes = snapshot_after_bytes
+        self._producer_id = secrets.randbits(PRODUCER_BITS)
+        self._sequence = 0
+        self._ids = count()
+        self._id_prefix = secrets.token_bytes(8)
+        self._replica: Replica | None = None
+        """None while the queue is missing or unread."""
+        self._read_at = -MAX_AGE
+        """The event loop's time when the replica was last up to date."""
+        self._lock = asyncio.Lock()
+        """Held while the log is read or written."""
+        self._unsent: list[tuple[bytes, bytes]] = []
+        self._outcomes: dict[bytes, asyncio.Future[bool]] = {}
+        self._writer: asyncio.Task[None] | None = None
+        self._warned = False
+
+    @property
+    def exists(self) -> bool:
+        """Whether the last read found the queue."""
+        return self._replica is not None
+
+    def new_id(self) -> bytes:
+        """Return an id that no other client has."""
+        return self._id_prefix + next(self._ids).to_bytes(5, "big")
+
+    async def get(self, key: str, fresh: bool = False) -> bytes | None:
+        """Return a value as of at most `MAX_AGE` ago; with `fresh`, as of now, which costs a write."""
+        return (await self.view(fresh)).get(key)
+
+    async def scan(self, prefix: str, fresh: bool = False) -> dict[str, bytes]:
+        """Return the values of the keys under a prefix that contains a slash, as `get` does."""
+        return (await self.view(fresh)).scan(prefix)
+
+    async def view(self, fresh: bool = False) -> View:
+        """Return the state for reading, as `get` does. It is empty for an account that may not read the queue."""
+        try:
+            replica = await self._current(0.0 if fresh and self._replica is None else MAX_AGE)
+        except OMSSecurityException as refusal:
+            if self._replica is not None:
+                raise
+            if not self._warned:
+                logger.warning("emulations take %s for empty, as this account cannot read it: %s", self.queue, refusal)
+            replica, self._warned, self._read_at = None, True, asyncio.get_running_loop().time()
+        if fresh and replica is not None:
+            await self.update(lambda _: None)
+        return View(self._replica or replica or Replica(), self.now_ms())
+
+    async def update(self, decide: Callable[[View], T]) -> T:
+        """Run a decision and make its writes, atomically; return its result. It runs again if what it read has changed.
+
+        If it raises OMSRuntimeException, nothing is written, and the error is raised once its reads are confirmed.
+        Raises the system's errors; after an indefinite one, the writes may still take effect.
+        """
+        while True:
+            replica = await self._current(MAX_AGE) or await self._create()
+            view = View(replica, self.now_ms())
+            try:
+                result = decide(view)
+                self._check_room(replica, view)
+            except OMSRuntimeException:
+                view.writes.clear()
+                if await self._propose(view):
+                    raise
+            else:
+                if await self._propose(view):
+                    return result
+
+    async def problems(self, driver: Driver) -> list[Problem]:
+        """Return what keeps this account from using the queue."""
+        if driver is not self._logs:
+            return []  # its `check_uses` is about other kinds of queues
+        return await driver.check_uses([Use(self.queue, sends=True, settings=self._settings())])
+
+    async def close(self) -> None:
+        """Stop writing; updates in progress fail. A later call starts anew, so each user of the state may close it."""
+        if self._writer is not None:
+            self._writer.cancel()
+            await asyncio.wait([self._writer])
+            self._writer = None
+        self._unsent.clear()
+        self._fail(list(self._outcomes), self._unknown("the access point was closed"))
+
+    def _check_room(self, replica: Replica, view: View) -> None:
+        if view.growth_bytes > 0 and replica.size_bytes + view.growth_bytes > MAX_STATE_BYTES:
+            text = f"the emulations' state in {self.queue} has reached its limit of {MAX_STATE_BYTES >> 20} MiB"
+            step = "Shorten deduplication windows, commit less at once, or use a system that needs no emulation"
+            raise error(1502, text, next_step=step, kind=ErrorKind.LIMIT_REACHED)
+
+    # Reading
+
+    async def _current(self, max_age: float) -> Replica | None:
+        clock = asyncio.get_running_loop().time
+        wanted = clock() - max_age
+        if self._read_at <= wanted:
+            async with self._lock:
+                if self._read_at <= wanted:
+                    await self._catch_up()
+                    self._read_at = clock()
+        return self._replica
+
+    async def _catch_up(self) -> None:
+        began_ms = self.now_ms()
+        try:
+            if self._replica is None:
+                await self._load()
+            else:
+                while await self._read(0.0) and self._replica is not None and self._replica.latest_ms < began_ms:
+                    pass
+        except OMSRuntimeException as failure:
+            if failure.code != Code.DESTINATION_NOT_FOUND:
+                raise
+            self._replica = None
+
+    async def _load(self) -> None:
+        """Replay the log from its newest snapshot, to which its last record points."""
+        self._replica = None
+        info = await self._logs.describe_queue(self.queue)
+        if info.partitions != 1:
+            text = f"the queue {self.queue} has {info.partitions} partitions, and the emulations need exactly one"
+            raise error(1418, text, next_step=f"Delete {self.queue}: it is made again with the right settings")
+        first, end = info.offsets[0]
+        last = await self._records(end - 1, 0.0) if end > first else []
+        pointer = max((record.seen.base for _, data in last if (record := decoded(data)) is not None), default=0)
+        for base in (pointer, max(first, 1)):  # the second takes any snapshot
+            replica, outcomes = await self._replay(base, first, end)
+            if replica.ready and not replica.headless:
+                break
+        else:
+            logger.warning("%s has lost its first messages: the emulations go on without their state", self.queue)
+            replica, outcomes = await self._replay(0, first, end)
+        self._replica = replica
+        self._decided(outcomes)
+
+    async def _replay(self, base: int, first: int, end: int) -> tuple[Replica, list[tuple[bytes, bool]]]:
+        replica = Replica(base, self._snapshot_after_bytes)
+        outcomes: list[tuple[bytes, bool]] = []
+        while end > (offset := max(replica.offset, first)) and (records := await self._records(offset, 2.0)):
+            for each in records:
+                outcomes += [found for found in replica.read(*each, check=False) if found[0] in self._outcomes]
+        return replica, outcomes
+
+    async def _read(self, wait: float) -> bool:
+        """Apply the next records, and return whether there were any."""
+        if (replica := self._replica) is not None:
+            records = await self._records(replica.offset, wait)
+            with suppress(GapError):
+                for offset, data in records:
+                    self._decided(replica.read(offset, data))
+                return bool(records)
+        await self._load()
+        return False
+
+    async def _records(self, offset: int, wait: float) -> list[tuple[int, bytes]]:
+        deliveries = await self._logs.read(self.queue, 0, offset, _READ_AT_ONCE, wait)
+        return [each for delivery in deliveries for each in _bodies(delivery)]
+
+    def _decided(self, outcomes: list[tuple[bytes, bool]]) -> None:
+        for change_id, applied in outcomes:
+            outcome = self._outcomes.pop(change_id, None)
+            if outcome is not None and not outcome.done():
+                outcome.set_result(applied)
+
+    # Writing
+
+    def _settings(self) -> dict[str, Any]:
+        limit = {} if hasattr(self._logs, "trim_before") else {"retention_bytes": RETENTION_BYTES}
+        return {"retention": "keep", **limit}
+
+    async def _create(self) -> Replica:
+        async with self._lock:
+            await self._catch_up()
+            if self._replica is None:
+                try:
+                    await self._logs.create_queue(self.queue, 1, self._settings())
+                except OMSRuntimeException as failure:
+                    if failure.code != Code.DESTINATION_ALREADY_EXISTS:
+                        raise failure.located(f"the emulations need the queue {self.queue}") from failure
+                await self._load()
+            assert self._replica is not None
+            return self._replica
+
+    async def _propose(self, view: View) -> bool:
+        change = view.change(self.new_id())
+        data = encoded(change)
+        if len(data) > self.record_bytes:
+            text = f"a change of {len(data):,} bytes to the emulations' state, the limit is {self.record_bytes:,}"
+            raise error(1418, text, next_step="Acknowledge fewer messages at once", kind=ErrorKind.TOO_LARGE)
+        loop = asyncio.get_running_loop()
+        outcome = self._outcomes[change.id] = loop.create_future()
+        self._unsent.append((change.id, data))
+        if self._writer is None or self._writer.done():
+            self._writer = loop.create_task(self._write_all())
+        return await outcome
+
+    async def _write_all(self) -> None:
+        """Write the changes of all waiting updates together."""
+        while self._unsent:
+            async with self._lock:
+                changes, self._unsent = dict(self._unsent), []
+                try:
+                    await self._write(changes)
+                except OMSRuntimeException as failure:
+                    self._fail(list(changes), failure)
+                except Exception as failure:
+                    self._fail(list(changes), self._unknown(f"{type(failure).__name__}: {failure}"))
+                if self._replica is not None and self._replica.snapshot_due_by in changes:
+                    await self._write_snapshot(self._replica)
+
+    async def _write(self, changes: dict[bytes, bytes]) -> None:
+        clock = asyncio.get_running_loop().time
+        try:
+            placement = await self._append(list(changes.values()))
+        except OMSRuntimeException as failure:
+            self._read_at = -MAX_AGE  # the queue may be gone
+            if len(changes) > 1 and not failure.indefinite:  # some may have been stored
+                raise self._unknown(failure.reason, failure.next_step) from failure
+            raise
+        began = clock()
+        if self._replica is not None and 0 <= placement.base_offset < self._replica.offset:
+            self._replica = None  # the queue was deleted and made again, or the system has lost its end
+        try:
+            while not self._outcomes.keys().isdisjoint(changes):
+                if clock() - began > _TIMEOUT:
+                    self._replica, self._read_at = None, -MAX_AGE
+                    raise error(1410, f"it was not read back within {_TIMEOUT:.0f} s")
+                await self._read(1.0)
+        except OMSRuntimeException as failure:
+            raise self._unknown(failure.reason, failure.next_step) from failure
+        self._read_at = began
+
+    async def _append(self, bodies: list[bytes]) -> Placement:
+        first, self._sequence = self._sequence, self._sequence + len(bodies)
+        batch = encode(
+            [Record(body) for body in bodies],
+            shared=_NOTHING_SHARED,
+            born_ms=self.now_ms(),
+            producer_id=self._producer_id,
+            first_sequence=first,
+        )
+        return (await self._logs.send([OutgoingBatch(self.queue, 0, batch)]))[0]
+
+    async def _write_snapshot(self, replica: Replica) -> None:
+        try:
+            for part in replica.snapshot(self.new_id(), self.record_bytes):
+                await self._append([encoded(part)])
+            if replica.base and (trim := getattr(self._logs, "trim_before", None)) is not None:
+                await trim(self.queue, replica.base)  # clients that load now start from the snapshot before this one
+        except OMSRuntimeException as failure:
+            logger.warning("a snapshot in %s failed, and is tried again later: %s", self.queue, failure)
+
+    def _unknown(self, reason: str, next_step: str = "") -> OMSRuntimeException:
+        text = f"a change to the emulations' state in {self.queue} may or may not have been made: {reason}"
+        return error(1504, text, next_step=next_step)
+
+    def _fail(self, change_ids: list[bytes], failure: OMSRuntimeException) -> None:
+        for change_id in change_ids:
+            outcome = self._outcomes.pop(change_id, None)
+            if outcome is not None and not outcome.done():
+                outcome.set_exception(failure)
+
+
+def _bodies(delivery: Delivery) -> Iterator[tuple[int, bytes]]:
+    records = contents(delivery)[2]
+    for place in range(delivery.first, delivery.last):
+        if records[place] is not HOLE:
+            yield delivery.base_offset + place, bytes(records[place].data)
