@@ -11,6 +11,7 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
+from openmessaging.app import checking
 from openmessaging.app.call_site import runs_if_discarded
 from openmessaging.app.callee import Callee, Middleware, Rule, Rules, Watch
 from openmessaging.app.declarations import Declarations
@@ -26,6 +27,7 @@ from openmessaging.app.selection import Names, Selection, select
 from openmessaging.app.sender import Connection, Publisher, StandaloneConnection
 from openmessaging.app.service import Service
 from openmessaging.model.access_point import PathLike, resolve
+from openmessaging.model.checking import Problem
 from openmessaging.model.codec import Codec, JsonCodec
 from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.errors import Code, OMSDestinationException, error
@@ -58,7 +60,7 @@ class App(Declarations, JobCalls):
     cannot be decoded is dead-lettered at once, with the invalid field as the reason.
 
     A returned `oms.Message`, or a list of them (see `App.message`), goes to its own queue; any other value goes to
-    `sends_to`. If the system has transactions, it is sent atomically with the acknowledgement.
+    `sends_to`. If the system has transactions, it is sent atomically with the acknowledgement; otherwise just before.
 
     Args:
         url: a directory or URL as for `connect`; opened when the app starts.
@@ -184,9 +186,21 @@ class App(Declarations, JobCalls):
                 queues, schedules and routes of the others are still created.
             exclude: do not run these.
 
+        What `check` finds is logged, or named in the error if the app cannot start.
+
         Raises OMSRuntimeException 1418 for an unknown name, with the known ones.
         """
         await self._launch(self._connect(), _unwatched, self.schemas, select(self, only, exclude))
+
+    async def check(self) -> list[Problem]:
+        """List all that the app lacks on its system: features, rights and guarantees. Nothing is started or changed.
+
+        Raises the errors of connecting.
+        """
+        chosen = select(self)
+        async with connect(self.url, self.attributes, namespace=self.namespace, emulate=self.emulate) as access_point:
+            missing = checking.missing_features(self, chosen, access_point.capabilities)
+            return missing + await checking.asked_of_system(self, chosen, access_point)
 
     async def launch(self, access_point: AccessPoint, watch: Watch) -> None:
         """Like `start`, but with the given access point and a wrapper around each call; for test kits."""

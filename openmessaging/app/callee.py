@@ -10,7 +10,7 @@ import msgspec
 
 from openmessaging.app import fields
 from openmessaging.app.injection import APP, CONTEXT, MESSAGE, Call
-from openmessaging.app.signature import Parameter, Signature, bad, name_of
+from openmessaging.app.signature import Parameter, Signature, bad, name_of, without_none
 from openmessaging.model.codec import Codec, Decode, JsonCodec, MessagePackCodec, decoder
 from openmessaging.model.errors import error
 from openmessaging.model.message import Message
@@ -80,11 +80,22 @@ def decoder_of(of: Callee) -> Decode:
     if of.body is None:
         return _unread
     try:
-        return _decoder(of)
+        decode = _decoder(of)
     except TypeError as cause:
         step = f"Use a type that {of.codec.content_type} bodies can be read as"
         culprit = next((each for each in of.bodies if not _is_readable(of.codec, each)), of.bodies[0])
         raise bad(of.function, culprit.name, str(cause), step) from cause
+    return partial(_or_none, decode) if without_none(of.body) is not of.body else decode
+
+
+def _or_none(decode: Decode, body: bytes) -> Any:
+    """Decode for an optional type, to which an empty body (a tombstone) is None unless it is a value, as of `str`."""
+    try:
+        return decode(body)
+    except Exception:
+        if body:
+            raise
+        return None
 
 
 def _is_readable(codec: Codec, parameter: Parameter) -> bool:

@@ -30,10 +30,16 @@ def replies_of(
             continue
         elif isinstance(each, ReceivedMessage):  # forwarded
             properties = dict(each.properties)
-            made.append(producer.create_message(listener.sends_to, each.data, key=each.key, properties=properties))
+            made.append(_keyed(producer.create_message(listener.sends_to, each.data, properties=properties), each.key))
         else:
-            made.append(producer.create_message(listener.sends_to, encode(listener.codec, each), key=key))
+            made.append(_keyed(producer.create_message(listener.sends_to, encode(listener.codec, each)), key))
     return made
+
+
+def _keyed(message: Message, key: str | None) -> Message:
+    """Give a message a received key, unchecked: another system's keys may be empty, or longer than ours."""
+    message.record.message_key = key
+    return message
 
 
 def is_to_send(listener: Listener, result: Any) -> bool:

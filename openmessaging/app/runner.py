@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from openmessaging.app import checking
 from openmessaging.app.callee import Watch
 from openmessaging.app.cron import Serve, skipping
 from openmessaging.app.handler import apply_rules, handler
@@ -72,11 +73,25 @@ class AppResources(Connection):
             if self.chosen is None:
                 await self._app.create_queues(self.access_point)
             else:
-                await self._start(self.chosen)
+                await self._check_and_start(self.chosen)
             self.ready = True
         except BaseException:
             await self.close()
             raise
+
+    async def _check_and_start(self, chosen: Selection) -> None:
+        """Start, and name all that the app lacks. Only a missing feature is sure enough to refuse without trying."""
+        missing = checking.missing_features(self._app, chosen, self.access_point.capabilities)
+        problems = missing + await checking.asked_of_system(self._app, chosen, self.access_point)
+        if len(problems) > 1 and any(each.fatal for each in missing):
+            raise checking.refusal(self._app.url, problems)
+        try:
+            await self._start(chosen)
+        except OMSRuntimeException as failure:
+            if len(problems) > 1 and any(each.fatal for each in problems):
+                raise checking.refusal(self._app.url, problems, failure) from failure
+            raise
+        checking.log(problems)
 
     async def _start(self, chosen: Selection) -> None:
         await self._app.provide(self.access_point)
@@ -223,8 +238,10 @@ class AppResources(Connection):
             if replies := replies_of(listener, self.producer, received, result):
                 if Capability.TRANSACTIONS in self.access_point.capabilities:
                     await send_and_ack(self.producer, received, replies)
-                else:
+                elif Capability.ATOMIC_BATCH in self.access_point.capabilities:
                     await self.producer.send(replies)
+                else:  # if one fails, the listener runs again and all are sent again
+                    await asyncio.gather(*[self.producer.send(each) for each in replies])
 
         return serve
 

@@ -66,7 +66,7 @@ def _find(app: App, queue: str, message_id: str) -> Message:
     from openmessaging import blocking
     from openmessaging.model.errors import error
 
-    with blocking.connect(app.url, app.attributes, namespace=app.namespace) as access_point:
+    with blocking.connect(app.url, app.attributes, namespace=app.namespace, emulate=app.emulate) as access_point:
         found = access_point.resource_manager().browse(queue)
         message = next((each for each in found if each.message_id == message_id), None)
     if message is None:

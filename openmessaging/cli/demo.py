@@ -38,9 +38,12 @@ from openmessaging.demo.table import Origin, rows
 @click.option(
     "--nodes", type=click.Choice(["1", "3", "5"]), default="1", help="With 3 or 5, run a cluster and kill its leader."
 )
+@click.option("--url", metavar="URL", help="Run on this system, such as kafka://HOST, and kill the consumers.")
 @json_option
 @click.pass_context
-def command(ctx: click.Context, data: str | None, store: str | None, nodes: str, as_json: bool) -> None:
+def command(
+    ctx: click.Context, data: str | None, store: str | None, nodes: str, url: str | None, as_json: bool
+) -> None:
     """Run a demo: send real flights, kill a process halfway, lose nothing.
 
     20,000 flights are sent to the queue `flights`, keyed by origin, and a group of three members consumes them. Each
@@ -51,9 +54,18 @@ def command(ctx: click.Context, data: str | None, store: str | None, nodes: str,
 
     With --nodes 3, the flights go through a cluster on this machine. Its leader is killed five times, and the sender
     and the members carry on with the next one.
+
+    With --url, they go through any system, in two new queues that are deleted at the end. The process of the members
+    is killed halfway.
     """
-    with _directory(store) as directory, showing() as start:
-        if nodes == "1":
+    if url is not None and (store is not None or nodes != "1"):
+        raise click.UsageError("--url names the system: leave out --store and --nodes.")
+    with _directory(store) as directory, showing(elsewhere=url is not None) as start:
+        if url is not None:
+            from openmessaging.demo.anywhere import run_on
+
+            outcome = run_on(url, data, start)
+        elif nodes == "1":
             outcome = Job(directory, data, start).run()
         else:
             from openmessaging.demo.cluster import run_on_cluster
@@ -85,7 +97,7 @@ def _print(outcome: Outcome, store: str | None) -> None:
     print_table(columns, lines)
     print(f"\nsent {outcome.sent:,}, received {outcome.received:,}, late {outcome.late:,}")
     again = "delivered again after the kill, as their acknowledgements had not reached the disk"
-    if outcome.plan.url:
+    if outcome.plan.url and outcome.plan.store:
         again = f"delivered again after {outcome.leader_kills} kills of the leader"
     print(f"{outcome.duplicates:,} {again}: known by their message ids, counted once")
     if outcome.matches_input:
@@ -110,18 +122,19 @@ def _pairs(consumed: Origin, file: Origin) -> tuple[object, ...]:
 
 
 @contextmanager
-def showing() -> Iterator[Callable[[Step], None]]:
-    """Show progress. Yields a function to call with each step."""
+def showing(*, elsewhere: bool = False) -> Iterator[Callable[[Step], None]]:
+    """Show progress. Yields a function to call with each step. `elsewhere`: the demo runs on a URL."""
     console = Console(stderr=True, highlight=False)
     columns = (TextColumn("{task.description:<9}"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
     with Progress(*columns, console=console, disable=not console.is_terminal) as progress:
-        yield Display(console, progress).show
+        yield Display(console, progress, elsewhere).show
 
 
 class Display:
     """The progress display."""
 
-    def __init__(self, console: Console, progress: Progress) -> None:
+    def __init__(self, console: Console, progress: Progress, elsewhere: bool = False) -> None:
+        self._elsewhere = elsewhere
         self._console = console
         self._progress = progress
         self._sent = progress.add_task("sent", total=None)
@@ -145,6 +158,10 @@ class Display:
             self._console.print(text, markup=False, soft_wrap=True)
 
     def _text(self, step: Step) -> str:
+        if self._elsewhere and isinstance(step, Begun):
+            return f"{step.total:,} flights to the queue {step.flights}, late ones to {step.late}, on {step.store}"
+        if self._elsewhere and isinstance(step, Opened):
+            return f"process {step.pid} has joined the group with three members"
         if isinstance(step, Begun):
             return (
                 f"{step.total:,} flights to the queue {step.flights}, late ones to {step.late}, store in {step.store}"

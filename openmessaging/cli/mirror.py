@@ -18,6 +18,7 @@ from openmessaging.cli.output import print_json
 from openmessaging.mirror.mirror import Mirror
 from openmessaging.mirror.plan import Plan
 from openmessaging.model.access_point import resolve
+from openmessaging.model.url_options import with_options
 from openmessaging.runtime.aio.access_point import connect
 from openmessaging.runtime.positions import as_text
 
@@ -83,12 +84,14 @@ def _identity(where: str) -> str:
     """The URL from which a mirror's default name is derived.
 
     `./orders` in two working directories must not share positions, and `orders/` must resume those of `./orders`.
-    A full `oms:` URL counts as written, because existing positions are stored under it.
+    A full `oms:` URL counts as written, because existing positions are stored under it. Of its options, only
+    those count that lead to other queues.
     """
     point = resolve(where)
     if point.driver == "embedded" and point.url != where:
         return f"oms:embedded://{os.path.abspath(point.path or '')}"
-    return point.url
+    places = {name: value for name, value in point.options.items() if name in ("database", "vhost")}
+    return with_options(point.url.partition("?")[0], places) if point.query else point.url
 
 
 async def _mirror(

@@ -9,15 +9,19 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
 from openmessaging import blocking as oms
 from openmessaging.model.access_point import resolve
 from openmessaging.model.errors import error
+from openmessaging.model.url_options import merged
 from openmessaging.runtime.environment import attributes_in, emulated_in
 from openmessaging.runtime.positions import no_position
+
+if TYPE_CHECKING:
+    from openmessaging.app.application import App
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 _BARE = re.compile(r"\s*([\w.-]+)\s*=\s*(?!(?:true|false|null)\s*$)([^\W\d][\w-]*)\s*", re.IGNORECASE)
@@ -25,6 +29,9 @@ _BARE = re.compile(r"\s*([\w.-]+)\s*=\s*(?!(?:true|false|null)\s*$)([^\W\d][\w-]
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 url_option = click.option(
     "--url", envvar="OMS_URL", metavar="URL", help="A directory, or a URL such as kafka://HOST.  [env: OMS_URL]"
+)
+app_url_option = click.option(
+    "--url", metavar="URL", help="Use this system instead of the app's own, with OMS_ACCOUNT_KEY and OMS_ATTRIBUTES."
 )
 yes_option = click.option("--yes", is_flag=True, help="Do not ask.")
 
@@ -90,6 +97,19 @@ def connection(url: str | None, create: bool) -> tuple[str, dict[str, Any], list
 
         options = {IF_OWNER: options}
     return where, {**options, **attributes_in(os.environ)}, emulated_in(os.environ)
+
+
+def load_app(target: str, url: str | None) -> App:
+    """Import an app, and move it to `url` with the credentials and emulations of the environment. Raises as `load`."""
+    from openmessaging.app.loader import load
+
+    app = load(target)
+    if url is not None:
+        resolve(url)
+        app.url, app.attributes = url, merged(app.attributes or {}, attributes_in(os.environ))
+        own = app.emulate.replace(",", " ").split() if isinstance(app.emulate, str) else app.emulate
+        app.emulate = [*own, *emulated_in(os.environ)]
+    return app
 
 
 def confirm(question: str, yes: bool) -> None:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import click
@@ -14,7 +15,10 @@ from openmessaging.cli.failure import NOTHING
 from openmessaging.cli.line import to_line
 from openmessaging.cli.options import confirm, connected, position, quoted, store_options, yes_option
 from openmessaging.cli.output import as_text, escape_controls, print_fields, print_json, print_table
+from openmessaging.model.access_point import resolve
 from openmessaging.model.replay import CopyInfo
+from openmessaging.model.settings import NATIVE_SETTINGS
+from openmessaging.model.url_options import typed
 
 
 @click.group("queue")
@@ -53,14 +57,37 @@ def settings_options(command: Callable[..., None]) -> Callable[..., None]:
             type=click.FloatRange(min=0),
             help="Seconds for which `send_once` does not store a second message with the same key.",
         ),
+        click.option(
+            "--set",
+            "native",
+            multiple=True,
+            metavar="NAME=VALUE",
+            help="A setting of the system itself, as its page lists them: min.insync.replicas=2. May be repeated.",
+        ),
     ]
     for option in reversed(options):
         command = option(command)
     return command
 
 
-def _given(settings: dict[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in settings.items() if value is not None}
+def _given(url: str | None, native: tuple[str, ...], **settings: Any) -> dict[str, Any]:
+    given = {name: value for name, value in settings.items() if value is not None}
+    if native:
+        system = resolve(url).driver if url else ""
+        if system not in NATIVE_SETTINGS:
+            raise click.UsageError(f"--set is for {', '.join(sorted(NATIVE_SETTINGS))}; give one as --url.")
+        given[system] = dict(map(_native_setting, native))
+    return given
+
+
+def _native_setting(text: str) -> tuple[str, Any]:
+    name, equals, value = text.partition("=")
+    if not (name and equals):
+        raise click.UsageError(f"--set {text!r} is not NAME=VALUE.")
+    if value.startswith(("[", "{")):
+        with suppress(ValueError):
+            return name, json.loads(value)
+    return name, typed(value)
 
 
 @command.command("create")
@@ -70,9 +97,10 @@ def _given(settings: dict[str, Any]) -> dict[str, Any]:
 @store_options
 def create(queue: str, partitions: int, url: str | None, as_json: bool, **settings: Any) -> None:
     """Create QUEUE, and the store when there is none."""
+    given = _given(url, **settings)
     with connected(url, create=True) as access_point:
         manager = access_point.resource_manager()
-        manager.create_queue(queue, partitions, **_given(settings))
+        manager.create_queue(queue, partitions, **given)
         info = manager.describe_queue(queue)
     if as_json:
         print_json(info)
@@ -90,7 +118,7 @@ def update(queue: str, url: str | None, as_json: bool, **settings: Any) -> None:
     \b
     oms queue update orders --deduplication-window 600
     """
-    given = _given(settings)
+    given = _given(url, **settings)
     if not given:
         raise click.UsageError("Name a setting to change, for example --retention-age 86400")
     with connected(url) as access_point:
@@ -100,7 +128,7 @@ def update(queue: str, url: str | None, as_json: bool, **settings: Any) -> None:
     if as_json:
         print_json(info)
     else:
-        print(f"updated {info.name}: {', '.join(f'{name} {info.config[name]}' for name in given)}")
+        print(f"updated {info.name}: {', '.join(f'{name} {info.config.get(name, given[name])}' for name in given)}")
 
 
 @command.command("list")

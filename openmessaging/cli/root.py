@@ -30,6 +30,7 @@ COMMANDS = {
     "user": "Users of a server: their tokens, roles and rights.",
     "status": "Show the state of a server: rates, groups that lag, connections, its log.",
     "run": "Run an app until SIGTERM or Ctrl-C.",
+    "check": "List all that an app lacks on a system, without starting it: features, rights and guarantees.",
     "job": "Show the state and the result of a job, or cancel it.",
     "debug": "Let an app handle a message again, and show the result.",
     "docs": "Write the AsyncAPI 3.0 document of an app.",

@@ -14,7 +14,7 @@ from typing import NamedTuple
 import click
 
 from openmessaging.cli.failure import report
-from openmessaging.cli.options import address
+from openmessaging.cli.options import address, app_url_option, load_app
 
 LINGER = 2.0
 """Seconds that threads and coroutines of an app have to end after the app has."""
@@ -29,6 +29,7 @@ class Choice(NamedTuple):
 
 @click.command("run")
 @click.argument("target", metavar="MODULE:APP")
+@app_url_option
 @click.option("--reload", is_flag=True, help="Restart when a Python file below this directory changes.")
 @click.option(
     "--workers", type=click.IntRange(1), default=1, show_default=True, help="Processes; 1 on a store in memory."
@@ -41,6 +42,7 @@ class Choice(NamedTuple):
 @click.option("--line", type=int, hidden=True)
 def command(
     target: str,
+    url: str | None,
     reload: bool,
     workers: int,
     health: tuple[str, int] | None,
@@ -57,7 +59,6 @@ def command(
     Each worker is a process in the same consumer groups. Workers share a store in a directory. A store in memory
     belongs to one process, so --workers must be 1 there; raise the `concurrency` of listeners instead.
     """
-    from openmessaging.app.loader import load
     from openmessaging.app.selection import select
     from openmessaging.app.signals import end_by
     from openmessaging.model.access_point import resolve
@@ -66,20 +67,20 @@ def command(
         signal.signal(signal.SIGTERM, end_by)
     choice = Choice(_names(only) if only else None, _names(exclude))
     if workers > 1:
-        app = load(target)
+        app = load_app(target, url)
         select(app, *choice)  # once here, not in each start of each worker
         if resolve(app.url).driver == "memory":
             raise click.UsageError(
                 "a store in memory is held by one process, so --workers is 1 there; raise the listeners' `concurrency`"
             )
     if not reload and workers == 1:
-        _run(target, choice, health, once, quiet, line)
+        _run(target, url, choice, health, once, quiet, line)
         return 0
     if once:
         raise click.UsageError("--once runs a single process without restarts: leave out --reload and --workers")
     if workers > 1 and health is not None:
         raise click.UsageError("--health answers for one process; with --workers mount app.asgi() in a server")
-    return _supervise(target, choice, reload, workers, health, quiet)
+    return _supervise(target, url, choice, reload, workers, health, quiet)
 
 
 def _names(options: tuple[str, ...]) -> list[str]:
@@ -87,16 +88,21 @@ def _names(options: tuple[str, ...]) -> list[str]:
 
 
 def _run(
-    target: str, choice: Choice, health: tuple[str, int] | None, once: bool, quiet: bool, line: int | None
+    target: str,
+    url: str | None,
+    choice: Choice,
+    health: tuple[str, int] | None,
+    once: bool,
+    quiet: bool,
+    line: int | None,
 ) -> None:
     from openmessaging.app.asgi import served
-    from openmessaging.app.loader import load
     from openmessaging.app.supervisor import Line
 
     logging.basicConfig(
         level=logging.WARNING if quiet else logging.INFO, format="%(asctime)s %(levelname)s %(message)s"
     )
-    app = load(target)
+    app = load_app(target, url)
     supervisor = None if line is None else Line(line, app)
 
     async def main() -> None:
@@ -133,7 +139,13 @@ def _end_soon(failure: BaseException | None, loop: asyncio.AbstractEventLoop) ->
 
 
 def _supervise(
-    target: str, choice: Choice, reload: bool, workers: int, health: tuple[str, int] | None, quiet: bool
+    target: str,
+    url: str | None,
+    choice: Choice,
+    reload: bool,
+    workers: int,
+    health: tuple[str, int] | None,
+    quiet: bool,
 ) -> int:
     import sys
     from pathlib import Path
@@ -142,6 +154,7 @@ def _supervise(
 
     command = [sys.executable, "-m", "openmessaging.cli", "run", target]
     command += [f"--only={name}" for name in choice.only or ()] + [f"--except={name}" for name in choice.exclude]
+    command += [] if url is None else [f"--url={url}"]
     command += ["--quiet"] if quiet else []
     command += ["--health", f"{health[0]}:{health[1]}"] if health is not None else []
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import json
+import shlex
+
 import click
 
 from openmessaging.cli.output import print_json, print_table
@@ -25,8 +28,13 @@ json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON."
 def command() -> None:
     """Start and stop real messaging systems on this machine.
 
-    They come from Debian or Python packages, or are fetched with Maven into the user's cache on first use. They listen
-    on free loopback ports, and sync messages before acknowledging them.
+    They come from Debian's packages, or are fetched with Maven or micromamba into the user's cache on first use. They
+    listen on free loopback ports.
+
+    \b
+    kafka           one node that starts fast, and syncs each message before it answers
+    kafka-stock     one node with the settings that it is shipped with
+    kafka-cluster   several nodes with those settings, and accounts
     """
 
 
@@ -82,9 +90,11 @@ def start(names: tuple[str, ...], as_json: bool) -> None:
         except (Missing, TimeoutError) as reason:
             raise click.ClickException(f"{name}: {reason}") from None
         if as_json:
-            print_json({"name": name, "url": server.url, "processes": server.alive})
+            print_json({"name": name, "url": server.url, "attributes": server.secrets, "processes": server.alive})
         else:
             print(server.url, flush=True)
+            if server.secrets:
+                click.echo(f"log in with: export OMS_ATTRIBUTES={shlex.quote(json.dumps(server.secrets))}", err=True)
 
 
 @command.command("down")

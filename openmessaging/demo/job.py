@@ -69,7 +69,7 @@ class Outcome(msgspec.Struct):
                 name: {"flights": origin.flights, "mean_delay": origin.mean_delay}
                 for name, origin in sorted(self.consumed.origins.items())
             },
-            **({"leader_kills": self.leader_kills} if self.plan.url else {}),
+            **({"leader_kills": self.leader_kills} if self.plan.url and self.plan.store else {}),
             "matches_input": self.matches_input,
         }
 

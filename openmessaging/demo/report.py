@@ -12,7 +12,7 @@ class Plan(msgspec.Struct, frozen=True):
     """A worker's parameters, passed on its command line."""
 
     store: str
-    """Directory."""
+    """Directory; empty on another system."""
     flights: str
     """Queue of the flights."""
     late: str
@@ -24,7 +24,7 @@ class Plan(msgspec.Struct, frozen=True):
     data: str | None
     """File of the flights; None: those of the package."""
     url: str | None = None
-    """The cluster that keeps its stores in the directory; None: the worker opens the directory itself."""
+    """Another system, or the cluster that keeps its stores in the directory; None: the worker opens the directory."""
 
 
 class Opened(msgspec.Struct, frozen=True, tag=True):

@@ -25,12 +25,12 @@ PARTITIONS = 16
 """Partitions of the queue of job states. A lookup reads only the one that has its id."""
 CANCELLATION_AGE = 30 * 86_400.0
 """Seconds that a request to cancel lasts where queues cannot be compacted."""
-_NEEDED = frozenset((Capability.ADMIN, Capability.BROWSE, Capability.KEEP))
+NEEDED = frozenset((Capability.ADMIN, Capability.BROWSE, Capability.KEEP))
 
 
 def require_support(access_point: AccessPoint) -> None:
     """Raises OMSUnsupportException if the system cannot keep the state of jobs."""
-    if missing := sorted(_NEEDED - access_point.capabilities):
+    if missing := sorted(NEEDED - access_point.capabilities):
         text = f"keep_results needs {', '.join(missing)}, which this system lacks"
         step = "Leave it out, or use a directory, `oms serve`, Redis or NATS"
         raise OMSUnsupportException(1400, text, next_step=step, field="keep_results")

@@ -8,10 +8,12 @@ import shutil
 import signal
 import time
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import platformdirs
 
+from openmessaging.model.access_point import resolve
 from openmessaging.model.url_options import with_options
 from openmessaging.testing.servers import SETUPS, Server
 
@@ -26,6 +28,8 @@ class BackgroundServer(msgspec.Struct):
     url: str
     folder: str
     processes: list[tuple[int, str]]
+    secrets: dict[str, Any] = {}
+    """The attributes that its URL cannot hold."""
 
     @property
     def alive(self) -> list[int]:
@@ -84,7 +88,10 @@ def up(name: str) -> BackgroundServer:
 
 def _record(server: Server) -> BackgroundServer:
     processes = [(process.pid, born(process.pid)) for process in server.all_processes]
-    record = BackgroundServer(server.name, with_options(server.url, server.attributes), str(server.folder), processes)
+    url = with_options(server.url, server.attributes)
+    options = resolve(url).options
+    secrets = {name: value for name, value in server.attributes.items() if options.get(name) != value}
+    record = BackgroundServer(server.name, url, str(server.folder), processes, secrets)
     (state_folder() / f"{server.name}.json").write_bytes(msgspec.json.encode(record))
     return record
 

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING
 from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.runtime.aio.access_point import AccessPoint, connect
+from openmessaging.runtime.environment import attributes_in
 from openmessaging.server.http.auth import require
 from openmessaging.server.http.clients import RequestAccessPoint
 from openmessaging.server.http.request import Request
 from openmessaging.server.http.settings import HttpLimits
 from openmessaging.serving.security import Action
 from openmessaging.serving.spi import Driver
-from openmessaging.transport.credentials import ATTRIBUTES
 
 if TYPE_CHECKING:
     from openmessaging.connectors.worker import Connect
@@ -79,5 +79,5 @@ async def as_admin(request: Request) -> Connect:
 
 def _access_point(url: str) -> AccessPoint | None:
     """An access point with the credentials that the command line would use."""
-    attributes = {name: value for name in ATTRIBUTES if (value := os.environ.get(f"OMS_{name}"))}
+    attributes = attributes_in(os.environ)
     return connect(url, attributes) if url else None

@@ -1,0 +1,118 @@
+"""The check of an app against a system: all features, rights and guarantees that it lacks there, at once."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from openmessaging.app.feature_calls import feature_calls
+from openmessaging.app.jobs.queues import NEEDED as NEEDED_FOR_RESULTS
+from openmessaging.app.listener import Listener
+from openmessaging.app.results import has_messages
+from openmessaging.model.checking import Problem, Use
+from openmessaging.model.conversion import convert
+from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
+from openmessaging.model.keywords import QueueSettings
+from openmessaging.model.settings import settings_for
+from openmessaging.model.spi import Capability, GroupConfig, capabilities_of, next_step_for
+from openmessaging.runtime.aio.consuming.consumer import is_pattern
+
+if TYPE_CHECKING:
+    from openmessaging.app.application import App
+    from openmessaging.app.selection import Selection
+    from openmessaging.runtime.aio.access_point import AccessPoint
+
+logger = logging.getLogger("openmessaging.app")
+SEE_ALL = "`oms check MODULE:APP --url URL` shows this list without starting anything"
+
+
+def missing_features(app: App, chosen: Selection, has: frozenset[Capability]) -> list[Problem]:
+    """The problems that follow from a system's capabilities alone."""
+    found = [
+        Problem(f"{who} needs {capability}", next_step_for(capability))
+        for who, capability in _needs(app, chosen)
+        if capability not in has
+    ]
+    if Capability.MAILBOX not in has and not {Capability.ADMIN, Capability.BROWSE} <= has:
+        step = "Use a system that has request and reply; see the table of systems"
+        found += [Problem(f"the service {each.name} needs request and reply", step) for each in chosen.services]
+    if Capability.TRANSACTIONS not in has and (senders := [each.name for each in chosen.listeners if _sends(each)]):
+        text = f"the results of {', '.join(senders)} are sent before the acknowledgement, and twice after a crash"
+        found.append(Problem(text, next_step_for(Capability.TRANSACTIONS), fatal=False))
+    functions = [each.function for each in (*chosen.listeners, *chosen.services, *chosen.routes)]
+    for call in feature_calls(functions, has):
+        text = f"{call.place} seems to use {call.what}, which needs {call.capability}"
+        found.append(Problem(text, next_step_for(call.capability), fatal=False))
+    return found
+
+
+def _needs(app: App, chosen: Selection) -> Iterator[tuple[str, Capability]]:
+    yield from (("`requires`", each) for each in sorted(capabilities_of(app.requires, "requires")))
+    yield from ((f"the declared queue {name}", Capability.ADMIN) for name in app.queues)
+    yield from ((f"the schedule {name}", Capability.SCHEDULE) for name in app.schedules)
+    yield from ((f"the route {each.title}", Capability.ROUTING) for each in app.routes)
+    for capability in (Capability.UNIQUE, Capability.TRANSACTIONS):
+        yield from ((f"the relay of {each.queue}", capability) for each in chosen.relays)
+    for listener in chosen.listeners:
+        settings = [
+            ("order", listener.order == "key", [Capability.KEY_ORDER]),
+            ("filter", listener.filter, [Capability.FILTER]),
+            ("start", listener.start not in ("earliest", "latest"), [Capability.SEEK]),
+            ("rate_limit", listener.rate_limit is not None, [Capability.RATE_LIMIT]),
+            ("keep_results", listener.keep_results is not None, sorted(NEEDED_FOR_RESULTS)),
+        ]
+        for setting, is_set, capabilities in settings:
+            if is_set:
+                yield from ((f"{setting}= of {listener.name}", each) for each in capabilities)
+        if any(map(is_pattern, listener.queues)):
+            yield f"the `*` in a queue of {listener.name}", Capability.ADMIN
+
+
+def _sends(listener: Listener) -> bool:
+    return listener.sends_to is not None or has_messages(listener.signature.result)
+
+
+async def asked_of_system(app: App, chosen: Selection, access_point: AccessPoint) -> list[Problem]:
+    """The problems that the system reports: rights, settings, and queues and groups that others made."""
+    driver = await access_point.get_driver()
+    full = access_point.full
+    uses = [
+        Use(full(queue), settings=_settings(access_point, settings), partitions=partitions)
+        for queue, (partitions, settings) in app.queues.items()
+    ]
+    for listener in chosen.listeners:
+        config = GroupConfig(listener.start, listener.order, listener.invisible_time, listener.retry)
+        config = replace(config, filter=listener.filter)
+        uses += [
+            Use(full(each), group=listener.group, config=config) for each in listener.queues if not is_pattern(each)
+        ]
+    uses += [Use(full(each.queue), group=each.group) for each in chosen.services]
+    targets = [each.sends_to for each in chosen.listeners if each.sends_to is not None]
+    targets += [each.queue for each in app.publishers] + [queue for queue, _, _ in app.schedules.values()]
+    uses += [Use(queue, sends=True) for queue in dict.fromkeys(map(full, targets))]
+    try:
+        return list(dict.fromkeys(await driver.check_uses(uses)))
+    except OMSRuntimeException as failure:
+        return [Problem(f"rights and settings could not be checked: {failure.reason}", failure.next_step, fatal=False)]
+
+
+def _settings(access_point: AccessPoint, settings: dict[str, Any]) -> dict[str, Any]:
+    return settings_for(access_point.system, convert(settings, QueueSettings, "config"))
+
+
+def refusal(url: str, problems: Sequence[Problem], like: OMSRuntimeException | None = None) -> OMSRuntimeException:
+    """The error of a start that names all its problems. It has the class and code of `like`, the one that showed."""
+    lines = "".join(f"\n- {each.reason}. {each.next_step}" for each in problems)
+    if like is None:
+        return OMSUnsupportException(1400, f"the app cannot run on {url}:{lines}", next_step=SEE_ALL, field="requires")
+    reason = f"{like.reason}. {like.next_step}\nAll that the app lacks on {url}:{lines}"
+    return like.standard_class()(like.code, reason, next_step=SEE_ALL, field=like.field, kind=like.kind)
+
+
+def log(problems: Sequence[Problem]) -> None:
+    """Log the problems of an app that runs nevertheless."""
+    for each in problems:
+        logger.log(logging.ERROR if each.fatal else logging.WARNING, "%s. %s", each.reason, each.next_step)

@@ -1,0 +1,71 @@
+"""Calls in an app's source that need a capability, which no declaration shows: `delay=`, `table(…)` and their like.
+
+They are recognised by their names, so each is a hint and not a proof.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import os
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, NamedTuple
+
+from openmessaging.model.spi import Capability
+
+_SENDING = frozenset(("message", "create_message", "send", "send_sync", "send_async"))
+_KEYWORDS = {
+    "delay": Capability.DELAY,
+    "deliver_at": Capability.DELAY,
+    "ttl": Capability.EXPIRY,
+    "priority": Capability.PRIORITY,
+}
+_METHODS = {
+    "access_point.table": Capability.TABLE,
+    "producer.transaction": Capability.TRANSACTIONS,
+    "producer.prepare": Capability.PREPARE,
+    "producer.send_once": Capability.UNIQUE,
+}
+"""By the last two names of what is called."""
+
+
+class FeatureCall(NamedTuple):
+    """A call that needs a capability."""
+
+    place: str
+    """File and line."""
+    what: str
+    capability: Capability
+
+
+def feature_calls(functions: Iterable[Callable[..., Any]], has: frozenset[Capability]) -> list[FeatureCall]:
+    """The calls that need a capability other than `has`, in the modules of some functions: the first of each kind."""
+    if has >= {*_KEYWORDS.values(), *_METHODS.values()}:
+        return []
+    found: dict[tuple[str, str], FeatureCall] = {}
+    for name in dict.fromkeys(getattr(function, "__module__", "") for function in functions):
+        try:
+            module = sys.modules[name]
+            file, tree = os.path.basename(inspect.getfile(module)), ast.parse(inspect.getsource(module))
+        except (KeyError, OSError, TypeError, SyntaxError):  # no source, or it was edited since
+            continue
+        for line, what, capability in sorted(_calls(tree)):
+            if capability not in has:
+                found.setdefault((name, what), FeatureCall(f"{file}:{line}", what, capability))
+    return list(found.values())
+
+
+def _calls(tree: ast.AST) -> Iterator[tuple[int, str, Capability]]:
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute):
+            method, owner = node.func.attr, node.func.value
+            called = f"{getattr(owner, 'attr', getattr(owner, 'id', ''))}.{method}"
+            if called in _METHODS:
+                yield node.lineno, f"{method}(…)", _METHODS[called]
+            if method in _SENDING:
+                yield from (
+                    (node.lineno, f"{each.arg}=", _KEYWORDS[each.arg])
+                    for each in node.keywords
+                    if each.arg in _KEYWORDS
+                )

@@ -1,0 +1,126 @@
+"""An app learns all that it lacks on a system at once, before any message."""
+
+import asyncio
+import uuid
+
+import pytest
+
+import openmessaging as oms
+from openmessaging.drivers.embedded import driver as embedded
+from openmessaging.model.checking import Problem
+from openmessaging.model.errors import error
+from openmessaging.model.spi import Capability
+from tests.waiting import PATIENCE
+
+LACKING = {"key-order", "filter", "delay", "schedule", "table", "transactions", "atomic-batch"}
+
+
+class Lesser:
+    """A store that lacks features, and on which the queue `secret` is forbidden and `single` has one copy."""
+
+    def __init__(self, inner):
+        self._inner = inner
+        self.capabilities = inner.capabilities - set(map(Capability, LACKING))
+
+    def __getattr__(self, name):
+        return getattr(self._inner, name)
+
+    async def check_uses(self, uses):
+        known = {
+            "default://secret": Problem("no right on secret", "Grant it"),
+            "default://single": Problem("single has one copy", "Add replicas", fatal=False),
+        }
+        return [known[use.queue] for use in uses if use.queue in known]
+
+    async def subscribe(self, spec):
+        if spec.destination == "default://secret":
+            raise error(1403, "secret is forbidden", next_step="Ask for it")
+        return await self._inner.subscribe(spec)
+
+
+class Factory:
+    async def open(self, access_point, attributes):
+        return Lesser(await embedded.open(access_point, attributes))
+
+
+driver = Factory()
+
+
+@pytest.fixture
+def app():
+    return oms.App(f"oms:memory:{uuid.uuid4().hex}", {"DRIVER_IMPL": f"{__name__}:driver"})
+
+
+def fatal(problems):
+    return [each.reason for each in problems if each.fatal]
+
+
+async def test_the_check_and_the_start_name_everything(app):
+    app.schedule("nightly", "secret", b"", every=60)
+
+    @app.listener("orders", order="key", filter="total > 5", sends_to="invoices")
+    async def bill(order: str) -> str:
+        await app.send("reminders", order, delay=60)
+        return order
+
+    problems = await app.check()
+    assert fatal(problems) == [
+        "the schedule nightly needs schedule",
+        "order= of bill needs key-order",
+        "filter= of bill needs filter",
+        "no right on secret",
+    ]
+    warnings = " ".join(each.reason for each in problems if not each.fatal)
+    assert "the results of bill are sent before the acknowledgement" in warnings
+    assert f"test_checking.py:{bill.__code__.co_firstlineno + 2} seems to use delay=" in warnings
+    with pytest.raises(oms.errors.OMSUnsupportException) as caught:
+        await app.start()
+    assert all(each.reason in str(caught.value) for each in problems)
+
+
+async def test_an_emulation_takes_a_problem_away(app):
+    app.listener("orders", filter="total > 5")(lambda order: None)
+    assert fatal(await app.check())
+    app.emulate = ["filter"]
+    assert not fatal(await app.check())
+
+
+async def test_a_start_that_fails_keeps_its_error_and_names_the_rest(app):
+    app.listener(["secret", "single"])(lambda order: None)
+    with pytest.raises(oms.errors.OMSSecurityException, match=r"(?s)secret is forbidden.*single has one copy"):
+        await app.start()
+
+
+async def test_a_right_that_this_process_may_never_need_is_logged_and_does_not_stop_it(app, caplog):
+    app.publisher("secret", str)
+    async with app:
+        assert app.health().ready
+    assert "no right on secret. Grant it" in caplog.text
+
+
+async def test_results_for_two_queues_arrive_without_transactions(app):
+    arrived = asyncio.Queue()
+
+    @app.listener("orders")
+    async def pack(order: str) -> list[oms.Message]:
+        return [app.message("movements", order), app.message("parcels", order)]
+
+    @app.listener(["movements", "parcels"])
+    async def note(message: oms.Message) -> None:
+        arrived.put_nowait(message.queue)
+
+    async with app, asyncio.timeout(PATIENCE):
+        await app.send("orders", "one")
+        assert {await arrived.get(), await arrived.get()} == {"movements", "parcels"}
+
+
+async def test_a_tombstone_is_none_to_a_listener_that_allows_it(app):
+    arrived = asyncio.Queue()
+
+    @app.listener("customers")
+    async def keep(customer: dict | None) -> None:
+        arrived.put_nowait(customer)
+
+    async with app, asyncio.timeout(PATIENCE):
+        await app.send("customers", b"", key="alice")
+        assert await arrived.get() is None
