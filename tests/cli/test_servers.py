@@ -4,7 +4,7 @@ from pathlib import Path
 import pytest
 
 from openmessaging.cli.servers import NAMES
-from openmessaging.testing.servers import SYSTEMS, Nats
+from openmessaging.testing.servers import SETUPS, Nats
 from openmessaging.testing.servers.server import listens
 from tests.cli.conftest import Oms
 
@@ -55,4 +55,4 @@ def test_what_cannot_be_started_says_what_to_install(oms_cli: Oms) -> None:
 
 
 def test_the_names_are_those_of_the_systems() -> None:
-    assert tuple(SYSTEMS) == NAMES
+    assert sorted(SETUPS) == sorted(NAMES)

@@ -13,7 +13,7 @@ from openmessaging.drivers.amqp.management import Management
 from openmessaging.drivers.amqp.messages import to_native
 from openmessaging.drivers.amqp.publisher import Publisher
 from openmessaging.drivers.amqp.source import AmqpSource
-from openmessaging.drivers.amqp.topology import MAX_PARTITIONS, NAMES, NativeQueue, Owner, Topology, no_namespace
+from openmessaging.drivers.amqp.topology import MAX_PARTITIONS, NativeQueue, Owner, Topology, no_namespace
 from openmessaging.drivers.consuming import ForeignSubscription
 from openmessaging.drivers.mapping import unpacked
 from openmessaging.drivers.partial import Outcome, PartialDriver, check_partition, check_spec, check_start, put_singly
@@ -111,7 +111,7 @@ class AmqpDriver(PartialDriver):
             self._round_robin[name] = turn = self._round_robin.get(name, -1) + 1
             partition = turn % count
         check_partition(name, partition, count)
-        address = NAMES.native(name, None if count == 1 else partition)
+        address = self._topology.address(name, count, partition)
         return partition, [to_native(record, address, now_ms) for record in unpacked(batch)]
 
     def partition_count(self, destination: str) -> int | Awaitable[int]:
@@ -147,7 +147,7 @@ class AmqpDriver(PartialDriver):
         for record in records:
             headers = {name: value for name, value in (record.headers or {}).items() if name != "expireTime"}
             kept = Record(record.data, record.message_key, record.properties, headers)
-            messages.append(to_native(kept, NAMES.native(queue), now_ms))
+            messages.append(to_native(kept, self._topology.address(queue, 1, 0), now_ms))
         for failure in await self._publisher.publish(messages):
             if failure is not None:
                 raise failure

@@ -26,7 +26,7 @@ from openmessaging.model.destination import DEFAULT_NAMESPACE, split_name
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.spi import GroupConfig
 
-NAMES = Naming(".")
+NAMES = Naming(".", forbidden=r"[*#]|:(?=:)")
 GROUP = "__group-"
 MAX_PARTITIONS = 256
 BROADCAST_MS = 60_000
@@ -75,6 +75,16 @@ class Topology:
 
     def __init__(self, management: Management) -> None:
         self._management = management
+        self._theirs: dict[str, str] = {}
+        """The addresses that other programs made under names which we would escape, by full name."""
+
+    def addresses_of(self, name: str, partitions: int) -> list[str]:
+        """The addresses of a queue, one per partition."""
+        return [self.address(name, partitions, number) for number in range(partitions)]
+
+    def address(self, name: str, partitions: int, partition: int) -> str:
+        """The address of one partition."""
+        return NAMES.native(name, partition) if partitions > 1 else self._theirs.get(name) or NAMES.native(name)
 
     async def count(self, name: str) -> int | None:
         """The partition count of a queue (full name), or None if it does not exist. An address is not enough: without a
@@ -85,10 +95,14 @@ class Topology:
             return 1
         if NAMES.native(name, 0) in names:
             return _queues(names)[name]
-        if native in await self._addresses():  # created by another client, or being created
-            await self._declare(native, native, None)
-            return 1
-        return None
+        addresses = await self._addresses()  # created by another client, or being created
+        found = next((each for each in NAMES.spellings(name) if each in addresses), None)
+        if found is None:
+            return None
+        if found != native:
+            self._theirs[name] = found
+        await self._declare(found, found, None)
+        return 1
 
     async def queues(self, namespace: str) -> list[str]:
         """Full names of the queues of a namespace, sorted. Raises 1405."""
@@ -117,7 +131,9 @@ class Topology:
     async def create(self, name: str, partitions: int) -> bool:
         """Create the missing parts of a queue; returns whether this call created it."""
         made = False
-        for address in reversed(addresses_of(name, partitions)):  # partition 0 last: it marks the queue as complete
+        for address in reversed(
+            self.addresses_of(name, partitions)
+        ):  # partition 0 last: it marks the queue as complete
             await self._management.call(_SERVER, "addAddressSettings", address, json.dumps(_SETTINGS))
             made |= await self._make(_SERVER, "createAddress", address, "MULTICAST")
             await self._declare(address, address, None)
@@ -125,16 +141,17 @@ class Topology:
 
     async def delete(self, name: str, partitions: int) -> None:
         """Delete a queue with its groups."""
-        for address in addresses_of(name, partitions):
+        for address in self.addresses_of(name, partitions):
             for native in await self._listed("address", address):
                 await self._drop("destroyQueue", native.name, True, False)
             await self._drop("deleteAddress", address, True)
         await self._drop("destroyQueue", _claim_of(name), True, True)
+        self._theirs.pop(name, None)
 
     async def purge(self, name: str, partitions: int) -> int:
         """Drop the ready messages of all groups and return their number."""
         dropped = 0
-        for address in addresses_of(name, partitions):
+        for address in self.addresses_of(name, partitions):
             counts = [
                 int(await self._management.call(f"queue.{native.name}", "removeAllMessages"))
                 for native in await self._listed("address", address)
@@ -188,7 +205,7 @@ class Topology:
         if found and not update:
             return found
         if not found and (owner.config.start != "earliest" or not await self._claim(name, owner)):
-            for address in addresses_of(name, partitions):
+            for address in self.addresses_of(name, partitions):
                 await self._declare(address, _own(address, owner.group), owner)
         return await self._store_settings(name, partitions, owner)
 
@@ -217,7 +234,7 @@ class Topology:
     async def broadcast(self, name: str, partitions: int, group: str) -> list[NativeQueue]:
         """Create the native queues of a broadcast consumer. Artemis deletes them some time after it disconnects."""
         owner = Owner(group)
-        for address in addresses_of(name, partitions):
+        for address in self.addresses_of(name, partitions):
             leaving = {"auto-delete": True, "auto-delete-delay": BROADCAST_MS, "auto-delete-message-count": -1}
             await self._declare(address, _own(address, group), owner, **leaving)
         return (await self.groups(name, partitions))[group]
@@ -226,7 +243,7 @@ class Topology:
         """The native queues of all groups, one per partition."""
         claims = await self._listed("name", _claim_of(name))
         found: dict[str, list[NativeQueue]] = {}
-        for address in addresses_of(name, partitions):
+        for address in self.addresses_of(name, partitions):
             for native in await self._listed("address", address):
                 if native.name == address:
                     native.owner = claims[0].owner if claims else None
@@ -236,7 +253,7 @@ class Topology:
 
     async def messages(self, name: str, partitions: int) -> list[NativeQueue]:
         """The main native queues, one per partition."""
-        return [(await self._listed("name", address))[0] for address in addresses_of(name, partitions)]
+        return [(await self._listed("name", address))[0] for address in self.addresses_of(name, partitions)]
 
     async def drop_group(self, name: str, partitions: int, group: str) -> bool:
         """Delete a group; returns False if it does not exist. Messages left in the main queue stay for the next
@@ -248,11 +265,6 @@ class Topology:
             else:
                 await self._drop("destroyQueue", native.name, True, False)
         return bool(found)
-
-
-def addresses_of(name: str, partitions: int) -> list[str]:
-    """The addresses of a queue, one per partition."""
-    return [NAMES.native(name)] if partitions == 1 else [NAMES.native(name, number) for number in range(partitions)]
 
 
 def no_namespace(name: str) -> OMSRuntimeException:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 import re
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any
 
 from paho.mqtt.client import MQTTMessage
@@ -12,12 +14,14 @@ from paho.mqtt.properties import Properties
 
 from openmessaging.drivers.mapping import PREFIX, from_fields, to_fields
 from openmessaging.drivers.naming import Naming
+from openmessaging.model.destination import split_name
 from openmessaging.model.errors import OMSRuntimeException, bad_format, error
 from openmessaging.model.headers import check_header
 from openmessaging.model.message import Record
 from openmessaging.model.timing import expires_ms
 from openmessaging.model.value_text import read_binary, write_binary
 
+logger = logging.getLogger("openmessaging")
 NAMING = Naming(".")
 _KEY = f"{PREFIX}messageKey"
 _ENCODED = f"{PREFIX}base64-"
@@ -29,9 +33,15 @@ _LONGEST = 65_535
 _FOREVER_S = (1 << 32) - 1
 
 
+@lru_cache(10_000)
 def topic_of(queue: str) -> str:
     """The topic of a queue (full name). Dots become topic levels."""
-    return NAMING.native(queue).replace(".", "/")
+    native, name = NAMING.native(queue), split_name(queue)[1]
+    topic = native.replace(".", "/")
+    if not native.endswith(name):  # MQTT cannot tell whether a topic is in use, so releases could not share a new rule
+        text = "the queue %s is the MQTT topic %s: all but letters, digits, `.`, `-` and single `_` is escaped"
+        logger.warning(text, name, topic)
+    return topic
 
 
 def to_properties(record: Record, now_ms: int) -> Properties:
@@ -66,8 +76,8 @@ def from_publish(message: MQTTMessage, now_ms: int) -> Record:
     fields: list[tuple[str, str]] = []
     for name, value in getattr(properties, "UserProperty", ()):
         if name.startswith(_ENCODED):
-            fields.append(_decoded(name, value))
-        elif name != _KEY:
+            name, value = _decoded(name, value)
+        if name != _KEY:
             fields.append((name, value))
         elif (key := _as_key(value)) is None:
             fields.append((f"{PREFIX}p-{name}", value))

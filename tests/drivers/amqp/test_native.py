@@ -101,3 +101,16 @@ async def test_what_a_native_program_made_can_be_used(artemis: Artemis, queue: s
             await send(access_point, queue, b"2")
             for each in (consumer, other):
                 assert [message.data for message in await take(each, 1)] == [b"2"]
+
+
+async def test_an_address_of_another_team_is_used_under_its_own_name(artemis: Artemis, queue: str) -> None:
+    name = f"shop__{queue}:eu"
+
+    def exchange() -> None:
+        with native(artemis) as connection:
+            connection.create_sender(name).send(Message(body=b"theirs", inferred=True))
+
+    await asyncio.to_thread(exchange)  # Artemis creates the address
+    async with oms.connect(artemis.url) as mq, mq.create_pull_consumer(name, group="g") as consumer:
+        await asyncio.to_thread(exchange)
+        assert (await consumer.receive(timeout=30)).body == b"theirs"

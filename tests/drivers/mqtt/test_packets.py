@@ -75,3 +75,9 @@ def test_what_other_programs_write() -> None:
     properties.CorrelationData = b"c-1"
     assert from_publish(carried(b"x", properties), 1_000).properties == {"a": "a\n", "oms-base64-b": "?"}
     assert (from_publish(carried(b"x", properties), 1_000).headers or {})["correlationId"] == "c-1"
+
+
+def test_a_key_with_control_characters_comes_back():
+    packet = MQTTMessage()
+    packet.properties = to_properties(Record(b"", "\0\0\0\7"), 0)
+    assert from_publish(packet, 0).message_key == "\0\0\0\7"
