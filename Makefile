@@ -6,7 +6,7 @@ SEEDS ?= 1000
 SIMULATIONS ?= storage broker order filters transactions time clock_jumps routing calls durable_calls tables backups sizes interrupts listeners throttles cluster
 FAULTS ?= leader-kill random-kill leader-suspend random-suspend leader-partition random-partition bridge partition-majorities-ring random-loss random-delay
 SYSTEMS ?= embedded oms http redis nats rabbitmq kafka
-NIGHTLY := nightly-tests nightly-pythons nightly-coverage nightly-conformance nightly-databases nightly-durability nightly-simulation nightly-chaos
+NIGHTLY := nightly-tests nightly-pythons nightly-coverage nightly-conformance nightly-clusters nightly-databases nightly-durability nightly-simulation nightly-chaos
 # Tests of the repository, not of the product: `make check` runs them.
 RULES := tests/test_tidy.py tests/test_docs_names.py
 # More workers than two cores: many tests wait for a server or a timer.
@@ -87,6 +87,9 @@ nightly-coverage: $(STAMP) ## the tests of CI again, which must cover 95 % of th
 
 nightly-conformance: $(STAMP) ## the kit against every system there is a driver for
 	$(PY) scripts/conformance.py $(SYSTEMS) memory mosquitto artemis pulsar rocketmq
+
+nightly-clusters: $(STAMP) ## the kit on a cluster of each system, also with the least rights; needs micromamba
+	$(PY) scripts/conformance.py clusters
 
 nightly-databases: $(STAMP) ## the database connectors on the oldest and newest servers; needs micromamba and Debian's apt-get
 	scripts/databases.sh

@@ -103,6 +103,7 @@ nav:
       - how-to/webhooks.md
       - reference/http.md
   - Other systems:
+      - how-to/change-the-url.md
       - how-to/kafka.md
       - how-to/rocketmq.md
       - how-to/pulsar.md

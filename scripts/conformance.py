@@ -3,7 +3,8 @@
     python scripts/conformance.py NAME…   run the kit against systems and store what came of it, then write the pages
     python scripts/conformance.py         write the pages anew from what is stored
 
-Results stand in `docs/reference/conformance/`, a JSON file per system.
+Results stand in `docs/reference/conformance/`, a JSON file per system, with all emulations allowed. A cluster is run
+twice without them, the second time as a guest; `clusters` names all.
 """
 
 from __future__ import annotations
@@ -13,13 +14,14 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+import clusters
 import msgspec
 from reference import run as write_reference
 
 from openmessaging.conformance.case import SECTIONS, Case, Outcome, Status
 from openmessaging.conformance.report import Report
 from openmessaging.conformance.run import all_cases, run
-from openmessaging.conformance.systems import find, names
+from openmessaging.conformance.systems import System, find, names
 
 REFERENCE = Path(__file__).parent.parent / "docs" / "reference"
 RESULTS = REFERENCE / "conformance"
@@ -35,12 +37,11 @@ A row is a section of cases. `12` means that all 12 cases pass. Otherwise the ce
 """
 
 
-async def prove(name: str) -> Report:
+async def prove(system: System) -> Report:
     """One run against a system that is started for it."""
-    system = find(name)
-    await system.start()
     try:
-        return await run(system, all_cases())
+        await system.start()
+        return await run(system, all_cases(), jobs=6)
     finally:
         await system.stop()
 
@@ -94,11 +95,20 @@ def _text(outcome: Outcome) -> str:
 def main(systems: Sequence[str]) -> int:
     """Run what is named, write the page; the exit code."""
     failed = False
-    for name in systems:
-        report = asyncio.run(prove(name))
-        (RESULTS / f"{name}.json").write_bytes(msgspec.json.format(msgspec.json.encode(report), indent=1) + b"\n")
-        print(f"{name}: {', '.join(f'{number} {status}' for status, number in report.counts().items())}")
-        failed = failed or bool(report.failed)
+    for name in [each for given in systems for each in (clusters.CLUSTERS if given == "clusters" else [given])]:
+        if name in clusters.CLUSTERS:
+            reports = [asyncio.run(prove(find(name, guest=guest))) for guest in (False, True)]
+            for report in reports:
+                clusters.store(report)
+        else:
+            reports = [asyncio.run(prove(find(name, {"emulate": ["all"]})))]
+            written = msgspec.json.format(msgspec.json.encode(reports[0]), indent=1)
+            (RESULTS / f"{name}.json").write_bytes(written + b"\n")
+        for report in reports:
+            print(f"{report.system}: {', '.join(f'{number} {status}' for status, number in report.counts().items())}")
+            for each in report.failed:
+                print(f"  {each.case}: {each.text}")
+            failed = failed or bool(report.failed)
     PAGE.write_text(page(stored(), all_cases()))
     write_reference(check=False)
     return 1 if failed else 0

@@ -12,6 +12,7 @@ from typing import Any, Literal, get_args, get_origin, get_type_hints
 
 import click
 import msgspec
+from clusters import clusters_table
 from docstrings import attribute_docs
 from http_tables import http_reference
 from limits import LIMITS
@@ -260,6 +261,7 @@ TABLES: dict[str, Callable[[], Iterator[str]]] = {
     "cases": case_table,
     "connectors": connector_tables,
     "systems": lambda: systems_table(PAGES / "conformance"),
+    "clusters": clusters_table,
     "http": lambda: http_reference(json.loads(document_text())),
 }
 

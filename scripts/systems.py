@@ -1,4 +1,4 @@
-"""Which messaging system can do what, in ten rows, from the stored results of the conformance kit."""
+"""Which messaging system can do what, from the stored results of the conformance kit."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from pathlib import Path
 
 import msgspec
 
+from openmessaging.conformance.case import Status
 from openmessaging.conformance.report import Report
 from openmessaging.conformance.run import all_cases
 
@@ -36,13 +37,15 @@ FEATURES = {
     "request-reply": "[Request and reply](../how-to/request-and-reply.md)",
     "prepare": "[Prepared messages](../how-to/transactions.md)",
     "transactions": "[Transactions](../how-to/transactions.md)",
+    "unique": "[Deduplication](../how-to/exactly-once.md)",
+    "schedule": "[Schedules](../how-to/delay-and-schedule.md)",
+    "table": "[Tables](../how-to/table.md)",
+    "routing": "[Routes](../how-to/route-messages.md)",
 }
-EMULATED = {"filter", "expiry", "delay"}
-"""What the client can do where the system cannot."""
 
 
 def systems_table(results: Path) -> Iterator[str]:
-    """A row per feature. A system has it when its driver declares it and no case that needs it has failed."""
+    """A row per feature. A system has it when it is declared, a case that needs it has passed, and none has failed."""
     reports = {name: msgspec.json.decode((results / f"{name}.json").read_bytes(), type=Report) for name in SYSTEMS}
     needs = {case.id: case.needs for case in all_cases()}
     yield f"| | {' | '.join(SYSTEMS.values())} |"
@@ -50,7 +53,9 @@ def systems_table(results: Path) -> Iterator[str]:
     for feature, title in FEATURES.items():
         marks = []
         for report in reports.values():
-            failed = any(feature in needs.get(each.case, ()) for each in report.failed)
-            has_it = feature in report.capabilities and not failed
-            marks.append("yes" if has_it else "(yes)" if feature in EMULATED else "no")
+            outcomes = {each.status for each in report.outcomes if feature in needs.get(each.case, ())}
+            if Status.FAIL in outcomes or outcomes.isdisjoint((Status.PASS, Status.EMULATED)):
+                marks.append("no")
+            else:
+                marks.append("(yes)" if feature in report.emulated else "yes")
         yield f"| {title} | {' | '.join(marks)} |"
