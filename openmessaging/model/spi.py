@@ -649,7 +649,17 @@ class DriverFactory(Protocol):
         """Open the system. Raises OMSRuntimeException 10000 (with the cause) when it cannot."""
 
 
-EMULATIONS = frozenset((Capability.FILTER, Capability.EXPIRY, Capability.DELAY, Capability.DEAD_LETTER))
+EMULATIONS = frozenset(
+    (
+        Capability.FILTER,
+        Capability.EXPIRY,
+        Capability.DELAY,
+        Capability.DEAD_LETTER,
+        Capability.TRANSACTIONS,
+        Capability.UNIQUE,
+        Capability.SCHEDULE,
+    )
+)
 """Capabilities that the client can emulate; see `docs/how-to/emulate.md` for how, and the trade-offs."""
 
 

@@ -24,9 +24,9 @@ JOBS = {"rabbitmq": 6, "kafka": 6}
 """Concurrent cases. These servers take long to set up a queue, and share two cores with the kit."""
 
 
-async def _run(name: str) -> Report:
+async def _run(name: str, attributes: dict | None = None) -> Report:
     """A run whose result is stored: continuous integration makes the page of the documentation from it."""
-    system = find(name)
+    system = find(name, attributes)
     try:
         await system.start()
         report = await run(system, all_cases(), jobs=JOBS.get(name, 12))
@@ -67,7 +67,7 @@ def test_ours_passes_everything_and_declares_everything(name: str) -> None:
     "name", [pytest.param(name, marks=pytest.mark.system(name)) for name in ("redis", "nats", "rabbitmq", "kafka")]
 )
 def test_others_pass_what_they_declare(name: str) -> None:
-    report = asyncio.run(_run(name))
+    report = asyncio.run(_run(name, {"emulate": ["all"]}))
     assert [(each.case, each.text) for each in report.failed + report.retried] == []
 
 

@@ -39,7 +39,7 @@ PREFIX = "schedule."
 _AT_ONCE = 500
 """Maximum messages that one entry sends."""
 _AT_ONCE_BYTES = 1 << 20
-_RETRY_MS = 10_000
+RETRY_MS = 10_000
 """Retry delay for a schedule that could not send."""
 _SHARED = encode_shared({"bornHost": "schedule"})
 
@@ -49,8 +49,23 @@ def decide_create(engine: Engine, now_ms: int, spec: ScheduleSpec, replace: bool
 
     Raises 1404, 1405, 1413, 1416, and 1418 for an invalid spec, a name in use, or at the maximum.
     """
-    _check(spec)
-    found = engine.timetable.by_name.get(spec.name)
+    check_spec(spec)
+    by_name = engine.timetable.by_name
+    if not is_new(spec, by_name.get(spec.name), replace, len(by_name), engine.limits.max_schedules):
+        return None
+    draft = Draft(engine, engine.limits, now_ms)
+    draft.require_queue(spec.queue)
+    schedule = begun(spec, now_ms, drawn)
+    queue = engine.queues.get(spec.queue)
+    if queue is not None and queue.compact:
+        check_keys(_batch(schedule, [0], now_ms), spec.queue)
+    draft.operations.append(PutSchedule(schedule))
+    return draft.entry()
+
+
+def is_new(spec: ScheduleSpec, found: Schedule | None, replace: bool, count: int, limit: int) -> bool:
+    """Whether a spec differs from `found`, the schedule of its name. Raises 1418 if that may not be replaced, or if it
+    would be one more than the limit."""
     if found is not None and not replace:
         step = "Replace it, delete it, or choose another name"
         raise error(
@@ -60,21 +75,24 @@ def decide_create(engine: Engine, now_ms: int, spec: ScheduleSpec, replace: bool
             field="name",
             kind=ErrorKind.ALREADY_EXISTS,
         )
-    if found is not None and found.spec == spec:
-        return None
-    if found is None and len(engine.timetable.by_name) >= engine.limits.max_schedules:
-        text = f"there are {engine.limits.max_schedules:,} schedules"
+    if found is None and count >= limit:
+        text = f"there are {limit:,} schedules"
         raise error(1418, text, next_step="Delete finished schedules", field="name", kind=ErrorKind.LIMIT_REACHED)
-    draft = Draft(engine, engine.limits, now_ms)
-    draft.require_queue(spec.queue)
-    producer_id = int(drawn * (1 << PRODUCER_BITS))
+    return found is None or found.spec != spec
+
+
+def begun(spec: ScheduleSpec, now_ms: int, drawn: float) -> Schedule:
+    """A new schedule. `drawn` is a random number from 0 to 1. Raises as `timetable.check`."""
     first_ms = spec.start_ms or now_ms + spec.every_ms if spec.growth else 0
-    schedule = Schedule(spec, producer_id, timetable.check(spec, now_ms), first_ms=first_ms)
-    queue = engine.queues.get(spec.queue)
-    if queue is not None and queue.compact:
-        check_keys(_batch(schedule, [0], now_ms), spec.queue)
-    draft.operations.append(PutSchedule(schedule))
-    return draft.entry()
+    return Schedule(spec, int(drawn * (1 << PRODUCER_BITS)), timetable.check(spec, now_ms), first_ms=first_ms)
+
+
+def toggled(found: Schedule, now_ms: int, paused: bool) -> Schedule:
+    """A schedule that is paused, or resumed from now."""
+    next_ms = found.next_ms
+    if found.paused and not paused and next_ms:
+        next_ms = timetable.resumed(found.spec, next_ms, now_ms, found.first_ms)
+    return msgspec.structs.replace(found, next_ms=next_ms, paused=paused)
 
 
 def decide_pause(engine: Engine, now_ms: int, name: str, paused: bool) -> Entry | None:
@@ -82,11 +100,7 @@ def decide_pause(engine: Engine, now_ms: int, name: str, paused: bool) -> Entry 
     found = named(engine, name)
     if found.paused == paused:
         return None
-    next_ms = found.next_ms
-    if not paused and next_ms:
-        next_ms = timetable.resumed(found.spec, next_ms, now_ms, found.first_ms)
-    put = msgspec.structs.replace(found, next_ms=next_ms, paused=paused)
-    return Entry(now_ms, (PutSchedule(put),))
+    return Entry(now_ms, (PutSchedule(toggled(found, now_ms, paused)),))
 
 
 def decide_delete(engine: Engine, now_ms: int, name: str) -> Entry:
@@ -111,8 +125,13 @@ def named(engine: Engine, name: str) -> Schedule:
     """A schedule by its name. Raises 1404."""
     found = engine.timetable.by_name.get(name)
     if found is None:
-        raise error(1404, f"there is no schedule {name}", next_step="See `oms schedule list`", field="name")
+        raise no_schedule(name)
     return found
+
+
+def no_schedule(name: str) -> OMSRuntimeException:
+    """The error for a schedule that does not exist."""
+    return error(1404, f"there is no schedule {name}", next_step="See `oms schedule list`", field="name")
 
 
 def fire(engine: Engine, draft: Draft) -> None:
@@ -124,29 +143,39 @@ def fire(engine: Engine, draft: Draft) -> None:
         try:
             room -= _occur(draft, schedule, room)
         except OMSRuntimeException as failure:
-            engine.timetable.defer(schedule.spec.name, draft.now_ms + _RETRY_MS, str(failure))
+            engine.timetable.defer(schedule.spec.name, draft.now_ms + RETRY_MS, str(failure))
 
 
 def _occur(draft: Draft, schedule: Schedule, room: int) -> int:
     """Send up to `room` due occurrences and return their number; the rest stay due."""
     spec = schedule.spec
-    times, left_out_ms, next_ms = timetable.passed(spec, schedule.next_ms, draft.now_ms, schedule.first_ms)
+    batch, after = occurrences(schedule, draft.now_ms, room)
+    draft.require_queue(spec.queue)
+    draft.send(addressed(spec, batch, draft.partitions(spec.queue)))
+    draft.operations.append(AdvanceSchedule(spec.name, after.next_ms, after.sent, after.left_out_ms))
+    return batch.count
+
+
+def occurrences(schedule: Schedule, now_ms: int, room: int) -> tuple[Batch, Schedule]:
+    """The messages of up to `room` occurrences of a schedule that is due, and the schedule after them."""
+    spec = schedule.spec
+    times, left_out_ms, next_ms = timetable.passed(spec, schedule.next_ms, now_ms, schedule.first_ms)
     room = min(room, _AT_ONCE_BYTES // (len(spec.record.data) + 100))
     if len(times) > room:
         next_ms, times = times[room], times[:room]
     if spec.count and spec.count - schedule.sent <= len(times):
         next_ms, times = 0, times[: spec.count - schedule.sent]
-    batch = _batch(schedule, times, draft.now_ms)
-    draft.require_queue(spec.queue)
-    number, key = None, spec.record.message_key
-    if key is not None:  # where producers send messages of that key
-        number = partition_of_key(key, draft.partitions(spec.queue))
-    priority = (spec.record.headers or {}).get("priority")
-    draft.send(OutgoingBatch(spec.queue, number, batch, priority))
-    draft.operations.append(
-        AdvanceSchedule(spec.name, next_ms, schedule.sent + len(times), left_out_ms or schedule.left_out_ms)
+    after = msgspec.structs.replace(
+        schedule, next_ms=next_ms, sent=schedule.sent + len(times), left_out_ms=left_out_ms or schedule.left_out_ms
     )
-    return len(times)
+    return _batch(schedule, times, now_ms), after
+
+
+def addressed(spec: ScheduleSpec, batch: Batch, partitions: int) -> OutgoingBatch:
+    """A schedule's messages, for the partition to which producers send their key."""
+    key = spec.record.message_key
+    number = None if key is None else partition_of_key(key, partitions)
+    return OutgoingBatch(spec.queue, number, batch, (spec.record.headers or {}).get("priority"))
 
 
 def _batch(schedule: Schedule, times: list[int], now_ms: int) -> Batch:
@@ -172,7 +201,7 @@ def _batch(schedule: Schedule, times: list[int], now_ms: int) -> Batch:
     )
 
 
-def _check(spec: ScheduleSpec) -> None:
+def check_spec(spec: ScheduleSpec) -> None:
     """Raises 1418 naming what is wrong, 1400 for a header or property, 1413 for a body that is too large."""
     check_name(spec.name, "schedule")
     check_types(spec.record.headers or {})

@@ -82,9 +82,11 @@ class Core:
     async def do_connect(
         self, url: str | None = None, attributes: dict[str, Any] | None = None, namespace: str | None = None
     ) -> dict[str, Any]:
-        """Open an access point, of the system under test unless a URL says another."""
+        """Open an access point, of the system under test unless a URL says another. The attribute `emulate` lists
+        the emulations that are allowed."""
         named = {} if namespace is None else {"namespace": namespace}
-        point = connect(url or self._url, {**self._attributes, **(attributes or {})}, **named)
+        given = {**self._attributes, **(attributes or {})}
+        point = connect(url or self._url, given, emulate=given.pop("emulate", ()), **named)
         await point.startup()
         return {"point": self.keep("point", point), **await self._facts(point)}
 

@@ -6,6 +6,8 @@ All clients read the same records in the same order, so they agree on which chan
 
 from __future__ import annotations
 
+from base64 import urlsafe_b64encode
+from hashlib import blake2b
 from heapq import heapify, heappop, heappush
 
 import msgspec
@@ -73,6 +75,11 @@ class GapError(Exception):
 
 encoded = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Change | SnapshotPart).decode
+
+
+def digest(*parts: object) -> str:
+    """Return 22 characters that stand for any values in a key."""
+    return urlsafe_b64encode(blake2b(encoded(parts), digest_size=16).digest())[:22].decode()
 
 
 def decoded(data: bytes) -> Change | SnapshotPart | None:
@@ -246,6 +253,10 @@ def size_of(key: str, value: bytes | None) -> int:
     return len(key) + len(value or b"") + _OVERHEAD_BYTES
 
 
+Undo = dict[str, tuple[bytes | None, Entry | None]]
+"""For each key that a decision wrote: its new value, and its entry before."""
+
+
 class View:
     """The state as one decision sees it. It records what is read and written, for a `Change`."""
 
@@ -280,6 +291,21 @@ class View:
         if before is not None:
             self.growth_bytes -= size_of(key, before)
             self.writes[key] = None, self.now_ms + TOMBSTONE_MS
+
+    def undo(self) -> Undo:
+        """Return what `restore` needs to take back the writes so far."""
+        return {key: (value, self._replica.entry(key, self.now_ms)) for key, (value, _) in self.writes.items()}
+
+    def restore(self, undo: Undo) -> bool:
+        """Take back the writes of an earlier decision. Returns False, and does nothing, if one was overwritten."""
+        if any(self.get(key) not in (value, None) for key, (value, _) in undo.items()):
+            return False
+        for key, (_, before) in undo.items():
+            if before is None or before.value is None:
+                self.delete(key)
+            elif self.get(key) is not None:
+                self.writes[key] = before.value, before.expires_ms
+        return True
 
     def change(self, change_id: bytes) -> Change:
         """Return the record of this decision."""

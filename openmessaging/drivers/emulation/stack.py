@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+from openmessaging.drivers.emulation.deduplication import DeduplicationLayer
 from openmessaging.drivers.emulation.driver import EmulatingDriver
 from openmessaging.drivers.emulation.layer import Layer
+from openmessaging.drivers.emulation.schedules import ScheduleLayer
+from openmessaging.drivers.emulation.transactions import TransactionLayer
 from openmessaging.model.errors import OMSUnsupportException
 from openmessaging.model.spi import Capability, Driver
 
 LAYERS: tuple[type[Layer], ...] = (
     # The lowest comes first. Each sees the capabilities of those before it.
+    TransactionLayer,
     EmulatingDriver,
+    DeduplicationLayer,
+    ScheduleLayer,
 )
 
 

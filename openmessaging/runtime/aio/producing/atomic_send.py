@@ -58,8 +58,10 @@ async def send_whole(
                 whole = not delayed and len(members) == len(messages)
                 places.append((origin, range(len(members)) if whole else members))
     if settlements is None and len(batches) > 1 and Capability.ATOMIC_BATCH not in driver.capabilities:
-        step = "Send one list per queue and partition"
-        raise unsupported("a list over several partitions or queues, which has to be stored whole,", next_step=step)
+        if Capability.TRANSACTIONS not in driver.capabilities and not packer.once:
+            step = "Send one list per queue and partition, or allow an emulation, connect(…, emulate=['transactions'])"
+            raise unsupported("a list over several partitions or queues, which has to be stored whole,", next_step=step)
+        settlements = ()
     if settlements is None:
         placements = await call_within(timeout, driver.send, batches)
     else:

@@ -1,0 +1,216 @@
+"""Emulated schedules: they are kept in the shared state, and the connected clients send their messages.
+
+The rules are those of the broker. An occurrence and the step to the next one are one commit of `commits.py`, so of the
+clients that find it due, one sends it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+import msgspec
+
+from openmessaging.broker.draft import Limits
+from openmessaging.broker.timers import schedules as rules
+from openmessaging.broker.timers.timetable import Schedule
+from openmessaging.drivers.emulation.commits import Commits
+from openmessaging.drivers.emulation.layer import Layer
+from openmessaging.drivers.emulation.lookup import partitions_of
+from openmessaging.drivers.emulation.replica import View, encoded
+from openmessaging.drivers.emulation.state import logger, shared_state, state_obstacle
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.schedule import ScheduleInfo, ScheduleSpec
+from openmessaging.model.spi import (
+    Capability,
+    Driver,
+    OutgoingBatch,
+    Subscription,
+    SubscriptionSpec,
+    missing_capability,
+)
+
+_PREFIX = "schedule/"
+_AT_ONCE = 100
+"""Maximum late messages that one commit sends."""
+_LOOK_EVERY, _LOOK_FOR_QUEUE_EVERY = 1.0, 5.0
+
+
+class Kept(msgspec.Struct, frozen=True, array_like=True):
+    """A schedule in the shared state."""
+
+    schedule: Schedule
+    commit_id: str = ""
+    """The commit of its last messages."""
+    problem: str | None = None
+    """The error of the last send."""
+
+
+_kept = msgspec.msgpack.Decoder(Kept).decode
+
+
+class ScheduleLayer(Layer):
+    """Adds SCHEDULE. A client sends due messages from its first subscription or change of a schedule on."""
+
+    provides = frozenset((Capability.SCHEDULE,))
+
+    def __init__(self, inner: Driver, adds: frozenset[Capability]) -> None:
+        super().__init__(inner, adds)
+        self._state = shared_state(self.native)
+        self._commits = Commits(self._state, "occurrence", inner)
+        self._timer: asyncio.Task[None] | None = None
+        self._wake = asyncio.Event()
+        self._firing: dict[str, asyncio.Task[None]] = {}
+        self._retry_ms: dict[str, int] = {}
+        """For each schedule that this client failed to send, the time of its next try."""
+
+    @classmethod
+    def obstacle(cls, inner: Driver, capability: Capability) -> str | None:  # noqa: ARG003 - it provides one
+        """Return why the system cannot hold schedules."""
+        return state_obstacle(inner.native if isinstance(inner, Layer) else inner)
+
+    async def subscribe(self, spec: SubscriptionSpec) -> Subscription:
+        """Join a consumer group."""
+        subscription = await self.inner.subscribe(spec)
+        self._start()
+        return subscription
+
+    async def create_schedule(self, spec: ScheduleSpec, replace: bool) -> ScheduleInfo:
+        """Create a schedule, or with `replace` change the one of its name. Raises 1404, 1405, 1413, 1418."""
+        rules.check_spec(spec)
+        if "priority" in (spec.record.headers or {}) and Capability.PRIORITY not in self.capabilities:
+            raise missing_capability(Capability.PRIORITY, "priority")
+        await partitions_of(self.inner, spec.queue)
+        drawn = random.random()  # noqa: S311 - part of message ids
+
+        def decide(view: View) -> Kept:
+            found = self._find(view, spec.name)
+            count = 0 if found else len(view.scan(_PREFIX))
+            if not rules.is_new(spec, found and found.schedule, replace, count, Limits().max_schedules):
+                assert found is not None
+                return found
+            return _put(view, Kept(rules.begun(spec, view.now_ms, drawn)))
+
+        return _info(await self._change(spec.name, decide))
+
+    async def list_schedules(self) -> list[ScheduleInfo]:
+        """Describe all schedules, sorted by name."""
+        return [_info(_kept(data)) for _, data in sorted((await self._state.scan(_PREFIX, fresh=True)).items())]
+
+    async def pause_schedule(self, name: str, paused: bool) -> ScheduleInfo:
+        """Pause a schedule, or resume it with the next occurrence from now. Raises 1404."""
+
+        def decide(view: View) -> Kept:
+            found = self._named(view, name)
+            return _put(view, Kept(rules.toggled(found.schedule, view.now_ms, paused), found.commit_id))
+
+        return _info(await self._change(name, decide))
+
+    async def delete_schedule(self, name: str) -> None:
+        """Delete a schedule, but not the messages it has sent. Raises 1404."""
+
+        def decide(view: View) -> Kept:
+            found = self._named(view, name)
+            view.delete(_PREFIX + name)
+            return found
+
+        await self._change(name, decide)
+
+    async def close(self) -> None:
+        """Stop sending, and close the driver below."""
+        tasks = [*self._firing.values(), *([self._timer] if self._timer else [])]
+        for task in tasks:
+            task.cancel()
+        try:
+            await asyncio.gather(*tasks, return_exceptions=True)
+            await self._commits.close()
+        finally:
+            await self.inner.close()
+
+    def _find(self, view: View, name: str) -> Kept | None:
+        data = view.get(_PREFIX + name)
+        return None if data is None else _kept(data)
+
+    def _named(self, view: View, name: str) -> Kept:
+        found = self._find(view, name)
+        if found is None:
+            raise rules.no_schedule(name)
+        if found.problem is None:  # one that cannot send must still be easy to stop
+            self._commits.require_sent(view, found.commit_id)
+        return found
+
+    async def _change(self, name: str, decide: Callable[[View], Kept]) -> Kept:
+        kept = await self._commits.update(decide)
+        self._retry_ms.pop(name, None)
+        self._start()
+        self._wake.set()
+        return kept
+
+    def _start(self) -> None:
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().create_task(self._run())
+            self._commits.watch()
+
+    async def _run(self) -> None:
+        known: dict[bytes, Schedule] = {}
+        while True:
+            self._wake.clear()
+            try:
+                found = (await self._state.scan(_PREFIX)).values()
+            except OMSRuntimeException as failure:
+                logger.debug("the schedules cannot be read now: %s", failure)
+            else:
+                known = {data: known.get(data) or _kept(data).schedule for data in found}
+            pause = _LOOK_EVERY if self._state.exists else _LOOK_FOR_QUEUE_EVERY
+            for schedule in known.values():
+                name = schedule.spec.name
+                if schedule.paused or not schedule.next_ms or name in self._firing:
+                    continue
+                left = (max(schedule.next_ms, self._retry_ms.get(name, 0)) - self._state.now_ms()) / 1000
+                if left > 0:
+                    pause = min(pause, left)
+                else:
+                    self._firing[name] = asyncio.get_running_loop().create_task(self._fire(schedule.spec))
+            with suppress(TimeoutError):
+                async with asyncio.timeout(pause):
+                    await self._wake.wait()
+
+    async def _fire(self, spec: ScheduleSpec) -> None:
+        try:
+            await self._commits.run(partial(self._occur, spec, await partitions_of(self.inner, spec.queue)))
+            self._retry_ms.pop(spec.name, None)
+        except OMSRuntimeException as failure:
+            logger.warning("the schedule %s cannot send, and is tried again: %s", spec.name, failure)
+            self._retry_ms[spec.name] = self._state.now_ms() + rules.RETRY_MS
+            with suppress(OMSRuntimeException):
+                await self._state.update(partial(self._report, spec.name, str(failure)))
+        finally:
+            del self._firing[spec.name]
+            self._wake.set()
+
+    def _occur(self, spec: ScheduleSpec, partitions: int, view: View, commit_id: str) -> list[OutgoingBatch]:
+        found = self._find(view, spec.name)
+        if found is None or found.schedule.spec.queue != spec.queue:
+            return []
+        if found.schedule.paused or not 0 < found.schedule.next_ms <= view.now_ms:
+            return []
+        self._commits.require_sent(view, found.commit_id)
+        batch, advanced = rules.occurrences(found.schedule, view.now_ms, _AT_ONCE)
+        _put(view, Kept(advanced, commit_id))
+        return [rules.addressed(found.schedule.spec, batch, partitions)]
+
+    def _report(self, name: str, problem: str, view: View) -> None:
+        if (found := self._find(view, name)) is not None:
+            _put(view, msgspec.structs.replace(found, problem=problem))
+
+
+def _put(view: View, kept: Kept) -> Kept:
+    view.put(_PREFIX + kept.schedule.spec.name, encoded(kept))
+    return kept
+
+
+def _info(kept: Kept) -> ScheduleInfo:
+    return kept.schedule.info(kept.problem)
