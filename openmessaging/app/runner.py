@@ -24,11 +24,14 @@ from openmessaging.app.selection import Selection
 from openmessaging.app.sender import Connection
 from openmessaging.app.service import Service, answering
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.message import Message
 from openmessaging.model.rate import rate_text
 from openmessaging.model.spi import Capability, GroupInfo
 from openmessaging.runtime.aio.access_point import AccessPoint
+from openmessaging.runtime.aio.consuming.dispatcher import make_way
 from openmessaging.runtime.aio.consuming.push import PushConsumer
 from openmessaging.runtime.aio.consuming.router import Router
+from openmessaging.runtime.aio.primitives import settled
 from openmessaging.runtime.aio.requesting.service import ServiceEndpoint
 from openmessaging.runtime.listener import ListenerContext, Reject, Retry
 from openmessaging.runtime.requirements import require
@@ -237,6 +240,7 @@ class AppResources(Connection):
             received = message if listener.takes_batches else [message]
             if replies := replies_of(listener, self.producer, received, result):
                 if Capability.TRANSACTIONS in self.access_point.capabilities:
+                    await self._make_way(replies)
                     await send_and_ack(self.producer, received, replies)
                 elif Capability.ATOMIC_BATCH in self.access_point.capabilities:
                     await self.producer.send(replies)
@@ -244,6 +248,14 @@ class AppResources(Connection):
                     await asyncio.gather(*[self.producer.send(each) for each in replies])
 
         return serve
+
+    async def _make_way(self, replies: list[Message]) -> None:
+        """Let the listener go on while its replies are committed, where that is how commits become fast."""
+        driver = await self.access_point.get_driver()
+        if driver.shares_commits:
+            for queue in {each.destination for each in replies}:  # later replies could overtake during a lookup
+                await settled(driver.partition_count(self.access_point.full(queue)))
+            make_way.get()()
 
 
 def _group_settings(listener: Listener) -> dict[str, Any]:

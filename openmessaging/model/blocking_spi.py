@@ -35,6 +35,7 @@ from openmessaging.model.transaction import InDoubt, Preparation, Settlement
 class BlockingDriverDefaults(Protocol):
     emulated: frozenset[Capability] = frozenset()
     in_process: bool = False
+    shares_commits: bool = False
 
     def recent_partition_count(self, destination: str) -> int | None: ...
     def check_uses(self, uses: Sequence[Use]) -> list[Problem]: ...
@@ -46,7 +47,9 @@ class BlockingSubscriptionDefaults(Protocol):
     extends_anywhere: bool = False
     in_flight_tracker: InFlightTracker | None = None
     reported: Callable[[], Any] | None = None
+    ready_since: float = 0.0
 
+    def on_revoke(self, callback: Callable[[frozenset[int]], None]) -> None: ...
     def obstacle(self) -> str | None: ...
     def forget_failures(self) -> None: ...
 

@@ -238,6 +238,9 @@ class DriverDefaults(Protocol):
     in_process: bool = False
     """Whether the store is in this process. Then `submit` has passed a batch on when it returns, and `fetch` needs no
     timeout around it."""
+    shares_commits: bool = False
+    """Whether `commit` is slow, and concurrent calls share its cost and keep their order. A listener then goes on to
+    its next message while the result of the last is committed."""
 
     def recent_partition_count(self, destination: str) -> int | None:  # noqa: ARG002 - the default knows none
         """Return a queue's number of partitions if it is cached, else None. Thread-safe, and never waits."""
@@ -265,6 +268,13 @@ class SubscriptionDefaults(Protocol):
     reported: Callable[[], Any] | None = None
     """Waits until what the tracker was told would survive this process: a coroutine function, or a plain one in a
     blocking subscription. None if there is nothing to wait for."""
+    ready_since: float = 0.0
+    """The `time.monotonic()` from which timeouts of receives count: when it had joined its group, the present until
+    then. The driver bounds how long that takes."""
+
+    def on_revoke(self, callback: Callable[[frozenset[int]], None]) -> None:  # noqa: ARG002 - the default never calls
+        """Have `callback` called with partitions that go to another consumer; it releases their waiting messages."""
+        return
 
     def obstacle(self) -> str | None:
         """Describe what holds up some messages until somebody acts, such as a dead letter that is refused."""

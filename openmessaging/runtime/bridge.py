@@ -36,6 +36,7 @@ from openmessaging.model.transaction import Settlement
 from openmessaging.runtime.aio.primitives import call
 from openmessaging.runtime.packer import MAY_BE_STORED
 from openmessaging.runtime.timeouts import open_bounded
+from openmessaging.system import threads
 from openmessaging.system.greenlets import run_forever
 
 logger = logging.getLogger("openmessaging.driver")
@@ -184,6 +185,10 @@ class BridgedSubscription(Bridged):
     def __init__(self, inner: Subscription) -> None:
         super().__init__(inner)
         _held.add(self)
+
+    def on_revoke(self, callback: Callable[[frozenset[int]], None]) -> None:
+        """Have `callback` called in a thread, since it makes calls that wait for the background loop."""
+        _call(self.inner.on_revoke, lambda partitions: threads.start(partial(callback, partitions)))
 
     def close(self) -> None:
         """Close the subscription."""

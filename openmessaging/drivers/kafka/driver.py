@@ -5,23 +5,34 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Sequence
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Any
 from weakref import WeakSet
 
-from confluent_kafka import KafkaError, KafkaException, TopicPartition
-from confluent_kafka.admin import AdminClient, ConfigResource, ResourceType
+import msgspec
+from confluent_kafka import KafkaError, KafkaException
+from confluent_kafka.admin import AdminClient, ClusterMetadata, ConfigResource, ResourceType
 
-from openmessaging.drivers.consuming import ForeignSubscription
-from openmessaging.drivers.kafka.failures import translate_error
+from openmessaging.drivers.consuming import Received
+from openmessaging.drivers.kafka.catalog import Catalog
+from openmessaging.drivers.kafka.checks import Checker
+from openmessaging.drivers.kafka.failures import TRANSACTION_RIGHTS, translate_error
 from openmessaging.drivers.kafka.groups import Groups
+from openmessaging.drivers.kafka.membership import GROUP_SETTINGS, Broadcast, Membership
+from openmessaging.drivers.kafka.partitioners import Stated
 from openmessaging.drivers.kafka.reader import Reader
-from openmessaging.drivers.kafka.sender import AtomicSender, Sender
-from openmessaging.drivers.kafka.source import KafkaSource, Member
-from openmessaging.drivers.kafka.topics import NAMING, Topic, Topics, config_of
-from openmessaging.drivers.partial import PartialDriver, check_spec, closed
+from openmessaging.drivers.kafka.sender import Sender
+from openmessaging.drivers.kafka.settings import LARGEST, Brokers, config_of
+from openmessaging.drivers.kafka.source import Member, by_partition
+from openmessaging.drivers.kafka.subscription import KafkaSubscription
+from openmessaging.drivers.kafka.topics import Topic, Topics
+from openmessaging.drivers.kafka.transactions import LOG, TRANSACTIONAL_ID, Addressed, Settled, Transactor
+from openmessaging.drivers.partial import PartialDriver, check_partition, check_spec, closed
 from openmessaging.model.batch import encode_own
-from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.model.checking import Problem, Use
+from openmessaging.model.errors import error, unsupported
+from openmessaging.model.keys import partition_of_key
 from openmessaging.model.message import Record
 from openmessaging.model.spi import (
     Capability,
@@ -33,14 +44,27 @@ from openmessaging.model.spi import (
     QueueInfo,
     SubscriptionSpec,
 )
+from openmessaging.model.transaction import Settlement
 from openmessaging.system.threads import in_thread
 
 CONNECT_TIMEOUT = 5.0
 """Seconds within which a broker must answer."""
 _MESSAGE_ROOM = 16_384
 """The bytes of a record reserved for the key, headers and Kafka's overhead."""
-_SESSION = (6.0, 45.0)
-"""The range of the session timeout in seconds; brokers allow 6 to 1800."""
+_USUAL_BYTES = 1_048_588
+"""The size of the largest record as Kafka is shipped."""
+_CLIENT_BYTES = (1_000, 1_000_000_000)
+"""The range of the client's `message.max.bytes`."""
+
+
+class Options(msgspec.Struct, frozen=True):
+    """The attributes of an access point that are not settings of Kafka's client."""
+
+    timeout: float
+    partitions: int | None
+    """Of auto-created queues; None if there are none."""
+    replicas: int | None
+    partitioners: Stated
 
 
 class KafkaDriver(PartialDriver):
@@ -60,53 +84,46 @@ class KafkaDriver(PartialDriver):
             Capability.BROWSE,
             Capability.BROADCAST,
             Capability.ATOMIC_BATCH,
+            Capability.TRANSACTIONS,
             Capability.ADMIN,
         }
     )
+    shares_commits = True
 
-    def __init__(
-        self,
-        settings: dict[str, Any],
-        admin: AdminClient,
-        timeout: float,
-        partitions: int | None,
-        max_record_bytes: int,
-    ) -> None:
+    def __init__(self, settings: dict[str, Any], admin: AdminClient, brokers: Brokers, options: Options) -> None:
         super().__init__()
-        self.max_body_bytes = max_record_bytes - _MESSAGE_ROOM
-        self._settings = settings
-        self._timeout = timeout
-        self._topics = Topics(admin, timeout, partitions)
-        self._reader = Reader(settings)
-        self._groups = Groups(settings, admin, self._topics, self._reader, timeout)
-        producing = {
-            "queue.buffering.max.messages": 0,
-            **settings,
-            "message.max.bytes": max_record_bytes,
-            "enable.idempotence": True,
-            "acks": "all",
-        }
-        self._sender = Sender({**producing, "topic.metadata.propagation.max.ms": 5_000}, self._missing)
-        self._atomic = AtomicSender(producing)
-        self._known: dict[str, Topic] = {}
-        self._asked: dict[str, asyncio.Task[Topic]] = {}
+        self._usual = brokers.number("message.max.bytes", _USUAL_BYTES)
+        self._largest = int(settings.get("message.max.bytes") or self._usual)
+        self.max_body_bytes = self._largest - _MESSAGE_ROOM
+        self._settings = {name: value for name, value in settings.items() if name != TRANSACTIONAL_ID}
+        common = _common(settings)
+        self._topics = Topics(admin, brokers, options.timeout, options.partitions, options.replicas)
+        self._reader = Reader(common)
+        self._groups = Groups(common, admin, self._topics, self._reader, options.timeout)
+        self._producing = {"queue.buffering.max.messages": 0, **common, "enable.idempotence": True, "acks": "all"}
+        self._senders: dict[int, Sender] = {}
+        """By the limit of their topics in bytes, which the client's own batches must keep."""
+        self._catalog = Catalog(self._topics, self._reader, options.partitioners, self._resized)
+        self._sender_for(self._largest)
+        self._transactor = Transactor(
+            {**self._producing, TRANSACTIONAL_ID: settings.get(TRANSACTIONAL_ID)}, self._largest
+        )
+        self._no_transactions: str | None = None
+        """The reason, if there are none."""
         self._waiting: dict[str, list[tuple[OutgoingBatch, Done]]] = {}
         self._next: dict[str, int] = {}
         self._members: dict[tuple[str, str, str], Member] = {}
         """By queue, group and order; consumers with the same three share a member."""
-        self._subscriptions: WeakSet[ForeignSubscription] = WeakSet()
+        self._subscriptions: WeakSet[KafkaSubscription] = WeakSet()
 
     @classmethod
-    async def connect(cls, url: str, settings: dict[str, Any], timeout: float, partitions: int | None) -> KafkaDriver:
-        """Connect to a cluster. `partitions` applies to auto-created queues.
-
-        Raises OMSRuntimeException 10000 when no broker answers, 1401, 1418.
-        """
+    async def connect(cls, url: str, settings: dict[str, Any], options: Options) -> KafkaDriver:
+        """Connect to a cluster. Raises OMSRuntimeException 10000 when no broker answers, 1401, 1418."""
         refusals: list[KafkaError] = []
         try:
-            watched: dict[str, Any] = {**settings, "error_cb": refusals.append}
+            watched: dict[str, Any] = {**_common(settings), "error_cb": refusals.append}
             admin = AdminClient(watched)
-            broker = await _any_broker(admin)
+            cluster = await _cluster(admin)
         except KafkaException as cause:
             failure = cause.args[0]
             if failure.code() == KafkaError._INVALID_ARG:
@@ -118,20 +135,51 @@ class KafkaDriver(PartialDriver):
             why = f" ({refusals[0].str()})" if refusals else ""
             step = "Check the address and that Kafka is running"
             raise error(10000, f"{url}: {failure.str()}{why}", next_step=step) from cause
-        said = settings.get("message.max.bytes")
-        largest = int(said) if said is not None else await _largest_record(admin, broker, timeout)
-        return cls(settings, admin, timeout, partitions, largest)
+        brokers = Brokers(len(cluster.brokers), await _broker_config(admin, cluster, options.timeout))
+        try:
+            driver = cls(settings, admin, brokers, options)
+        except KafkaException as cause:  # settings that a producer refuses
+            raise translate_error(cause) from cause
+        try:
+            driver._no_transactions = await driver._transactor.obstacle(brokers, LOG in cluster.topics, CONNECT_TIMEOUT)
+        except BaseException:
+            await driver.close()
+            raise
+        if driver._no_transactions:
+            driver.capabilities -= {Capability.TRANSACTIONS}
+        return driver
 
     def submit(self, batch: OutgoingBatch, done: Done) -> None:
         """Hand a batch to Kafka's client; `done` is called in this loop."""
-        topic = self._known.get(batch.destination)
+        name = batch.destination
+        topic = self._catalog.known.get(name)
         if self._closed:
             self._loop.call_soon(done, None, closed())
+        elif name in self._waiting:
+            self._waiting[name].append((batch, done))
         elif topic is not None:
-            self._sender.send(topic, self._partition(batch, topic), batch, done)
+            self._send_to(topic, batch, done)
         else:
-            self._waiting.setdefault(batch.destination, []).append((batch, done))
-            self._ask(batch.destination)
+            self._waiting[name] = [(batch, done)]
+            self._catalog.ask(name).add_done_callback(partial(self._answered, name))
+
+    def _answered(self, name: str, found: asyncio.Task[Topic]) -> None:
+        failure = closed() if found.cancelled() else found.exception()
+        for batch, done in self._waiting.pop(name):
+            if failure is None:
+                self._send_to(found.result(), batch, done)
+            else:
+                done(None, failure)
+
+    def _send_to(self, topic: Topic, batch: OutgoingBatch, done: Done) -> None:
+        limit = topic.max_bytes or self._largest
+        (self._senders.get(limit) or self._sender_for(limit)).send(topic, self._partition(batch, topic), batch, done)
+
+    def _sender_for(self, limit: int) -> Sender:
+        allowed = min(max(limit, _CLIENT_BYTES[0]), _CLIENT_BYTES[1])
+        settings = {**self._producing, "message.max.bytes": allowed, "topic.metadata.propagation.max.ms": 5_000}
+        sender = self._senders[limit] = Sender(settings, self._catalog.forget)
+        return sender
 
     def soon(self, callback: Any) -> None:
         """Run a callback at the end of this event-loop iteration; Kafka's client does the batching."""
@@ -143,148 +191,153 @@ class KafkaDriver(PartialDriver):
         following = self._next[topic.native] = (self._next.get(topic.native, -1) + 1) % topic.partitions
         return following
 
-    def _ask(self, name: str) -> asyncio.Task[Topic]:
-        """Start fetching a queue's metadata. Sends wait for it in order."""
-        task = self._asked.get(name)
-        if task is None:
-            task = self._asked[name] = self._loop.create_task(self._topics.use(name))
-            task.add_done_callback(partial(self._answered, name))
-        return task
-
-    def _answered(self, name: str, found: asyncio.Task[Topic]) -> None:
-        del self._asked[name]
-        waiting = self._waiting.pop(name, [])
-        failure = found.exception()
-        if failure is None:
-            self._known[name] = topic = found.result()
-            for batch, done in waiting:
-                self._sender.send(topic, self._partition(batch, topic), batch, done)
-        else:
-            for _, done in waiting:
-                done(None, failure)
-
-    async def _topic(self, name: str) -> Topic:
-        known = self._known.get(name)
-        return known if known is not None else await asyncio.shield(self._ask(name))
-
-    def _missing(self, name: str) -> None:
-        """Drop the cached metadata of a queue that was deleted or recreated."""
-        self._known.pop(name, None)
+    async def _resized(self, topic: Topic) -> None:
+        for subscription in list(self._subscriptions):
+            member = subscription.member
+            if isinstance(member.group, Broadcast) and member.topic.name == topic.name:
+                member.group.resize(topic.partitions)
+        if sender := self._senders.get(topic.max_bytes or self._largest):
+            await sender.refresh(topic)
 
     async def send(self, batches: Sequence[OutgoingBatch]) -> list[Placement]:
         """Store batches atomically, using a transaction for more than one message."""
         if len(batches) == 1 and batches[0].batch.count == 1:
             return await super().send(batches)
+        return await self.commit(batches, ())
+
+    async def commit(self, batches: Sequence[OutgoingBatch], settlements: Sequence[Settlement]) -> list[Placement]:
+        """Store batches and acknowledge messages in one Kafka transaction, which concurrent calls share."""
         if self._closed:
             raise closed()
-        topics = [await self._topic(batch.destination) for batch in batches]
-        addressed = [
-            (topic, self._partition(batch, topic), batch) for topic, batch in zip(topics, batches, strict=True)
-        ]
-        return await self._atomic.send(addressed)
+        if any(batch.unique is not None for batch in batches):
+            raise unsupported(Capability.UNIQUE, next_step="Allow its emulation")
+        addressed: list[Addressed] = []
+        for batch in batches:
+            topic = await self._catalog.get(batch.destination)
+            addressed.append((topic, self._partition(batch, topic), batch))
+        settled: Settled = {}
+        taken: list[tuple[Member, list[Received]]] = []
+        with ExitStack() as leases:
+            for each in settlements:
+                subscription = each.subscription
+                if not isinstance(subscription, KafkaSubscription) or subscription not in self._subscriptions:
+                    step = "Receive and send through the same access point"
+                    raise error(1418, "a message came from another connection", next_step=step, field="receipt")
+                messages = leases.enter_context(subscription.committing(each.lease_id, each.offsets))
+                taken.append((subscription.member, messages))
+                if isinstance(group := subscription.member.group, Membership):
+                    for tracker, offsets in by_partition(messages).items():
+                        settled.setdefault(group, {}).setdefault(tracker, []).extend(offsets)
+            if not addressed and not taken:
+                return []
+            answer = self._transactor.commit(addressed, settled)
+            # The messages stay out of their leases until the outcome is known, even if the caller gives up.
+            answer.add_done_callback(partial(_committed, leases.pop_all(), taken))
+        return await asyncio.shield(answer)
 
     async def partition_count(self, destination: str) -> int:
-        """Number of partitions of a queue. Raises 1404."""
-        return (await self._topic(destination)).partitions
+        """Number of partitions of a queue, with its partitioner. Raises 1404."""
+        return await self._catalog.partitions(destination)
 
-    async def subscribe(self, spec: SubscriptionSpec) -> ForeignSubscription:
+    async def subscribe(self, spec: SubscriptionSpec) -> KafkaSubscription:
         """Join a consumer group. Raises 1404."""
         check_spec(spec, order=True, broadcast=True)
-        topic = self._known[spec.destination] = await self._topics.use(spec.destination)
+        topic = await self._catalog.use(spec.destination)
+        if not topic.allows("READ"):
+            raise translate_error(KafkaError(KafkaError.TOPIC_AUTHORIZATION_FAILED), topic.native)
         name = (spec.destination, spec.group, spec.config.order)
-        starts: dict[int, int] = {}
-        if spec.broadcast or name not in self._members:
-            starts = await self._starts(spec, topic)
-        member = None if spec.broadcast else self._members.get(name)
-        if member is None or member.failure is not None:
-            settings = self._consumer_settings(spec)
-            member = Member(settings, topic, spec.config.order == "key", starts, self._forget)
-            if not spec.broadcast:
-                self._members[name] = member
-        source = KafkaSource(member)
-        subscription = ForeignSubscription(source, spec, self._dead_letter, redelivers=False)
-        source.on_lost = lambda: subscription.lose(lambda message: message.receipt.lost)
+        if spec.broadcast:
+            member = self._join(spec, topic, None, await self._groups.positions(topic, spec.config.start))
+        elif (shared := self._member(name)) is not None:
+            member = shared
+        else:
+            group = await self._groups.id_of(spec.group, topic)
+            starts = await self._groups.starts(group, topic, spec.config.start)
+            member = self._members[name] = self._member(name) or self._join(spec, topic, group, starts)
+        subscription = KafkaSubscription(member, spec, partial(self._dead_letter, topic))
         self._subscriptions.add(subscription)
         return subscription
 
-    async def _starts(self, spec: SubscriptionSpec, topic: Topic) -> dict[int, int]:
-        """Commit and return a new group's start offsets by partition. Empty for an existing group."""
-        if spec.broadcast:
-            return await self._groups.positions(spec.destination, spec.config.start)
-        [committed] = await self._groups.committed([spec.group], topic)
-        if committed:
-            return {}
-        starts = await self._groups.positions(spec.destination, spec.config.start)
-        positions = [TopicPartition(topic.native, at, offset) for at, offset in starts.items()]
-        try:
-            await self._groups.commit(spec.group, positions)
-        except OMSRuntimeException as failure:
-            if failure.code != Code.BAD_REQUEST:  # the group has active members, so `starts` applies on assignment
-                raise
-        return starts
+    def _member(self, name: tuple[str, str, str]) -> Member | None:
+        member = self._members.get(name)
+        return member if member is not None and member.failure is None else None
 
-    def _forget(self, member: Member) -> None:
-        self._members = {name: each for name, each in self._members.items() if each is not member}
-
-    def _consumer_settings(self, spec: SubscriptionSpec) -> dict[str, Any]:
-        session = int(min(max(spec.config.invisible_time, _SESSION[0]), _SESSION[1]) * 1000)
-        return {
-            "partition.assignment.strategy": "cooperative-sticky",
-            "session.timeout.ms": session,
-            "heartbeat.interval.ms": min(session // 3, 3_000),
+    def _join(self, spec: SubscriptionSpec, topic: Topic, group: str | None, starts: dict[int, int]) -> Member:
+        settings = {
             "fetch.error.backoff.ms": 100,
             "fetch.queue.backoff.ms": 100,  # the default pauses for a second after the fetch queue fills
             **self._settings,
-            "group.id": None if spec.broadcast else NAMING.group(spec.group),
+            "group.id": group,
             "enable.auto.commit": False,
             "auto.offset.reset": "earliest",
             "isolation.level": "read_committed",
         }
+        try:
+            return Member(settings, topic, spec.config, starts, self._forget)
+        except KafkaException as cause:
+            raise translate_error(cause, "KAFKA_SETTINGS") from cause
 
-    async def _dead_letter(self, queue: str, records: list[Record]) -> None:
-        if queue not in self._known:
-            self._known[queue] = await self._topics.use(queue, 1)
-        await super().send([OutgoingBatch(queue, None, encode_own(records, time.time_ns() // 1_000_000))])
+    def _forget(self, member: Member) -> None:
+        self._members = {name: each for name, each in self._members.items() if each is not member}
+
+    async def _dead_letter(self, source: Topic, queue: str, records: list[Record]) -> None:
+        """Store copies of a topic's messages. A new queue has room for the largest of them with its reason."""
+        if queue not in self._catalog.known:
+            size = max(source.max_bytes, self._usual) + _MESSAGE_ROOM
+            await self._catalog.use(queue, 1, {"kafka": {LARGEST: size}} if source.max_bytes > self._usual else {})
+        count = await self._catalog.partitions(queue)
+        parts: dict[int | None, list[Record]] = {}
+        for record in records:
+            key = record.message_key
+            parts.setdefault(None if key is None else partition_of_key(key, count), []).append(record)
+        now_ms = time.time_ns() // 1_000_000
+        await super().send([OutgoingBatch(queue, at, encode_own(part, now_ms)) for at, part in parts.items()])
+
+    async def check_uses(self, uses: Sequence[Use]) -> list[Problem]:
+        """Return missing rights, refused settings and weak replication."""
+        problems = await Checker(self._topics, self._catalog, self._groups, self._largest).check(uses)
+        if self._no_transactions and any(use.sends for use in uses):
+            reason = f"{self._no_transactions}: lists cannot be sent, and a result may be sent twice after a crash"
+            step = "Lower it in the brokers" if "factor" in self._no_transactions else TRANSACTION_RIGHTS
+            problems.append(Problem(reason, step, fatal=False))
+        return problems
 
     async def read(
         self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0
     ) -> list[Delivery]:
         """Read messages from an offset."""
-        await self._check_partition(destination, partition)
-        return await self._reader.read(destination, partition, offset, max_messages, wait)
+        return await self._reader.read(await self._with(destination, partition), partition, offset, max_messages, wait)
 
     async def read_before(self, destination: str, partition: int, offset: int) -> Delivery | None:
         """The message before an offset."""
-        await self._check_partition(destination, partition)
-        return await self._reader.read_before(destination, partition, offset)
+        return await self._reader.read_before(await self._with(destination, partition), partition, offset)
 
     async def find_time(self, destination: str, partition: int, timestamp_ms: int) -> int:
         """The first offset stored at or after a time, by record timestamp."""
-        await self._check_partition(destination, partition)
-        return await self._reader.find_time(destination, partition, timestamp_ms)
+        return await self._reader.find_time(await self._with(destination, partition), partition, timestamp_ms)
 
-    async def _check_partition(self, destination: str, partition: int) -> None:
-        if destination not in self._known:
-            self._known[destination] = await self._topics.find(destination)
-        count = self._known[destination].partitions
-        if not 0 <= partition < count:
-            step = f"It has {count}, numbered from 0"
-            raise error(1418, f"partition {partition} of {destination!r} does not exist", next_step=step)
+    async def _with(self, destination: str, partition: int) -> Topic:
+        """Return a queue's topic if it has a partition. Raises 1404, 1418."""
+        topic = self._catalog.known.get(destination)
+        if topic is None or partition >= topic.partitions:
+            topic = await self._catalog.find(destination)
+        check_partition(destination, partition, topic.partitions)
+        return topic
 
     async def create_queue(self, name: str, partitions: int, config: dict[str, Any]) -> None:
         """Create a topic."""
         await self._topics.create(name, partitions, config)
-        self._known.pop(name, None)
+        self._catalog.forget(name)
 
     async def update_queue(self, name: str, config: dict[str, Any]) -> None:
         """Change settings of a topic."""
         await self._topics.update(name, config)
-        self._known.pop(name, None)
+        await self._catalog.find(name)
 
     async def delete_queue(self, name: str) -> None:
         """Delete a topic."""
         await self._topics.delete(name)
-        self._known.pop(name, None)
+        self._catalog.forget(name)
 
     async def purge_queue(self, name: str) -> int:
         """Delete all records of a topic."""
@@ -301,11 +354,10 @@ class KafkaDriver(PartialDriver):
     async def describe_queue(self, name: str) -> QueueInfo:
         """Describe a topic."""
         topic = await self._topics.find(name)
-        offsets = await self._topics.offsets(name, topic.partitions)
-        config = config_of(await self._topics.configuration(name))
-        groups = await self._groups.readers(name)
+        offsets = await self._topics.offsets(topic)
         messages = sum(following - first for first, following in offsets)
-        return QueueInfo(name, topic.partitions, messages, offsets, groups, config)
+        groups = await self._groups.readers(topic)
+        return QueueInfo(name, topic.partitions, messages, offsets, groups, config_of(topic.config, topic.replicas))
 
     async def list_groups(self, queue: str | None = None) -> list[GroupInfo]:
         """List the groups with committed offsets."""
@@ -318,46 +370,67 @@ class KafkaDriver(PartialDriver):
     async def seek_group(self, queue: str, group: str, to: str | Sequence[int | None]) -> None:
         """Seek a group's local consumers, or its committed offsets if it has no consumers. Raises 1400 if it has
         consumers elsewhere."""
-        positions = await self._groups.positions(queue, to)
+        topic = await self._topics.find(queue)
+        positions = await self._groups.positions(topic, to)
         mine = [member for name, member in self._members.items() if name[:2] == (queue, group)]
         if mine:
             await asyncio.gather(*[member.seek(positions) for member in mine])
-            return
-        await self.describe_group(queue, group)
-        native = (await self._topic(queue)).native
-        await self._groups.commit(group, [TopicPartition(native, at, offset) for at, offset in positions.items()])
+        else:
+            native, _ = await self._groups.find(group, topic)
+            await self._groups.commit(native, topic, positions)
 
     async def delete_group(self, queue: str, group: str) -> None:
         """Delete a group."""
         await self._groups.delete(queue, group)
 
     async def disconnect(self) -> None:
-        """Leave all groups and flush pending sends."""
-        await asyncio.gather(*[subscription.close() for subscription in self._subscriptions])
-        if self._asked:
-            await asyncio.gather(*self._asked.values(), return_exceptions=True)
-        await self._sender.close()
-        await self._atomic.close()
+        """Finish transactions, leave all groups and flush pending sends."""
+        try:
+            await self._transactor.close()
+            await asyncio.gather(*[subscription.close() for subscription in self._subscriptions])
+        finally:
+            await self._catalog.close()
+        await asyncio.gather(*[sender.close() for sender in self._senders.values()])
         await self._reader.close()
 
 
-async def _any_broker(admin: AdminClient) -> int:
-    """The id of any broker. Retries, because a stalled or starting broker may respond before it joins the cluster.
+def _committed(
+    leases: ExitStack, taken: Sequence[tuple[Member, list[Received]]], answer: asyncio.Future[list[Placement]]
+) -> None:
+    """Let the next messages of the settled keys go, or return the messages to their leases."""
+    with suppress(Exception, asyncio.CancelledError), leases:
+        answer.result()
+        for member, messages in taken:
+            if isinstance(member.group, Broadcast):
+                for tracker, offsets in by_partition(messages).items():
+                    tracker.settle(offsets)
+            member.let_keys_go(messages)
+
+
+def _common(settings: dict[str, Any]) -> dict[str, Any]:
+    """The settings of clients that neither join a group nor run transactions."""
+    return {name: value for name, value in settings.items() if name not in (*GROUP_SETTINGS, TRANSACTIONAL_ID)}
+
+
+async def _cluster(admin: AdminClient) -> ClusterMetadata:
+    """The brokers and topics. Retries, because a stalled or starting broker may respond before it joins the cluster.
     Raises KafkaException."""
     until = time.monotonic() + CONNECT_TIMEOUT
     while True:
         cluster = await in_thread(admin.list_topics, timeout=CONNECT_TIMEOUT)
         if cluster.brokers:
-            return next(iter(cluster.brokers))
+            return cluster
         if time.monotonic() > until:
             raise KafkaException(KafkaError(KafkaError._ALL_BROKERS_DOWN, "its brokers have not joined the cluster"))
         await asyncio.sleep(0.1)
 
 
-async def _largest_record(admin: AdminClient, broker: int, timeout: float) -> int:
+async def _broker_config(admin: AdminClient, cluster: ClusterMetadata, timeout: float) -> dict[str, str]:
+    """The config of the broker that has answered, which therefore runs; empty if the account may not read it."""
+    broker = cluster.orig_broker_id if cluster.orig_broker_id in cluster.brokers else next(iter(cluster.brokers))
     resource = ConfigResource(ResourceType.BROKER, str(broker))
     try:
-        future = admin.describe_configs([resource], request_timeout=timeout)[resource]
-        return int((await asyncio.wrap_future(future))["message.max.bytes"].value)
-    except (KafkaException, KeyError):  # no permission to read configs: use Kafka's default
-        return 1_048_588
+        future = admin.describe_configs([resource], request_timeout=min(timeout, CONNECT_TIMEOUT))[resource]
+        return {name: entry.value or "" for name, entry in (await asyncio.wrap_future(future)).items()}
+    except KafkaException:
+        return {}

@@ -8,6 +8,8 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from openmessaging.drivers.connecting import default_partitions, requires
+from openmessaging.drivers.kafka.partitioners import Stated
+from openmessaging.drivers.kafka.settings import count_of
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.errors import error
 from openmessaging.model.spi import FactoryDefaults
@@ -51,17 +53,20 @@ class KafkaFactory(FactoryDefaults):
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> KafkaDriver:
         """Connect. Attributes: TLS (True, or files) and ACCOUNT_KEY as in `openmessaging/transport/credentials.py`;
-        `auto_create` (default True: create a topic on first use); `partitions` (1, for such topics); KAFKA_SETTINGS.
+        `auto_create` (default True: create a topic on first use); `partitions` (1, for such topics); `replicas`;
+        `partitioners`; KAFKA_SETTINGS.
 
         Raises OMSRuntimeException 10000 when no broker answers or the extra `kafka` is not installed, 1401 when the
         account is refused, 1418 for settings that the client does not know.
         """
         with requires(access_point, "confluent-kafka", "kafka"):
-            from openmessaging.drivers.kafka.driver import KafkaDriver
+            from openmessaging.drivers.kafka.driver import KafkaDriver, Options
         timeout = float(attributes.get("OPERATION_TIMEOUT") or _DEFAULT_TIMEOUT_MS) / 1000
         partitions = default_partitions(attributes)
         settings = settings_of(access_point, attributes)
-        return await KafkaDriver.connect(access_point.url, settings, timeout, partitions)
+        replicas = None if (given := attributes.get("replicas")) is None else count_of(given, "replicas")
+        stated = Stated(settings.pop("partitioner", None), attributes.get("partitioners") or {})
+        return await KafkaDriver.connect(access_point.url, settings, Options(timeout, partitions, replicas, stated))
 
 
 def settings_of(access_point: AccessPoint, attributes: Mapping[str, Any]) -> dict[str, Any]:
@@ -83,6 +88,7 @@ def settings_of(access_point: AccessPoint, attributes: Mapping[str, Any]) -> dic
         ),
         "client.id": "openmessaging",
         "logger": _logger,
+        "allow.auto.create.topics": False,  # the driver creates topics, with its own defaults
         "reconnect.backoff.max.ms": 1_000,
         "topic.metadata.refresh.interval.ms": 10_000,  # how long a group may miss its topic when brokers start
     }

@@ -8,21 +8,25 @@ from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 
 _LOST = "Send it again; the broker may have lost what it confirmed before: check its log"
 _ASSIGNOR = (
-    "Its consumers use another assignment strategy: stop them first, or set "
-    'KAFKA_SETTINGS={"partition.assignment.strategy": "range,roundrobin"} to match them'
+    "Its consumers use another assignment strategy or protocol: stop them first, or match them with "
+    '"partition.assignment.strategy" or "group.protocol" in KAFKA_SETTINGS'
+)
+_TOPIC_RIGHTS = "Ask for the right on the topic: WRITE to send, READ to receive, CREATE to create it"
+TRANSACTION_RIGHTS = (
+    'Ask for WRITE on transactional ids that begin with oms-, or with "transactional.id" of KAFKA_SETTINGS'
 )
 _CODES: dict[int, tuple[int, str]] = {
     KafkaError.UNKNOWN_TOPIC_OR_PART: (1404, "Create the queue"),
     KafkaError._UNKNOWN_TOPIC: (1404, "Create the queue"),
     KafkaError._UNKNOWN_PARTITION: (1404, "Check the queue's partition count"),
     KafkaError.TOPIC_ALREADY_EXISTS: (1406, "Use another name"),
-    KafkaError.MSG_SIZE_TOO_LARGE: (1413, "Send a reference to it instead"),
+    KafkaError.MSG_SIZE_TOO_LARGE: (1413, "Send a reference to it instead, or raise the topic's max.message.bytes"),
     KafkaError.RECORD_LIST_TOO_LARGE: (1413, "Send fewer at once"),
     KafkaError.INVALID_MSG_SIZE: (1413, "Send a reference to it instead"),
-    KafkaError.TOPIC_AUTHORIZATION_FAILED: (1403, "Request permission"),
-    KafkaError.GROUP_AUTHORIZATION_FAILED: (1403, "Request permission"),
+    KafkaError.TOPIC_AUTHORIZATION_FAILED: (1403, _TOPIC_RIGHTS),
+    KafkaError.GROUP_AUTHORIZATION_FAILED: (1403, "Ask for READ on the group"),
     KafkaError.CLUSTER_AUTHORIZATION_FAILED: (1403, "Request permission"),
-    KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED: (1403, "Ask for WRITE on transactional ids that begin with oms-"),
+    KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED: (1403, TRANSACTION_RIGHTS),
     KafkaError.SASL_AUTHENTICATION_FAILED: (1401, "Check ACCOUNT_ID and ACCOUNT_KEY"),
     KafkaError._AUTHENTICATION: (1401, "Check ACCOUNT_ID and ACCOUNT_KEY"),
     KafkaError._TIMED_OUT: (1410, "It may have been done anyway"),
@@ -46,7 +50,7 @@ _CODES: dict[int, tuple[int, str]] = {
     KafkaError._QUEUE_FULL: (1502, "Wait for earlier sends to finish"),
     KafkaError.INVALID_CONFIG: (1418, "Give settings that Kafka accepts"),
     KafkaError.POLICY_VIOLATION: (1418, "Give settings that the cluster's policy allows"),
-    KafkaError.TOPIC_EXCEPTION: (1418, "Use a shorter name"),
+    KafkaError.TOPIC_EXCEPTION: (1418, "Use another name: Kafka does not tell `.` from `_` in names of topics"),
     KafkaError._INVALID_ARG: (1418, "Give settings that Kafka accepts"),
     KafkaError.INVALID_PARTITIONS: (1418, "Give a number that Kafka accepts"),
     KafkaError.INVALID_REPLICATION_FACTOR: (1418, "Give a number that the cluster has brokers for"),
@@ -83,7 +87,13 @@ def is_retriable(failure: KafkaError) -> bool:
     return failure.retriable() or failure.code() in _RETRIABLE
 
 
-REJOINING = frozenset((KafkaError.ILLEGAL_GENERATION, KafkaError.UNKNOWN_MEMBER_ID))
+def is_passing(failure: KafkaError) -> bool:
+    """Whether a commit may be tried again. After a rebalance it succeeds, or its partition is lost."""
+    return is_retriable(failure) or failure.code() in REJOINING
+
+
+_STALE_MEMBER_EPOCH = 113
+REJOINING = frozenset((KafkaError.ILLEGAL_GENERATION, KafkaError.UNKNOWN_MEMBER_ID, _STALE_MEMBER_EPOCH))
 """The errors that a member gets during a rebalance, or when it must rejoin."""
 _KINDS = dict.fromkeys(REJOINING, ErrorKind.REBALANCED) | {KafkaError.FENCED_INSTANCE_ID: ErrorKind.FENCED}
 
@@ -103,6 +113,7 @@ _RETRIABLE = frozenset(
         KafkaError.NOT_COORDINATOR,
         KafkaError.REBALANCE_IN_PROGRESS,
         KafkaError.UNSTABLE_OFFSET_COMMIT,
+        _STALE_MEMBER_EPOCH,
         KafkaError.REQUEST_TIMED_OUT,
         KafkaError.LEADER_NOT_AVAILABLE,
         KafkaError.NOT_LEADER_FOR_PARTITION,

@@ -62,9 +62,9 @@ class Feed:
         threading.Thread(target=self._run, name="oms-kafka-feed", daemon=True).start()
 
     def begin(self, partition: int, offset: int, text: str | None = None) -> None:
-        """Assign a partition from an offset or `OFFSET_BEGINNING`. `text` is the commit's metadata."""
+        """Assign a partition from an offset or `OFFSET_BEGINNING`. `text`: the metadata, if it is committed."""
         self.end([partition])
-        tracker = self.trackers[partition] = OffsetTracker(partition, max(offset, 0), text)
+        tracker = self.trackers[partition] = OffsetTracker(partition, offset, text)
         self._changes.append((tracker, offset))
 
     def end(self, partitions: Sequence[int]) -> None:
@@ -84,13 +84,17 @@ class Feed:
         messages, self._polled = self._polled, []
         if len(messages) < maximum:
             messages += self._consumer.consume(min(maximum - len(messages), _CHUNK), 0.0)
+        events: list[Message] = []
         if any(map(Message.error, messages)):
-            messages = self._handle_events(messages)
+            events = [each for each in messages if each.error() is not None]
+            messages = [each for each in messages if each.error() is None]
         found: list[Received] = []
         for partition, run in groupby(messages, Message.partition):
             tracker = self._read.get(partition or 0)
             if tracker is not None and not tracker.lost:
                 found += _received(tracker, list(run))
+        for event in events:  # after the messages, or a commit could pass over them
+            self._handle(event)
         return found
 
     def _change(self) -> None:
@@ -110,22 +114,15 @@ class Feed:
         if begun:
             self._consumer.incremental_assign(list(begun.values()))
 
-    def _handle_events(self, messages: Sequence[Message]) -> list[Message]:
-        """Handle end-of-partition and error events, and return the remaining messages."""
-        found: list[Message] = []
-        for message in messages:
-            failure = message.error()
-            tracker = self._read.get(message.partition() or 0)
-            if failure is None:
-                found.append(message)
-            elif failure.code() in IGNORED:
-                continue
-            elif failure.code() != KafkaError._PARTITION_EOF:
-                if not is_retriable(failure):
-                    self._signal(False, translate_error(failure, self._topic))
-            elif tracker is not None:
-                tracker.at_end(message.offset() or 0)
-        return found
+    def _handle(self, event: Message) -> None:
+        """Handle the end of a partition, or an error."""
+        failure, tracker = event.error(), self._read.get(event.partition() or 0)
+        assert failure is not None
+        if failure.code() == KafkaError._PARTITION_EOF:
+            if tracker is not None:
+                tracker.at_end(event.offset() or 0)
+        elif failure.code() not in IGNORED and not is_retriable(failure):
+            self._signal(False, translate_error(failure, self._topic))
 
     def listen(self) -> None:
         """Have the thread wait for the next message and signal it."""

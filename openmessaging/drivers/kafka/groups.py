@@ -7,22 +7,25 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
-from confluent_kafka import Consumer, KafkaException, TopicPartition
+from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient, OffsetSpec
 
 from openmessaging.drivers.kafka.failures import is_retriable, translate_error
-from openmessaging.drivers.kafka.offsets import decode_metadata
+from openmessaging.drivers.kafka.offsets import NOTHING_OPEN, Progress, decode_metadata, is_ours
 from openmessaging.drivers.kafka.reader import Reader
-from openmessaging.drivers.kafka.topics import NAMING, Topic, Topics, awaited, native_name
+from openmessaging.drivers.kafka.topics import NAMING, UNSEEN, Topic, Topics, awaited
+from openmessaging.drivers.naming import Naming, in_use
 from openmessaging.model.dead_letter import queue_of
-from openmessaging.model.destination import split_name
-from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSDestinationException, OMSRuntimeException, error
 from openmessaging.model.spi import GroupConfig, GroupInfo
 from openmessaging.system.threads import in_thread
 
 T = TypeVar("T")
+GROUP_NAMING = Naming(".", forbidden=r"\x00")
+"""Kafka allows any group id, but its client for C ends one at a NUL."""
 BROADCAST = "oms-broadcast-"
 """The prefix of broadcast groups, which commit no offsets."""
+_FORBIDDEN = KafkaError.GROUP_AUTHORIZATION_FAILED
 _COUNTED = 100
 """Up to this lag, a partition's messages are read for an exact count."""
 _MAX_CONCURRENT = 32
@@ -53,13 +56,13 @@ class Groups:
         self._queues: dict[str, tuple[float, set[str]]] = {}
         """Group -> (cache expiry, topics)."""
 
-    async def _ask(self, group: str, work: Callable[[Consumer], T]) -> T:
-        """Run `work` with a client for the group, retrying while the coordinator is not ready."""
+    async def _ask(self, group: str, work: Callable[[Consumer], T], patience: float | None = None) -> T:
+        """Run `work` with a client for a group id, retrying while the coordinator is not ready."""
 
         def ask() -> T:
-            client = Consumer({**self._settings, "group.id": NAMING.group(group), "enable.auto.commit": False})
+            client = Consumer({**self._settings, "group.id": group, "enable.auto.commit": False})
             try:
-                until = time.monotonic() + self._timeout
+                until = time.monotonic() + (self._timeout if patience is None else patience)
                 while True:
                     try:
                         return work(client)
@@ -76,8 +79,52 @@ class Groups:
         except KafkaException as failure:
             raise translate_error(failure, f"group {group}") from failure
 
+    async def id_of(self, group: str, topic: Topic) -> str:
+        """The id in Kafka of a group that reads a topic."""
+
+        async def exists(spelling: str) -> bool:
+            try:
+                return bool((await self.committed([spelling], topic))[0])
+            except OMSRuntimeException as failure:
+                if failure.code not in UNSEEN:
+                    raise
+                return False
+
+        return await in_use(GROUP_NAMING.group_spellings(group), exists)
+
+    async def is_forbidden(self, group: str) -> bool:
+        """Whether the account certainly may not use a group."""
+        for spelling in GROUP_NAMING.group_spellings(group):
+            try:
+                await self._ask(spelling, lambda client: committed(client, [TopicPartition("oms-check", 0)]), 0.0)
+            except OMSRuntimeException as failure:
+                if is_about_group(failure):
+                    continue
+            return False
+        return True
+
+    async def starts(self, group: str, topic: Topic, start: str) -> dict[int, int]:
+        """Return the offsets at which a group id begins in the partitions that it has not committed, and commit them.
+
+        This library commits all partitions when it creates a group. So those beyond its commits were added later, and
+        are read from their beginning. Other clients commit a partition only when they have read from it.
+        """
+        [found] = await self.committed([group], topic)
+        done = {each.partition for each in found}
+        known = max(done) + 1 if any(is_ours(each.metadata) for each in found) else topic.partitions
+        if done.issuperset(range(known)):
+            return {}
+        positions = await self.positions(topic, start)
+        starts = {at: offset for at, offset in positions.items() if at < known and at not in done}
+        try:
+            await self.commit(group, topic, starts)
+        except OMSRuntimeException as failure:
+            if failure.code != Code.BAD_REQUEST:  # the group has active members, so `starts` applies on assignment
+                raise
+        return starts
+
     async def committed(self, groups: Sequence[str], topic: Topic | None = None) -> list[list[TopicPartition]]:
-        """Each group's committed offsets for one topic or all; an empty list for an unknown group."""
+        """Each group id's committed offsets for one topic or all; an empty list for an unknown group."""
         if topic is None:
             positions = await self._topics.all_partitions() if groups else []
         else:
@@ -88,11 +135,12 @@ class Groups:
 
         return await asyncio.gather(*[self._ask(group, ask) for group in groups])
 
-    async def commit(self, group: str, positions: Sequence[TopicPartition]) -> None:
-        """Set offsets of a group without members. Raises 1400 where it has some."""
+    async def commit(self, group: str, topic: Topic, offsets: Mapping[int, int]) -> None:
+        """Set offsets of a group id without members. Raises 1400 where it has some."""
+        positions = [TopicPartition(topic.native, at, offset, NOTHING_OPEN) for at, offset in offsets.items()]
 
         def move(client: Consumer) -> None:
-            for each in client.commit(offsets=list(positions), asynchronous=False) or ():
+            for each in client.commit(offsets=positions, asynchronous=False) or ():
                 if each.error is not None:
                     raise KafkaException(each.error)
 
@@ -105,10 +153,9 @@ class Groups:
             step = "Stop them first: Kafka moves only groups without consumers"
             raise error(1400, f"group {group!r} has consumers", next_step=step) from failure
 
-    async def positions(self, queue: str, to: str | Sequence[int | None]) -> dict[int, int]:
+    async def positions(self, topic: Topic, to: str | Sequence[int | None]) -> dict[int, int]:
         """Resolve a position to an offset per partition. Raises 1418 for an invalid position."""
-        topic = await self._topics.find(queue)
-        spans = await self._topics.offsets(queue, topic.partitions)
+        spans = await self._topics.offsets(topic)
         if not isinstance(to, str):
             return {at: _within(offset, spans[at]) for at, offset in enumerate(to) if offset is not None}
         kind, _, number = to.partition(":")
@@ -129,95 +176,102 @@ class Groups:
         found = await self._topics.list_offsets(wanted)
         return {at: offset if offset >= 0 else spans[at][1] for at, offset in enumerate(found)}
 
-    async def names(self) -> list[str]:
-        """The sorted names of all groups whose ids are valid encodings."""
+    async def _ids(self) -> list[str]:
         found = await awaited(self._admin.list_consumer_groups(request_timeout=self._timeout), "groups")
-        names = [_plain(each.group_id) for each in found.valid if not each.group_id.startswith(BROADCAST)]
-        return sorted(name for name in names if name is not None)
+        return sorted(
+            each.group_id for each in found.valid if each.group_id and not each.group_id.startswith(BROADCAST)
+        )
 
-    async def readers(self, queue: str) -> list[str]:
-        """The groups with offsets for a queue. Cached, because the lookup needs a client per group."""
-        names, now = await self.names(), time.monotonic()
-        self._queues = {name: known for name, known in self._queues.items() if name in names and known[0] > now}
-        fresh = [name for name in names if name not in self._queues]
-        for name, positions in zip(fresh, await self.committed(fresh), strict=True):
-            self._queues[name] = (now + _CACHE_TTL, {each.topic for each in positions})
-        native = native_name(queue)
-        return [name for name in names if name in self._queues and native in self._queues[name][1]]
+    async def _readers(self, topic: Topic) -> list[str]:
+        """The ids of the groups with offsets for a topic. Cached, because the lookup needs a client per group."""
+        ids, now = await self._ids(), time.monotonic()
+        self._queues = {each: known for each, known in self._queues.items() if each in ids and known[0] > now}
+        fresh = [each for each in ids if each not in self._queues]
+        for each, positions in zip(fresh, await self.committed(fresh), strict=True):
+            self._queues[each] = (now + _CACHE_TTL, {position.topic for position in positions})
+        return [each for each in ids if each in self._queues and topic.native in self._queues[each][1]]
+
+    async def readers(self, topic: Topic) -> list[str]:
+        """The names of the groups with offsets for a topic, sorted."""
+        return sorted(set(map(GROUP_NAMING.group_of, await self._readers(topic))))
 
     async def list(self, queue: str | None) -> list[GroupInfo]:
         """All groups with offsets, one per queue that they read."""
         infos: list[GroupInfo] = []
-        names = await self.names() if queue is None else await self.readers(queue)
-        topic = await self._topics.find(queue) if queue is not None and names else None
-        for name, positions in zip(names, await self.committed(names, topic), strict=True):
-            for native in sorted({each.topic for each in positions}):
-                full = NAMING.full(native)
-                if full is not None and full[1] is None:
-                    infos.append(await self._info(full[0], name, positions))
+        try:
+            topic = None if queue is None else await self._topics.find(queue)
+        except OMSDestinationException:
+            return []
+        ids = await self._ids() if topic is None else await self._readers(topic)
+        for group, positions in zip(ids, await self.committed(ids, topic), strict=True):
+            names = sorted(filter(None, {NAMING.queue_of(each.topic) for each in positions}))
+            infos += [await self._info(topic or await self._topics.find(name), group, positions) for name in names]
         return infos
+
+    async def find(self, group: str, topic: Topic) -> tuple[str, Sequence[TopicPartition]]:
+        """A group's id and its offsets for a topic. Raises 1404."""
+        native = await self.id_of(group, topic)
+        [positions] = await self.committed([native], topic)
+        if not positions:
+            step = "List the groups; one that has settled nothing yet is not known"
+            raise error(1404, f"group {group!r} of {topic.name!r} does not exist", next_step=step)
+        return native, positions
 
     async def describe(self, queue: str, group: str) -> GroupInfo:
         """One group. Raises 1404."""
-        [positions] = await self.committed([group], await self._topics.find(queue))
-        if not positions:
-            step = "List the groups; one that has settled nothing yet is not known"
-            raise error(1404, f"group {group!r} of {queue!r} does not exist", next_step=step)
-        return await self._info(queue, group, positions)
-
-    async def _info(self, queue: str, group: str, positions: Sequence[TopicPartition]) -> GroupInfo:
         topic = await self._topics.find(queue)
-        spans = await self._topics.offsets(queue, topic.partitions)
+        return await self._info(topic, *await self.find(group, topic))
+
+    async def _info(self, topic: Topic, native: str, positions: Sequence[TopicPartition]) -> GroupInfo:
+        spans = await self._topics.offsets(topic)
         mine = {each.partition: each for each in positions if each.topic == topic.native}
         floors: list[int] = []
         lag = retrying = 0
         for at, span in enumerate(spans):
             place = mine.get(at) or TopicPartition(topic.native, at, span[0])
             floors.append(_within(place.offset, span))
-            _, settled, attempts = decode_metadata(place.offset, place.metadata)
-            lag += await self._left(queue, at, floors[at], span[1], settled)
-            retrying += len(attempts)
+            progress = decode_metadata(place.offset, place.metadata)
+            lag += await self._left(topic, at, floors[at], span[1], progress)
+            retrying += len(progress.attempts)
+        group = GROUP_NAMING.group_of(native)
         return GroupInfo(
             group,
-            queue,
+            topic.name,
             lag,
             in_flight=0,
             retrying=retrying,
             floors=floors,
-            dead_letter_queue=queue_of(queue, group),
+            dead_letter_queue=queue_of(topic.name, group),
             oldest_ms=None,
             config=GroupConfig(),
         )
 
-    async def _left(self, queue: str, partition: int, floor: int, end: int, settled: set[int]) -> int:
+    async def _left(self, topic: Topic, partition: int, floor: int, end: int, progress: Progress) -> int:
         """The number of unsettled messages. A small lag is counted by reading, because transaction markers would look
         like unconsumed messages."""
         if not floor < end:
             return 0
-        if end - floor > _COUNTED:
-            return end - floor - len([offset for offset in settled if floor <= offset < end])
-        return len(set(await self._reader.offsets(queue, partition, floor, _COUNTED)) - settled)
+        if end - floor > _COUNTED or not topic.allows("READ"):
+            return end - floor - sum(max(min(b, end) - max(a, floor), 0) for a, b in progress.settled)
+        return sum(not progress.is_settled(at) for at in await self._reader.offsets(topic, partition, floor, _COUNTED))
 
     async def delete(self, queue: str, group: str) -> None:
         """Delete a group. Raises 1404; 1400 where it has consumers, or offsets of other queues, which Kafka's client
         deletes only together."""
-        await self.describe(queue, group)
-        [positions] = await self.committed([group])
-        others = {each.topic for each in positions} - {native_name(queue)}
+        topic = await self._topics.find(queue)
+        native, _ = await self.find(group, topic)
+        [positions] = await self.committed([native])
+        others = {each.topic for each in positions} - {topic.native}
         if others:
             step = "Delete it with Kafka's own tools, which can leave the others"
             raise error(1400, f"group {group!r} also reads {', '.join(sorted(others))}", next_step=step)
-        native = NAMING.group(group)
         await awaited(self._admin.delete_consumer_groups([native], request_timeout=self._timeout)[native], group)
 
 
-def _plain(native: str) -> str | None:
-    """Decode a Kafka group id; None if it is not a valid encoding."""
-    found = NAMING.full(native)
-    if found is None:
-        return None
-    name = split_name(found[0])[1]
-    return name if NAMING.group(name) == native else None
+def is_about_group(failure: OMSRuntimeException) -> bool:
+    """Whether an error says that the account lacks a right on a group."""
+    cause = failure.__cause__
+    return isinstance(cause, KafkaException) and cause.args[0].code() == _FORBIDDEN
 
 
 def _within(offset: int, span: tuple[int, int]) -> int:
@@ -228,10 +282,10 @@ def committed(client: Consumer, positions: Sequence[TopicPartition]) -> list[Top
     """Fetch a group's committed offsets with a short timeout, because the client may not notice that the coordinator is
     back.
 
-    Raises KafkaException, also if one of the partitions has a retriable error.
+    Raises KafkaException, also if one of the partitions has a retriable error, or the group is forbidden.
     """
     found: list[TopicPartition] = client.committed(list(positions), _REQUEST_TIMEOUT)
     for each in found:
-        if each.error is not None and is_retriable(each.error):
+        if each.error is not None and (is_retriable(each.error) or each.error.code() == _FORBIDDEN):
             raise KafkaException(each.error)
     return found

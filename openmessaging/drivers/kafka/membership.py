@@ -1,61 +1,93 @@
 """Consumer group membership: partition assignment and offset commits.
 
-A thread handles both, because a rebalance can block on the coordinator. Its client fetches no messages; `feed.py` does.
+A thread handles both, because they block on the coordinator. Its client fetches no messages; `feed.py` does.
 """
 
 from __future__ import annotations
 
 import contextlib
+import logging
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from typing import Any
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, TopicPartition
 
-from openmessaging.drivers.kafka.failures import is_retriable, translate_error
+from openmessaging.drivers.kafka.failures import is_passing, is_retriable, translate_error
 from openmessaging.drivers.kafka.feed import Feed, Signal, promise
 from openmessaging.drivers.kafka.groups import committed
 from openmessaging.drivers.kafka.offsets import OffsetTracker
 from openmessaging.model.errors import OMSRuntimeException, error
 
+logger = logging.getLogger("openmessaging.driver.kafka")
+STRATEGY = "partition.assignment.strategy"
+GROUP_SETTINGS = ("group.protocol", "group.remote.assignor", "group.instance.id")
+"""The client settings that only a member of a group may have."""
+_STRATEGIES = ("cooperative-sticky", "range,roundrobin")
+"""Tried in turn, because librdkafka cannot offer cooperative and eager ones together. The second is its default."""
+_SESSION = (6.0, 45.0)
+"""The range of the session timeout in seconds; brokers allow 6 to 1800."""
+_HAND_OVER = 10.0
+"""The longest wait for running work before its partition is given up, in seconds."""
 _REST, _SOON = 0.05, 0.005
 """Seconds between polls for rebalances: normally, and while joining."""
-_COMMIT_POLL = 0.002
-"""The poll timeout while a commit is pending, in seconds."""
 _COMMIT_EVERY = 1.0
-_COMMIT_TIMEOUT = 20.0
-"""The commit timeout in seconds."""
 _JOINING = 5.0
 """How long a seek or a close waits for a new consumer's first assignment, in seconds."""
+_DELAYED = 10.0
+"""Seconds that joining may take beyond the session of a member that died."""
+
+
+def member_settings(settings: Mapping[str, Any], invisible_time: float) -> list[dict[str, Any]]:
+    """The client settings with which to join a group. The later ones are for groups that refuse the earlier."""
+    if settings.get("group.protocol") == "consumer":  # the brokers decide on assignment and times
+        return [dict(settings)]
+    session = int(settings.get("session.timeout.ms") or min(max(invisible_time, _SESSION[0]), _SESSION[1]) * 1000)
+    classic = {"session.timeout.ms": session, "heartbeat.interval.ms": min(session // 3, 3_000), **settings}
+    return [classic] if STRATEGY in settings else [{**classic, STRATEGY: each} for each in _STRATEGIES]
 
 
 class Membership:
     """A group member's coordinator thread. `starts`: the offsets for partitions without a commit."""
 
     def __init__(
-        self, settings: dict[str, Any], topic: str, starts: dict[int, int], feed: Feed, signal: Signal
+        self,
+        settings: Mapping[str, Any],
+        topic: str,
+        starts: dict[int, int],
+        feed: Feed,
+        signal: Signal,
+        invisible_time: float,
     ) -> None:
-        self._consumer = Consumer({**settings, "on_commit": self._on_commit})
-        self._eager = "cooperative" not in str(settings.get("partition.assignment.strategy"))
-        """Whether the group uses eager rebalancing, as older clients do, which revokes all partitions first."""
-        self._topic = topic
+        self._choices = member_settings(settings, invisible_time)
+        self._consumer = Consumer(self._choices[0])
+        self._refusals = 0
+        """How often in a row the group has refused this member's assignment strategy."""
+        self.topic = topic
         self._starts = starts
         self._feed = feed
         self._signal = signal
+        self._hand_over_time = min(invisible_time, _HAND_OVER)
+        self.joins_within = int(self._choices[0].get("session.timeout.ms", _SESSION[1] * 1000)) / 1000 + _DELAYED
+        """The seconds that joining may take."""
+        self.joined = False
         self.failure: OMSRuntimeException | None = None
         """The error that stopped the thread, if any."""
+        self.committing = threading.Lock()
+        """Held from a snapshot of the trackers until Kafka has it, also by transactions. Of two overlapping commits
+        the older could win. Partitions are given up under it too."""
+        self.identity: Any = None
+        """The group, member and generation, by which Kafka refuses the transactions of a former member."""
         self._mutex = threading.Condition()
         self._moves: deque[tuple[dict[int, int], Future[None]]] = deque()
         self._wanted: list[Future[KafkaError | None]] = []
         """Futures waiting for the next commit."""
-        self._committing: list[Future[KafkaError | None]] | None = None
-        """Futures waiting for the running commit."""
-        self._commit_at = self._answer_by = 0.0
+        self._in_doubt: list[OffsetTracker] = []
+        self._commit_at = self._identify_at = 0.0
         self._joins_until = time.monotonic() + _JOINING
-        self._joined = False
         self._ended = False
         self._gone: Future[None] = promise()
         self._closing = False
@@ -63,11 +95,18 @@ class Membership:
 
     def commit(self) -> Future[KafkaError | None]:
         """Request a commit; the future gives its error or None."""
-        return self._ask(self._wanted.append)
+        return self._ask(lambda answer: self._wanted.append(answer))  # the list is replaced
 
     def seek(self, positions: dict[int, int]) -> Future[None]:
         """Seek the assigned partitions; the future resolves when that is done."""
         return self._ask(lambda answer: self._moves.append((positions, answer)))
+
+    def doubt(self, trackers: Iterable[OffsetTracker]) -> None:
+        """Read partitions again from their committed offsets, after a transaction whose outcome is unknown."""
+        for tracker in trackers:
+            tracker.lost = True
+            self._in_doubt.append(tracker)
+        self._signal(True, None)
 
     def _ask(self, ask: Callable[[Future[Any]], object]) -> Future[Any]:
         answer = promise()
@@ -92,23 +131,23 @@ class Membership:
 
     def _run(self) -> None:
         try:
-            self._consumer.subscribe(
-                [self._topic], on_assign=self._on_assign, on_revoke=self._on_revoke, on_lost=self._on_lost
-            )
+            self._subscribe()
             while not self._closing:
                 while self._moves and (self._feed.trackers or time.monotonic() > self._joins_until):
                     self._move(*self._moves.popleft())
-                message = self._consumer.poll(0.0 if self._committing is None else _COMMIT_POLL)
-                failure = message.error() if message is not None else None
-                if failure is not None and not is_retriable(failure):
-                    self._signal(False, translate_error(failure, self._topic))
-                self._commit_changed()
-                self._rest()
+                while self._in_doubt:
+                    tracker = self._in_doubt.pop()
+                    if self._feed.trackers.get(tracker.partition) is tracker:
+                        self._begin([TopicPartition(self.topic, tracker.partition)])
+                self._poll()
+                self._serve_commits()
+                joins = not self._feed.trackers and time.monotonic() < self._joins_until
+                self._rest(_SOON if joins else _REST)
             # A client that closes while it joins does not leave, and stays a member until its session ends.
-            while not self._joined and time.monotonic() < self._joins_until:
+            while not self.joined and time.monotonic() < self._joins_until:
                 self._consumer.poll(_SOON)
         except KafkaException as cause:
-            self.failure = translate_error(cause, self._topic)
+            self.failure = translate_error(cause, self.topic)
         except Exception as cause:
             self.failure = error(1500, f"{type(cause).__name__}: {cause}", next_step="Check the broker's log")
             self.failure.__cause__ = cause
@@ -116,73 +155,88 @@ class Membership:
             self._end()
             self._signal(False, None)
 
-    def _rest(self) -> None:
-        with self._mutex:
-            if not self._closing and not self._wanted and self._committing is None:
-                joins = not self._feed.trackers and time.monotonic() < self._joins_until
-                self._mutex.wait(_SOON if joins else _REST)
+    def _subscribe(self) -> None:
+        callbacks = {"on_assign": self._on_assign, "on_revoke": self._on_revoke, "on_lost": self._on_lost}
+        self._consumer.subscribe([self.topic], **callbacks)
 
-    def _commit_changed(self) -> None:
-        """Commit asynchronously, one request at a time; `_on_commit` gets the result."""
+    def _poll(self) -> None:
+        message = self._consumer.poll(0.0)
+        failure = message.error() if message is not None else None
+        if failure is None or is_retriable(failure):
+            return
+        if failure.code() == KafkaError.INCONSISTENT_GROUP_PROTOCOL and self._refusals + 1 < len(self._choices):
+            self._refusals += 1
+            self._consumer.close()
+            self._choices.append(self._choices.pop(0))
+            self._consumer = Consumer(self._choices[0])
+            self._subscribe()
+        elif failure.fatal() or failure.code() == KafkaError._FATAL:
+            raise KafkaException(failure)
+        else:
+            self._signal(False, translate_error(failure, self.topic))
+
+    def _rest(self, seconds: float) -> None:
+        with self._mutex:
+            if not self._closing and not self._wanted:
+                self._mutex.wait(seconds)
+
+    def _serve_commits(self) -> None:
+        """Commit if that is asked for or due."""
         now = time.monotonic()
-        if self._committing is not None:
-            if now < self._answer_by:
-                return
-            self._on_commit(KafkaError(KafkaError._TIMED_OUT, "the broker did not answer"), ())
-        if not self._wanted and now < self._commit_at:
-            return
-        with self._mutex:
-            self._committing, self._wanted = self._wanted, []
-        self._commit_at, self._answer_by = now + _COMMIT_EVERY, now + _COMMIT_TIMEOUT
-        positions = self._positions([tracker for tracker in self._feed.trackers.values() if tracker.changed])
-        if not positions:
-            self._committed(None)
-            return
+        if now >= self._identify_at:  # a generation may pass without a callback
+            self.identity, self._identify_at = self._consumer.consumer_group_metadata(), now + _REST
+        if self._wanted or now >= self._commit_at:
+            self._commit_at = now + _COMMIT_EVERY
+            with self._mutex:
+                answers, self._wanted = self._wanted, []
+            with self.committing:
+                failure = self._commit(self._feed.trackers.values())
+            for answer in answers:
+                answer.set_result(failure)
+
+    def _commit(self, trackers: Iterable[OffsetTracker]) -> KafkaError | None:
+        """Store the trackers that have changed. Called under `committing`."""
+        changed = [each for each in trackers if each.version > each.stored and not each.lost]
+        found = {each: commit for each in changed if (commit := each.to_commit()) is not None}
+        if not found:
+            return None
+        positions = [TopicPartition(self.topic, each.partition, at.offset, at.metadata) for each, at in found.items()]
         try:
-            self._consumer.commit(offsets=positions, asynchronous=True)
+            answers = self._consumer.commit(offsets=positions, asynchronous=False) or ()
         except KafkaException as cause:
-            self._on_commit(cause.args[0], positions)
-
-    def _on_commit(self, failure: KafkaError | None, positions: Sequence[TopicPartition]) -> None:
-        if failure is not None:  # the next commit must include these offsets again
-            for tracker in self._feed.trackers.values():
-                tracker.changed = True
-        self._committed(failure or next((each.error for each in positions if each.error is not None), None))
-
-    def _committed(self, failure: KafkaError | None) -> None:
-        answers, self._committing = self._committing or [], None
-        for answer in answers:
-            answer.set_result(failure)
-
-    def _commit_now(self, trackers: Iterable[OffsetTracker]) -> None:
-        """Commit and wait for it."""
-        positions = self._positions(trackers)
-        if positions:
-            with contextlib.suppress(KafkaException):
-                self._consumer.commit(offsets=positions, asynchronous=False)
-
-    def _positions(self, trackers: Iterable[OffsetTracker]) -> list[TopicPartition]:
-        kept = [(tracker.partition, tracker.to_commit()) for tracker in trackers]
-        return [TopicPartition(self._topic, at, *found) for at, found in kept if found is not None]
+            return cause.args[0]  # type: ignore[no-any-return] # always a KafkaError
+        failures = {each.partition: each.error for each in answers if each.error is not None}
+        for tracker, commit in found.items():
+            if tracker.partition not in failures:
+                tracker.stored = commit.version
+        return next(iter(failures.values()), None)
 
     def _move(self, positions: dict[int, int], answer: Future[None]) -> None:
-        mine = {at: offset for at, offset in positions.items() if at in self._feed.trackers}
-        for at, offset in mine.items():
-            self._feed.begin(at, offset)
-        self._signal(True, None)
-        if mine:
-            moved = [TopicPartition(self._topic, at, offset) for at, offset in mine.items()]
-            with contextlib.suppress(KafkaException):
-                self._consumer.commit(offsets=moved, asynchronous=False)
+        with self.committing:
+            for at, offset in positions.items():
+                if at in self._feed.trackers:
+                    self._feed.begin(at, offset)
+            self._signal(True, None)
+            self._commit(self._feed.trackers.values())
         answer.set_result(None)
 
+    @property
+    def _is_eager(self) -> bool:
+        """Whether each rebalance revokes all partitions first."""
+        return "cooperative" not in self._choices[0].get(STRATEGY, "cooperative")
+
     def _on_assign(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
-        self._joined = True
+        self.identity = consumer.consumer_group_metadata()
+        self._begin(partitions)
+        self.joined, self._refusals = True, 0
+        consumer.assign([]) if self._is_eager else consumer.incremental_assign([])  # this client reads nothing
+
+    def _begin(self, partitions: list[TopicPartition]) -> None:
         for each in self._committed_of(partitions) if partitions else ():
-            known = each.offset >= 0
-            offset = each.offset if known else self._starts.get(each.partition, OFFSET_BEGINNING)
-            self._feed.begin(each.partition, offset, each.metadata if known else None)
-        consumer.assign([]) if self._eager else consumer.incremental_assign([])  # this client reads nothing
+            if each.offset >= 0:
+                self._feed.begin(each.partition, each.offset, each.metadata or "")
+            else:
+                self._feed.begin(each.partition, self._starts.get(each.partition, OFFSET_BEGINNING))
 
     def _committed_of(self, partitions: list[TopicPartition]) -> list[TopicPartition]:
         """Fetch the committed offsets, retrying until closed: consuming cannot start without them, and a broker may be
@@ -198,23 +252,46 @@ class Membership:
         return []
 
     def _on_revoke(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
-        self._commit_now(
-            [self._feed.trackers[each.partition] for each in partitions if each.partition in self._feed.trackers]
-        )
-        self._on_lost(consumer, partitions)
+        """Hand partitions over: give out no more of their messages, let running work finish, and commit."""
+        trackers = [self._feed.trackers[at] for each in partitions if (at := each.partition) in self._feed.trackers]
+        for tracker in trackers:
+            tracker.leave()
+        self._signal(True, None)
+        until = time.monotonic() + self._hand_over_time
+        while not all(each.is_idle or each.lost for each in trackers) and not self._closing:
+            if time.monotonic() > until:
+                text = "messages of %s were not settled within %g s of a rebalance, and are delivered again"
+                logger.warning(text, self.topic, self._hand_over_time)
+                break
+            self._serve_commits()
+            self._rest(_SOON)
+        with self.committing:
+            self._commit_patiently(trackers)
+            self._give_up(consumer, partitions)
+
+    def _commit_patiently(self, trackers: Sequence[OffsetTracker]) -> None:
+        until = time.monotonic() + _COMMIT_EVERY
+        while (failure := self._commit(trackers)) is not None and is_passing(failure) and time.monotonic() < until:
+            time.sleep(_REST)
 
     def _on_lost(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
+        with self.committing:
+            self._give_up(consumer, partitions)
+
+    def _give_up(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
         self._feed.end([each.partition for each in partitions])
-        consumer.unassign() if self._eager else consumer.incremental_unassign([])
+        consumer.unassign() if self._is_eager else consumer.incremental_unassign([])
         self._signal(True, None)
 
     def _end(self) -> None:
+        self._closing = True
         with contextlib.suppress(KafkaException, RuntimeError):
-            self._commit_now(self._feed.trackers.values())
+            with self.committing:
+                self._commit(self._feed.trackers.values())
             self._consumer.close()
         with self._mutex:
             self._ended = True
-            left: list[Future[Any]] = [*(self._committing or []), *self._wanted, *[answer for _, answer in self._moves]]
+            left: list[Future[Any]] = [*self._wanted, *[answer for _, answer in self._moves]]
         for answer in left:
             answer.set_result(self._final_result())
         self._gone.set_result(None)
@@ -224,6 +301,8 @@ class Broadcast:
     """A stand-in for `Membership` that reads all partitions and commits nothing."""
 
     failure = None
+    joined = True
+    joins_within = _DELAYED
 
     def __init__(self, partitions: int, starts: dict[int, int], feed: Feed, signal: Signal) -> None:
         self._feed = feed
@@ -231,9 +310,11 @@ class Broadcast:
         for at in range(partitions):
             feed.begin(at, starts.get(at, OFFSET_BEGINNING))
 
-    def commit(self) -> Future[KafkaError | None]:
-        """Do nothing."""
-        return self.close()
+    def resize(self, partitions: int) -> None:
+        """Read added partitions from their beginning."""
+        for at in range(len(self._feed.trackers), partitions):
+            self._feed.begin(at, OFFSET_BEGINNING)
+        self._signal(False, None)
 
     def seek(self, positions: dict[int, int]) -> Future[None]:
         """Seek partitions."""

@@ -5,136 +5,224 @@ message. The metadata lists the later settled offsets and the attempts, as far a
 
     oms1 d9 s2-5,7 a0:1,6:3
 
-Numbers are relative to the offset. Here 9 messages were delivered, 2 to 5 and 7 are settled, 0 was nacked once and 6
-three times. The partition's next owner resumes from this state.
+Numbers are relative to the offset. Here the application began on 9 messages, 2 to 5 and 7 are settled, 0 was delivered
+once and 6 three times. The partition's next owner resumes from this state.
 """
 
 from __future__ import annotations
 
+import base64
 import threading
-from collections import deque
-from collections.abc import Iterable, Sequence
-from itertools import takewhile
+import zlib
+from bisect import bisect_right
+from collections.abc import Collection, Iterable, Sequence
+from itertools import accumulate, chain, pairwise
 
-_VERSION = "oms1"
+import msgspec
+
+_PLAIN, _PACKED = "oms1", "oms2"
+NOTHING_OPEN = f"{_PLAIN} d0 s a"
+"""The metadata of a partition in which no message is begun or settled beyond the offset."""
 METADATA_BYTES = 4_000
 """Kafka refuses more than 4096 (`offset.metadata.max.bytes`)."""
 _SETTLED_BYTES = 3_000
+_UNPACKED_BYTES = 1 << 20
+
+Span = tuple[int, int]
+"""Offsets from the first up to, but without, the second."""
+
+
+class Progress(msgspec.Struct):
+    """A group's state in a partition beyond its committed offset."""
+
+    begun: int
+    """Unsettled messages below this offset were delivered at least once."""
+    settled: list[Span] = []
+    attempts: dict[int, int] = {}
+
+    def is_settled(self, offset: int) -> bool:
+        """Whether the message at an offset is settled."""
+        at = bisect_right(self.settled, offset, key=lambda span: span[0])
+        return at > 0 and offset < self.settled[at - 1][1]
+
+
+class Commit(msgspec.Struct, frozen=True):
+    """A snapshot of a tracker, to be stored by Kafka."""
+
+    offset: int
+    metadata: str
+    is_whole: bool
+    """Whether the metadata has room for all settled offsets."""
+    version: int
 
 
 class OffsetTracker:
-    """The thread-safe state of one assigned partition. `lost`: it was revoked. `changed`: it needs a commit."""
-
-    __slots__ = (
-        "_attempts",
-        "_delivered",
-        "_mutex",
-        "_next",
-        "_order",
-        "_settled",
-        "_touched",
-        "changed",
-        "lost",
-        "partition",
-    )
+    """The thread-safe state of one assigned partition, from an offset (negative: unknown) and its metadata."""
 
     def __init__(self, partition: int, offset: int, text: str | None) -> None:
         self.partition = partition
-        self.lost = self.changed = False
+        self.leaving = False
+        """Whether it is being handed over, so that no more messages are given out."""
+        self.lost = False
+        """Whether it was revoked."""
+        self.is_read = False
+        """Whether a message or the partition's end has arrived."""
+        self.version = int(offset >= 0 and text is None)
+        """Grows with each change. A start that is not committed yet is the first."""
+        self.stored = 0
+        """The last version that Kafka has."""
         self._mutex = threading.Lock()
-        self._touched = False
         self._next = offset
-        self._order: deque[int] = deque()
-        delivered, self._settled, self._attempts = decode_metadata(offset, text)
-        self._delivered = delivered
-        """Messages below this offset may have been delivered by an earlier owner."""
+        self._before = decode_metadata(offset, text)
+        """The state that the earlier owner left."""
+        self._known_until = max(self._before.begun, *[end for _, end in self._before.settled[-1:]], offset)
+        self._attempts = self._before.attempts
+        """The deliveries that are over, by offset."""
+        self._open: set[int] = set()
+        """Fetched and not settled."""
+        self._begun: set[int] = set()
+        """Those of them that the application has now."""
+        self._settled_until = offset
+        self._put_aside = 0
 
     def take(self, offsets: Sequence[int]) -> list[int]:
-        """Record fetched offsets and return each one's delivery attempt, or 0 if it is already settled."""
+        """Record fetched offsets and return each one's delivery attempt, or 0 if it is not to be delivered."""
         with self._mutex:
-            self._touched = self.changed = True
+            if self.leaving:
+                return [0] * len(offsets)
+            if offsets[0] < self._next:  # the topic was made anew, or has lost its last records
+                self._before, self._attempts = Progress(0), {}
+                self._known_until = self._settled_until = 0
+            self.is_read = True
+            self.version += 1
             self._next = offsets[-1] + 1
-            self._order.extend(offsets)
-            if offsets[0] >= self._delivered and not self._attempts and self._settled.isdisjoint(offsets):
+            if offsets[0] >= self._known_until and not self._attempts:
+                self._open.update(offsets)
                 return [1] * len(offsets)
             return [self._attempt(offset) for offset in offsets]
 
     def _attempt(self, offset: int) -> int:
-        if offset in self._settled:
+        if self._before.is_settled(offset):
+            self._settled_until = max(self._settled_until, offset + 1)
             return 0
-        attempts = self._attempts.get(offset, 0)
-        if offset < self._delivered and not attempts:
-            attempts = self._attempts[offset] = 1
-        return attempts + 1
+        self._open.add(offset)
+        if offset < self._before.begun:
+            self._attempts.setdefault(offset, 1)
+        return self._attempts.get(offset, 0) + 1
 
     def at_end(self, offset: int) -> None:
         """Advance to the end of the partition, past transaction markers and compacted offsets."""
         with self._mutex:
-            if offset > self._next and self._touched:
+            self.is_read = True
+            if offset > self._next and not self.leaving:
                 self._next = offset
-                self.changed = True
+                self.version += 1
 
-    def settle(self, offsets: Sequence[int]) -> None:
-        """Mark offsets as settled."""
+    def begin(self, offsets: Iterable[int]) -> None:
+        """Record that the application has these messages, so that the delivery counts after a crash."""
         with self._mutex:
-            self.changed = True
-            self._settled.update(offsets)
+            self.version += 1
+            self._begun.update(self._open.intersection(offsets))
+
+    def take_back(self, offset: int, attempts: int) -> None:
+        """Record that a message is to be delivered again, after so many deliveries that count."""
+        with self._mutex:
+            self.version += 1
+            self._begun.discard(offset)
+            if attempts:
+                self._attempts[offset] = attempts
+
+    def settle(self, offsets: Collection[int]) -> int:
+        """Mark offsets as settled, and return the version that has them."""
+        with self._mutex:
+            self.version += 1
+            self._open.difference_update(offsets)
+            self._begun.difference_update(offsets)
+            self._settled_until = max(self._settled_until, max(offsets) + 1)
             if self._attempts:
                 for offset in offsets:
                     self._attempts.pop(offset, None)
+            return self.version
 
-    def note(self, offset: int, attempt: int) -> None:
-        """Record a message's number of failed deliveries."""
+    def leave(self) -> None:
+        """Begin the hand-over."""
         with self._mutex:
-            self.changed = True
-            self._attempts[offset] = attempt
+            self.leaving = True
 
-    def to_commit(self) -> tuple[int, str] | None:
-        """The offset and metadata to commit, or None if nothing has been read."""
+    def put_aside(self, count: int) -> None:
+        """Record that so many unsettled messages are left to the next owner."""
+        self._put_aside += count
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether all fetched messages are settled or put aside."""
+        return len(self._open) <= self._put_aside
+
+    def to_commit(self, also: Collection[int] = ()) -> Commit | None:
+        """A snapshot, as if the offsets `also` were settled. None while the position is unknown."""
         with self._mutex:
-            self.changed = False
-            if not self._touched:
+            if self._next < 0:
                 return None
-            order, settled = self._order, self._settled
-            done = list(takewhile(settled.__contains__, order))
-            settled.difference_update(done)
-            for _ in done:
-                order.popleft()
-            offset = order[0] if order else self._next
-            if not settled and not self._attempts and not order and self._delivered <= offset:
-                return offset, ""
-            return offset, encode_metadata(offset, max(self._next, self._delivered), settled, self._attempts)
+            unsettled = sorted(self._open.difference(also) if also else self._open)
+            offset = unsettled[0] if unsettled else self._next
+            attempts = {at: count + (at in self._begun) for at, count in self._attempts.items() if at not in also}
+            fresh = (at for at in unsettled if at not in self._begun and at not in attempts)
+            begun = max(next(fresh, self._next), self._before.begun, offset)
+            # Offsets without a message count as settled, or each transaction marker would split a span.
+            until = min(max(self._settled_until, max(also, default=0) + 1), self._next)
+            edges = [*unsettled[: bisect_right(unsettled, until - 1)], until]
+            settled = [(before + 1, after) for before, after in pairwise(edges) if after > before + 1]
+            settled += [(max(first, self._next), end) for first, end in self._before.settled if end > self._next]
+            return Commit(offset, *encode_metadata(offset, Progress(begun, settled, attempts)), self.version)
 
 
-def encode_metadata(offset: int, delivered: int, settled: Iterable[int], attempts: dict[int, int]) -> str:
-    """Encode the commit metadata."""
-    done = _fitting([f"{a}-{b}" if b > a else f"{a}" for a, b in _ranges(offset, settled)], _SETTLED_BYTES)
-    text = f"{_VERSION} d{delivered - offset} s{done}"
-    made = [f"{at - offset}:{count}" for at, count in sorted(attempts.items()) if at >= offset]
-    return f"{text} a{_fitting(made, METADATA_BYTES - len(text))}"
+def encode_metadata(offset: int, progress: Progress) -> tuple[str, bool]:
+    """Encode the commit metadata, and tell whether all settled offsets fit."""
+    spans = [(first - offset, end - offset) for first, end in progress.settled]
+    version, done = _PLAIN, ",".join([f"{a}-{b - 1}" if b > a + 1 else f"{a}" for a, b in spans])
+    kept = len(spans)
+    if len(done) > _SETTLED_BYTES:
+        version = _PACKED
+        while len(done := _packed(spans[:kept])) > _SETTLED_BYTES:
+            kept = kept * 3 // 4
+    text = f"{version} d{progress.begun - offset} s{done} a"
+    made = (f"{at - offset}:{count}" for at, count in sorted(progress.attempts.items()) if at >= offset)
+    return text + _fitting(made, METADATA_BYTES - len(text)), kept == len(spans)
 
 
-def decode_metadata(offset: int, text: str | None) -> tuple[int, set[int], dict[int, int]]:
-    """Decode commit metadata into the end of the delivered range, settled offsets and attempts. Other clients' metadata
-    is ignored."""
-    settled: set[int] = set()
-    attempts: dict[int, int] = {}
+def decode_metadata(offset: int, text: str | None) -> Progress:
+    """Decode commit metadata. That of other clients is ignored."""
     try:
-        version, delivered, done, made = (text or "").split(" ")
-        if version != _VERSION or len(text or "") > METADATA_BYTES + 100:
-            return offset, set(), {}
-        for part in filter(None, done[1:].split(",")):
-            first, _, last = part.partition("-")
-            span = range(offset + int(first), offset + int(last or first) + 1)
-            if len(span) > 1 << 24:
-                return offset, set(), {}
-            settled.update(span)
-        for part in filter(None, made[1:].split(",")):
-            at, _, count = part.partition(":")
-            attempts[offset + int(at)] = int(count)
-        return offset + int(delivered[1:]), settled, attempts
-    except ValueError:
-        return offset, set(), {}
+        version, begun, done, made = (text or "").split(" ")
+        if not is_ours(text) or len(text or "") > METADATA_BYTES + 100:
+            return Progress(offset)
+        spans = _unpacked(done[1:]) if version == _PACKED else list(map(_span, filter(None, done[1:].split(","))))
+        pairs = [part.split(":") for part in filter(None, made[1:].split(","))]
+        attempts = {offset + int(at): int(count) for at, count in pairs}
+        return Progress(offset + int(begun[1:]), sorted((offset + a, offset + b) for a, b in spans), attempts)
+    except (ValueError, zlib.error):
+        return Progress(offset)
+
+
+def is_ours(text: str | None) -> bool:
+    """Whether this library wrote the metadata."""
+    return (text or "").startswith((f"{_PLAIN} ", f"{_PACKED} "))
+
+
+def _span(text: str) -> Span:
+    first, _, last = text.partition("-")
+    return int(first), int(last or first) + 1
+
+
+def _packed(spans: Sequence[Span]) -> str:
+    steps = ",".join([str(after - before) for before, after in pairwise(chain((0,), *spans))])
+    return base64.b64encode(zlib.compress(steps.encode())).decode()
+
+
+def _unpacked(text: str) -> list[Span]:
+    steps = zlib.decompressobj().decompress(base64.b64decode(text), _UNPACKED_BYTES)
+    edges = list(accumulate(map(int, steps.split(b","))))
+    return list(zip(edges[::2], edges[1::2], strict=True))
 
 
 def _fitting(parts: Iterable[str], room: int) -> str:
@@ -145,14 +233,3 @@ def _fitting(parts: Iterable[str], room: int) -> str:
             break
         kept.append(part)
     return ",".join(kept)
-
-
-def _ranges(offset: int, settled: Iterable[int]) -> list[tuple[int, int]]:
-    found: list[tuple[int, int]] = []
-    for each in sorted(settled):
-        at = each - offset
-        if found and found[-1][1] == at - 1:
-            found[-1] = (found[-1][0], at)
-        elif at >= 0:
-            found.append((at, at))
-    return found

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from threading import Event
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 
-from openmessaging.drivers.kafka.failures import IGNORED, translate_error
-from openmessaging.drivers.kafka.records import to_records
-from openmessaging.drivers.kafka.topics import native_name
+from openmessaging.drivers.kafka.failures import IGNORED, is_retriable, translate_error
+from openmessaging.drivers.kafka.records import placement_of, to_records
+from openmessaging.drivers.kafka.topics import Topic
 from openmessaging.drivers.mapping import consecutive, packed
 from openmessaging.model.spi import Delivery
 from openmessaging.system.threads import in_thread
@@ -30,6 +30,8 @@ _IDLE = 4
 """Clients kept for later reads."""
 _STEPS_BACK = (1, 16, 256, 4096, 65_536, 1 << 62)
 """How far `read_before` looks back: offsets may be missing, after compaction and behind transactions."""
+_SAMPLE, _SAMPLE_EACH = 2_000, (10, 200)
+"""How many of a topic's newest records tell its partitioner: in all, and at least and at most of each partition."""
 T = TypeVar("T")
 Position = tuple[str, int, int]
 """Topic, partition and offset."""
@@ -126,15 +128,16 @@ class Reader:
             "enable.auto.commit": False,
             "enable.partition.eof": True,
             "auto.offset.reset": "earliest",
+            "isolation.level": "read_committed",
             "fetch.wait.max.ms": 20,  # delays the end-of-partition event
         }
         self._room = asyncio.Semaphore(_MAX_CONCURRENT)
         self._idle: list[Client] = []
         self._closed = False
 
-    async def read(self, destination: str, partition: int, offset: int, maximum: int, wait: float) -> list[Delivery]:
+    async def read(self, topic: Topic, partition: int, offset: int, maximum: int, wait: float) -> list[Delivery]:
         """Read messages from an offset."""
-        position, until, gone = (native_name(destination), partition, offset), time.monotonic() + wait, Event()
+        position, until, gone = (topic.native, partition, offset), time.monotonic() + wait, Event()
 
         def waits() -> bool:
             return time.monotonic() < until and not gone.is_set() and not self._closed
@@ -143,21 +146,53 @@ class Reader:
             found = await self._run(lambda client: client.read(position, maximum, waits), position)
         finally:
             gone.set()
-        return deliveries(destination, partition, found)
+        return deliveries(topic.name, partition, found)
 
-    async def read_before(self, destination: str, partition: int, offset: int) -> Delivery | None:
+    async def read_before(self, topic: Topic, partition: int, offset: int) -> Delivery | None:
         """Read the message before an offset."""
-        found = await self._run(lambda client: client.read_before((native_name(destination), partition, offset)))
-        return deliveries(destination, partition, [found])[0] if found is not None else None
+        found = await self._run(lambda client: client.read_before((topic.native, partition, offset)))
+        return deliveries(topic.name, partition, [found])[0] if found is not None else None
 
-    async def find_time(self, destination: str, partition: int, timestamp_ms: int) -> int:
+    async def find_time(self, topic: Topic, partition: int, timestamp_ms: int) -> int:
         """Find the first offset at or after a time."""
-        return await self._run(lambda client: client.find_time(native_name(destination), partition, timestamp_ms))
+        return await self._run(lambda client: client.find_time(topic.native, partition, timestamp_ms))
 
-    async def offsets(self, destination: str, partition: int, offset: int, maximum: int) -> list[int]:
+    async def offsets(self, topic: Topic, partition: int, offset: int, maximum: int) -> list[int]:
         """The offsets of actual messages from `offset` on, without transaction markers and compacted offsets."""
-        position = (native_name(destination), partition, offset)
+        position = (topic.native, partition, offset)
         return [message.offset() or 0 for message in await self._run(lambda client: client.read(position, maximum))]
+
+    async def placements(self, topic: Topic, spans: Sequence[tuple[int, int]]) -> list[tuple[int, bool]]:
+        """Tell how the newest keyed records that this library wrote were placed; see `partitioners.in_use`."""
+        depth = min(max(_SAMPLE // len(spans), _SAMPLE_EACH[0]), _SAMPLE_EACH[1])
+        tails = {at: (max(end - depth, first), end) for at, (first, end) in enumerate(spans) if first < end}
+        try:
+            return await in_thread(self._sample, topic.native, tails) if tails else []
+        except KafkaException as failure:
+            raise translate_error(failure, topic.native) from failure
+
+    def _sample(self, topic: str, tails: dict[int, tuple[int, int]]) -> list[tuple[int, bool]]:
+        found: list[tuple[int, bool]] = []
+        consumer = Consumer({**self._settings, "isolation.level": "read_uncommitted"})  # no transaction holds it up
+        try:
+            consumer.assign([TopicPartition(topic, at, first) for at, (first, _) in tails.items()])
+            late = time.monotonic() + _READ_TIMEOUT
+            while tails and time.monotonic() < late:
+                if (message := consumer.poll(_POLL_TIMEOUT)) is None:
+                    continue
+                failure, at = message.error(), message.partition() or 0
+                if failure is None and (placement := placement_of(message)) is not None:
+                    found.append(placement)
+                if failure is None or failure.code() == KafkaError._PARTITION_EOF:
+                    if at in tails and (failure is not None or (message.offset() or 0) + 1 >= tails[at][1]):
+                        del tails[at]
+                elif failure.code() not in IGNORED and not is_retriable(failure):
+                    raise KafkaException(failure)
+        finally:
+            consumer.close()
+        if tails and not found:
+            raise KafkaException(KafkaError(KafkaError._TIMED_OUT_QUEUE, "its newest records cannot be read"))
+        return found
 
     async def _run(self, work: Callable[[Client], T], position: Position | None = None) -> T:
         try:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from openmessaging.drivers.mapping import PREFIX, from_fields, to_fields
 from openmessaging.model.batch import OWN_IDS, SEQUENCE_BITS, with_own
+from openmessaging.model.keys import bytes_of_key, key_of_bytes
 from openmessaging.model.message import Record
 from openmessaging.model.spi import OutgoingBatch
 
@@ -15,7 +16,10 @@ if TYPE_CHECKING:
     from confluent_kafka import Message
 
 OPAQUE_KEY = "kafka-key"
-"""The Binary property that holds another client's non-UTF-8 key."""
+"""The Binary property that repeats another client's non-UTF-8 key. Up to 0.2 such a message had no key."""
+TOMBSTONE = "kafka_tombstone"
+"""The Boolean property of a message whose value is null."""
+_BORN_ALONE = f"{PREFIX}bornTimestamp"
 _BORN = "oms"
 """The header that combines id, born time and host, if a message has all three."""
 _ORIGIN_HEADERS = ("messageId", "bornTimestamp", "bornHost")
@@ -30,8 +34,10 @@ Native = tuple[bytes | None, str | bytes | None, int, Headers]
 """A Kafka record: value, key, timestamp in ms, headers."""
 
 
-def natives(outgoing: OutgoingBatch, compact: bool) -> Iterator[Native]:
+def natives(outgoing: OutgoingBatch, compact: bool, crc32c: bool) -> Iterator[Native]:
     """Convert a batch to Kafka records. With `compact`, an empty body becomes a tombstone.
+
+    Unless keys are placed by `crc32c`, the born time has a plus sign, which releases up to 0.2 read but never wrote.
 
     Retention uses the record timestamp, so a copy such as a dead letter gets the time of copying. With its original
     born time it might be deleted at once.
@@ -41,24 +47,35 @@ def natives(outgoing: OutgoingBatch, compact: bool) -> Iterator[Native]:
     plain = not header.attributes & OWN_IDS and shared.keys() == {"bornHost"}
     begin = header.message_id(0)[:-_SEQUENCE_DIGITS]
     host = str(shared.get("bornHost")).replace("%", "%%")
-    birth = f"{begin}%0{_SEQUENCE_DIGITS}x {born_ms} {host}".encode()  # bytes: the client copies them as they are
+    sign = "" if crc32c else "+"
+    birth = f"{begin}%0{_SEQUENCE_DIGITS}x {sign}{born_ms} {host}".encode()  # bytes: the client copies them as they are
     for place, record in enumerate(records):
         value = None if compact and not record.data else record.data
         if plain and not record.headers and not record.properties:
             number = header.first_sequence + place & _LAST_SEQUENCE
-            yield value, record.message_key, born_ms, [(_BORN, birth % number)]
+            key = record.message_key
+            yield value, key if key is None or key.isascii() else bytes_of_key(key), born_ms, [(_BORN, birth % number)]
         else:
-            yield _marked(with_own(header, shared, record, place), value, born_ms)
+            yield _marked(with_own(header, shared, record, place), value, born_ms, sign)
 
 
-def _marked(record: Record, value: bytes | None, timestamp_ms: int) -> Native:
+def _marked(record: Record, value: bytes | None, timestamp_ms: int, sign: str) -> Native:
     """Convert a message that has its own properties or headers."""
     headers = record.headers or {}
     properties = record.properties or {}
-    key: str | bytes | None = record.message_key
-    if key is None and _is_opaque(properties.get(OPAQUE_KEY)):
-        key = properties[OPAQUE_KEY]
-        properties = {name: found for name, found in properties.items() if name != OPAQUE_KEY}
+    key = None if record.message_key is None else bytes_of_key(record.message_key)
+    if OPAQUE_KEY in properties and _is_opaque(properties[OPAQUE_KEY]):
+        if key is None:
+            key = properties[OPAQUE_KEY]
+        else:  # it came with a message that is forwarded
+            properties = _without(properties, OPAQUE_KEY)
+    if TOMBSTONE in properties:
+        if record.data and properties[TOMBSTONE] is True:
+            properties = _without(properties, TOMBSTONE)
+        elif not record.data:
+            value = None if properties[TOMBSTONE] in (True, "true") else b""
+    if sign and type(born := headers.get("bornTimestamp")) is int:
+        headers = {**headers, "bornTimestamp": f"{born:+}"}
     birth = [headers.get(name) for name in _ORIGIN_HEADERS]
     fields: Headers = []
     others = headers
@@ -72,6 +89,18 @@ def _marked(record: Record, value: bytes | None, timestamp_ms: int) -> Native:
             names[_EVENT_TYPE] = _CONTENT_TYPE
     fields += [(names.get(name, name), _whole(text)) for name, text in to_fields(Record(b"", None, properties, others))]
     return value, key, timestamp_ms, fields
+
+
+def _without(properties: dict[str, Any], name: str) -> dict[str, Any]:
+    return {other: value for other, value in properties.items() if other != name}
+
+
+def placement_of(message: Message) -> tuple[int, bool] | None:
+    """The time in ms of a keyed record that this library wrote, and whether it placed the key by CRC-32C."""
+    found: Any = message.headers()
+    headers = dict(found or ())
+    born = (headers.get(_BORN) or b"").partition(b" ")[2] or headers.get(_BORN_ALONE)
+    return (message.timestamp()[1], not born.startswith(b"+")) if born and message.key() is not None else None
 
 
 def _whole(text: str) -> str | bytes:
@@ -96,8 +125,7 @@ def to_records(messages: Iterable[Message]) -> list[Record]:
     for message in messages:
         headers: Any = message.headers()
         key = message.key()
-        text = None if key is None else _text(key)
-        if headers and len(headers) == 1 and (key is None or text is not None):
+        if headers and len(headers) == 1:
             [(name, value)] = headers
             number, _, rest = (value or b"").partition(b" ")
             if rest != last:
@@ -110,7 +138,7 @@ def to_records(messages: Iterable[Message]) -> list[Record]:
                     "bornTimestamp": origin[0],
                     "bornHost": origin[1],
                 }
-                found.append(Record(message.value() or b"", text, None, own))
+                found.append(Record(message.value() or b"", None if key is None else key_of_bytes(key), None, own))
                 continue
         found.append(_to_record(message))
     return found
@@ -122,31 +150,20 @@ def _to_record(message: Message) -> Record:
     timestamp_ms = message.timestamp()[1]
     own: dict[str, Any] = {"offset": offset, "storeTimestamp": timestamp_ms, "bornTimestamp": timestamp_ms}
     found: Any = message.headers()
-    key = message.key()
-    text = None if key is None else _text(key)
-    others: list[tuple[str, str | bytes]] | None = [] if key is not None and text is None else None
-    for name, value in found or ():
-        if name == _BORN and value and _read_origin_header(own, value):
-            continue
-        if others is None:
-            others = [(name, value or b"")]
-        else:
-            others.append((name, value or b""))
-    body = message.value() or b""
-    if others is None:
-        return Record(body, text, None, own)
-    record = _with_fields(body, text, others, own)
-    if key is not None and text is None:
-        record.properties = {**(record.properties or {}), OPAQUE_KEY: key}
+    others = [
+        (name, value or b"")
+        for name, value in found or ()
+        if not (name == _BORN and value and _read_origin_header(own, value))
+    ]
+    key, body = message.key(), message.value()
+    text = None if key is None else key_of_bytes(key)
+    record = _with_fields(body or b"", text, others, own) if others else Record(body or b"", text, None, own)
+    if "messageId" not in own:  # another client's record, or a copy of one
+        if body is None:
+            record.properties = {**(record.properties or {}), TOMBSTONE: True}
+        if text is not None and not text.isascii() and _is_opaque(key):
+            record.properties = {**(record.properties or {}), OPAQUE_KEY: key}
     return record
-
-
-def _text(key: bytes) -> str | None:
-    """Decode a key; None if it is not UTF-8."""
-    try:
-        return key.decode()
-    except UnicodeDecodeError:
-        return None
 
 
 def _read_origin_header(own: dict[str, Any], value: bytes) -> bool:

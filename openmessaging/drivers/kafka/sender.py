@@ -1,4 +1,4 @@
-"""Sending with idempotent producers (`Sender`) and in transactions (`AtomicSender`).
+"""Sending with idempotent producers.
 
 Kafka's client does its own batching, so it gets each batch at once. It returns one delivery report per message. Under
 load the event loop polls for reports every millisecond, because a waiting thread would take the GIL for each one. With
@@ -13,18 +13,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import secrets
 import threading
-from collections.abc import Callable, Sequence
+import time
+from collections.abc import Callable
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any
 
 from confluent_kafka import KafkaError, KafkaException, Producer
 
 from openmessaging.drivers.kafka.failures import translate_error
+from openmessaging.drivers.kafka.partitioners import CRC32C
 from openmessaging.drivers.kafka.records import natives
 from openmessaging.drivers.kafka.topics import Topic
-from openmessaging.model.errors import Code, OMSRuntimeException
+from openmessaging.model.errors import Code
 from openmessaging.model.spi import Done, Durability, OutgoingBatch, Placement
 from openmessaging.system.threads import in_thread
 
@@ -43,11 +44,8 @@ _LAST_REPORTS = 5.0
 """How long to wait for a failed producer's remaining reports, in seconds."""
 _WAIT = 0.1
 """The thread's poll timeout in seconds. The loop cannot poll until it ends."""
-_STEP_TIMEOUT = 30.0
-"""The timeout of each transaction step, in seconds."""
-_OPEN_MS = 30_000
-"""The transaction timeout. Until it ends, a dead producer's open transaction blocks readers."""
-Addressed = tuple[Topic, int, OutgoingBatch]
+_REFRESH_TIMEOUT = 3.0
+"""How long a producer is given to learn of added partitions, in seconds."""
 
 
 class PendingBatch:
@@ -84,7 +82,7 @@ class PendingBatch:
         """Handle a delivery report; they arrive in order."""
         left = self._left = self._left - 1
         if failure is not None:
-            self.failure = failure
+            self.failure = failure if self.failure is None else self.failure
         elif self._first < 0:
             self._first = message.offset() or 0
         if left:
@@ -144,6 +142,10 @@ class Sender:
             pending.refuse(*refused)
         if first:
             self._listen_later()
+
+    async def refresh(self, topic: Topic) -> None:
+        """Let the producers learn a topic's number of partitions. They refuse a partition that they do not know."""
+        await asyncio.gather(*[in_thread(_refresh, producer, topic) for producer in self._producers])
 
     def _listen(self) -> None:
         """Process delivery reports and schedule the next poll."""
@@ -211,6 +213,16 @@ class Sender:
             self._asked.put(None)
 
 
+def _refresh(producer: Producer, topic: Topic) -> None:
+    until = time.monotonic() + _REFRESH_TIMEOUT
+    with contextlib.suppress(KafkaException):
+        while time.monotonic() < until:
+            found = producer.list_topics(topic.native, _REFRESH_TIMEOUT).topics[topic.native]
+            if len(found.partitions) >= topic.partitions:
+                return
+            time.sleep(_WAIT)
+
+
 def _drain(ended: Producer) -> None:
     """Collect a failed producer's reports, and purge the messages still pending after a timeout."""
     for purged in (False, True):
@@ -227,7 +239,7 @@ def produce(
     name, on_delivery, put = topic.native, pending.on_delivery, producer.produce
     given = 0
     try:
-        for value, key, timestamp_ms, headers in natives(outgoing, topic.compact):
+        for value, key, timestamp_ms, headers in natives(outgoing, topic.compact, topic.partitioner == CRC32C):
             put(
                 name, value, key, partition, on_delivery, None, timestamp_ms, headers
             )  # keyword arguments take 50% longer
@@ -237,81 +249,3 @@ def produce(
     except KafkaException as cause:
         return cause.args[0], pending.count - given
     return None
-
-
-class AtomicSender:
-    """A transactional producer that runs one transaction at a time, in a thread."""
-
-    def __init__(self, settings: dict[str, Any]) -> None:
-        self._settings = {
-            **settings,
-            "transactional.id": f"oms-{secrets.token_hex(8)}",
-            "transaction.timeout.ms": _OPEN_MS,
-            "message.timeout.ms": _OPEN_MS,
-        }
-        self._producer: Producer | None = None
-        self._lock = asyncio.Lock()
-
-    async def send(self, batches: Sequence[Addressed]) -> list[Placement]:
-        """Store all batches or none."""
-        await self._lock.acquire()
-        # A thread cannot be cancelled, so the next transaction waits for this one even if its caller is gone.
-        sending = asyncio.get_running_loop().create_task(in_thread(self._send, batches))
-        sending.add_done_callback(self._sent)
-        return await asyncio.shield(sending)
-
-    def _sent(self, sending: asyncio.Task[list[Placement]]) -> None:
-        self._lock.release()
-        sending.cancelled() or sending.exception()  # a cancelled caller never retrieves it
-
-    def _send(self, batches: Sequence[Addressed]) -> list[Placement]:
-        try:
-            producer = self._opened()
-            producer.begin_transaction()
-            pending_batches = [_produced(producer, *each) for each in batches]
-            producer.flush(_STEP_TIMEOUT)
-            self._check(pending_batches)
-            producer.commit_transaction(_STEP_TIMEOUT)
-        except KafkaException as failure:
-            raise self._failed(failure.args[0]) from failure
-        placements = [pending.placement for pending in pending_batches]
-        return [each for each in placements if each is not None]
-
-    def _opened(self) -> Producer:
-        if self._producer is None:
-            producer = Producer(self._settings)
-            producer.init_transactions(_STEP_TIMEOUT)
-            self._producer = producer
-        return self._producer
-
-    def _check(self, pending_batches: Sequence[PendingBatch]) -> None:
-        for pending in pending_batches:
-            if pending.failure is not None:
-                raise KafkaException(pending.failure)
-            if pending.placement is None:
-                raise KafkaException(KafkaError(KafkaError._TIMED_OUT, "the broker did not answer"))
-
-    def _failed(self, failure: KafkaError) -> OMSRuntimeException:
-        """Abort the transaction. If that fails, drop the producer; initializing the next one aborts it."""
-        producer, self._producer = self._producer, None
-        if producer is not None and not failure.fatal():
-            with contextlib.suppress(KafkaException):
-                producer.abort_transaction(_STEP_TIMEOUT)
-                self._producer = producer
-        return translate_error(failure)
-
-    async def close(self) -> None:
-        """Return when the last transaction has ended."""
-        async with self._lock:
-            await in_thread(self._drop_producer)
-
-    def _drop_producer(self) -> None:
-        self._producer = None
-
-
-def _produced(producer: Producer, topic: Topic, partition: int, outgoing: OutgoingBatch) -> PendingBatch:
-    pending = PendingBatch(outgoing.batch.count, partition, topic.durability, lambda _: None)
-    refused = produce(producer, topic, partition, outgoing, pending)
-    if refused is not None:
-        raise KafkaException(refused[0])
-    return pending

@@ -2,107 +2,143 @@
 own `KafkaSource`.
 
 Kafka assigns whole partitions to a member. Leases, retries and per-key order are therefore local state, kept here and
-in the offset trackers (`offsets.py`). Before a partition is reassigned, its settled offsets are committed
-(`membership.py`) and its leases end.
+in the offset trackers (`offsets.py`). Before a partition is reassigned, its waiting messages are put aside, running
+work finishes, and its settled offsets are committed (`membership.py`).
 """
 
 from __future__ import annotations
 
 import asyncio
 import heapq
+import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
 from itertools import count, groupby
 from operator import attrgetter
-from typing import Any, Protocol
+from typing import Any
 
 from openmessaging.drivers.consuming import KeyOrder, Received
-from openmessaging.drivers.kafka.failures import REJOINING, is_retriable, translate_error
+from openmessaging.drivers.kafka.failures import is_passing, translate_error
 from openmessaging.drivers.kafka.feed import Feed
-from openmessaging.drivers.kafka.membership import Broadcast, Membership
+from openmessaging.drivers.kafka.membership import GROUP_SETTINGS, Broadcast, Membership
 from openmessaging.drivers.kafka.offsets import OffsetTracker
 from openmessaging.drivers.kafka.topics import Topic
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
+from openmessaging.model.spi import GroupConfig
 
 COMMIT_WITHIN = 30.0
 """How long a commit is retried while the broker is unreachable, in seconds."""
 _PARKED = 2_000
 """Fetching pauses when this many messages are queued behind their keys."""
-
-
-class Consumer(Protocol):
-    """The callbacks from a member to its consumers."""
-
-    def wake(self, failure: OMSRuntimeException | None = None) -> None:
-        """Signal new messages or an error."""
-        ...
-
-    def on_lost(self) -> None:
-        """Signal that partitions were revoked."""
-        ...
+_TRACKER = attrgetter("receipt")
+_ASK_AGAIN = 0.05
+"""Seconds between requests to give back a leaving partition's messages, of which some may be on their way."""
 
 
 class Member:
     """A group member shared by local consumers. Without a `group.id`, it reads all partitions.
 
-    `starts`: the offsets for partitions without a commit. `in_order`: allow one message in flight per key. `ended` is
-    called when the last consumer leaves.
+    `starts`: the offsets for partitions without a commit. `ended` is called when the last consumer leaves.
     """
 
     def __init__(
         self,
         settings: dict[str, Any],
         topic: Topic,
-        in_order: bool,
+        config: GroupConfig,
         starts: dict[int, int],
         ended: Callable[[Member], object],
     ) -> None:
         self._loop = asyncio.get_running_loop()
-        self._in_order = in_order
+        self.topic = topic
+        self._in_order = config.order == "key"
         self._ended = ended
-        self._consumers: list[Consumer] = []
+        self._consumers: list[KafkaSource] = []
         self._ready: deque[Received] = deque()
         """Due retries and messages whose key became free; delivered before new ones."""
         self._later: list[tuple[float, int, Received]] = []
         self._numbers = count()
         self._key_order: defaultdict[OffsetTracker, KeyOrder] = defaultdict(KeyOrder)
         """The per-key queues of each assigned partition."""
-        self._feed = feed = Feed(settings, topic.native, self._signal)
-        self._group: Membership | Broadcast
-        if settings["group.id"] is None:
-            self._group = Broadcast(topic.partitions, starts, feed, self._signal)
-        else:
-            self._group = Membership(settings, topic.native, starts, feed, self._signal)
+        self._used: set[OffsetTracker] = set()
+        """The partitions whose messages consumers may have."""
+        self._asking: asyncio.TimerHandle | None = None
+        reading = {name: value for name, value in settings.items() if name not in GROUP_SETTINGS}
+        self._feed = feed = Feed(reading, topic.native, self._signal)
+        self.group: Membership | Broadcast
+        try:
+            if settings["group.id"] is None:
+                self.group = Broadcast(topic.partitions, starts, feed, self._signal)
+            else:
+                self.group = Membership(settings, topic.native, starts, feed, self._signal, config.invisible_time)
+        except BaseException:
+            feed.close()
+            raise
+        self._ready_since: float | None = None
+        self._ready_by = time.monotonic() + self.group.joins_within
 
     @property
     def failure(self) -> OMSRuntimeException | None:
         """The error that ended the membership, if any."""
-        return self._group.failure
+        return self.group.failure
 
-    def enter(self, consumer: Consumer) -> None:
+    def ready_since(self) -> float:
+        """The time since which it has joined and reads its partitions; the present until then. Thread-safe."""
+        if self._ready_since is None:
+            self._note_readiness()
+        return self._ready_since or time.monotonic()
+
+    def _note_readiness(self) -> None:
+        now = time.monotonic()
+        if now > self._ready_by:
+            self._ready_since = self._ready_by
+        elif self.group.joined and all(each.is_read for each in list(self._feed.trackers.values())):
+            self._ready_since = now
+
+    def enter(self, consumer: KafkaSource) -> None:
         """Add a consumer."""
         self._consumers.append(consumer)
 
-    async def leave(self, consumer: Consumer) -> None:
+    async def leave(self, consumer: KafkaSource) -> None:
         """Remove a consumer. After the last one, commit and leave the group."""
         self._consumers.remove(consumer)
         if not self._consumers:
             self._ended(self)
-            for closed in (self._group.close(), self._feed.close()):  # both begin, even if this call is cancelled
+            for closed in (self.group.close(), self._feed.close()):  # both begin, even if this call is cancelled
                 await asyncio.wrap_future(closed)
 
-    def _signal(self, lost: bool, failure: OMSRuntimeException | None) -> None:
+    def _signal(self, revoked: bool, failure: OMSRuntimeException | None) -> None:
         """Forward a signal from a thread to the event loop."""
         try:
-            self._loop.call_soon_threadsafe(self._on_signal, lost, failure)
+            self._loop.call_soon_threadsafe(self._on_signal, revoked, failure)
         except RuntimeError:
             return  # the loop is closed
 
-    def _on_signal(self, lost: bool, failure: OMSRuntimeException | None) -> None:
+    def _on_signal(self, revoked: bool, failure: OMSRuntimeException | None) -> None:
+        if revoked:
+            self._give_up()
         for consumer in self._consumers:
-            if lost:
-                consumer.on_lost()
             consumer.wake(failure)
+
+    def _give_up(self) -> None:
+        """Take the waiting messages of leaving and lost partitions out of all buffers."""
+        if self._asking is not None:
+            self._asking.cancel()
+        gone = {tracker for tracker in self._used if tracker.leaving or tracker.lost}
+        if not gone:
+            return
+        self._used -= {tracker for tracker in gone if tracker.lost}
+        for tracker in gone & self._key_order.keys():
+            tracker.put_aside(self._key_order.pop(tracker).waiting)
+        for message in (*self._ready, *[each for _, _, each in self._later]):
+            if message.receipt in gone:
+                message.receipt.put_aside(1)
+        self._ready = deque(each for each in self._ready if each.receipt not in gone)
+        self._later = sorted(each for each in self._later if each[2].receipt not in gone)
+        for consumer in self._consumers:
+            consumer.give_up(frozenset(tracker.partition for tracker in gone))
+        if self._consumers and not gone.isdisjoint(self._used):
+            self._asking = self._loop.call_later(_ASK_AGAIN, self._give_up)
 
     def _wake(self) -> None:
         for consumer in self._consumers:
@@ -120,15 +156,20 @@ class Member:
             self._ready.append(heapq.heappop(self._later)[2])
         while self._ready and len(found) < maximum:
             message = self._ready.popleft()
-            if not message.receipt.lost:
+            if message.receipt.leaving or message.receipt.lost:
+                message.receipt.put_aside(1)
+            else:
                 found.append(message)
         while len(found) < maximum and self._parked() < _PARKED:
             fresh = self._feed.take(maximum - len(found))
             if not fresh:
                 break
+            self._used.update(map(_TRACKER, fresh))
             if self._in_order:
                 fresh = [each for each in fresh if self._key_order[each.receipt].arrive(each)]
             found += fresh
+        if self._ready_since is None:
+            self._note_readiness()
         return found
 
     def listen(self) -> None:
@@ -137,65 +178,64 @@ class Member:
 
     def _parked(self) -> int:
         """How many messages wait behind their keys."""
-        for tracker in [tracker for tracker in self._key_order if tracker.lost]:
-            del self._key_order[tracker]
         return sum(turns.waiting for turns in self._key_order.values())
 
-    def settle(self, messages: Iterable[Received]) -> list[OffsetTracker]:
-        """Mark messages as settled and return their partitions' trackers."""
-        offsets: dict[OffsetTracker, list[int]] = {}
-        for tracker, run in groupby(messages, attrgetter("receipt")):
-            offsets.setdefault(tracker, []).extend([(each.record.headers or {})["offset"] for each in run])
-        for tracker, settled in offsets.items():
-            tracker.settle(settled)
+    def let_keys_go(self, messages: Iterable[Received]) -> None:
+        """Make the next message of each settled message's key available."""
         for each in messages if self._in_order else ():
             turns = self._key_order.get(each.receipt)
             following = turns.done(each) if turns is not None else None
             if following is not None:
                 self._ready.append(following)
                 self._wake()
-        return list(offsets)
 
-    async def commit(self, trackers: Sequence[OffsetTracker]) -> OMSRuntimeException | None:
-        """Commit settled offsets and return the error, if any."""
+    async def acknowledge(self, messages: Sequence[Received]) -> None:
+        """Settle messages and wait for the commit. Raises 1418 if a partition was reassigned before."""
+        versions = {tracker: tracker.settle(offsets) for tracker, offsets in by_partition(messages).items()}
+        self.let_keys_go(messages)
+        if isinstance(self.group, Broadcast):
+            return
         until = self._loop.time() + COMMIT_WITHIN
-        while trackers := [tracker for tracker in trackers if not tracker.lost]:
-            failure = await asyncio.wrap_future(self._group.commit())
+        while any(each.stored < version and not each.lost for each, version in versions.items()):
+            failure = await asyncio.wrap_future(self.group.commit())
             if failure is None:
-                return None
-            # Commits are refused during a rebalance. Afterwards they succeed, or the partition is lost.
-            if not (is_retriable(failure) or failure.code() in REJOINING) or self._loop.time() > until:
-                return self.failure or translate_error(failure)
+                break
+            if not is_passing(failure) or self._loop.time() > until:
+                raise self.failure or translate_error(failure)
             await asyncio.sleep(0.1)
-        return None
+        if lost := sorted(each.partition for each, version in versions.items() if each.stored < version):
+            raise reassigned(lost)
 
-    def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
-        """Schedule a local retry. The attempt count is stored in the commit metadata."""
+    def nack(self, messages: Sequence[Received], delay: float, counted: bool, was_begun: bool = False) -> None:
+        """Schedule a local retry. With `was_begun`, the attempt counts at least for the partition's next owner."""
         due = self._loop.time() + delay
-        kept = [each for each in messages if not each.receipt.lost]
-        for each in kept:
-            again = Received(each.record, each.receipt, each.attempt + counted, each.partition)
-            heapq.heappush(self._later, (due, next(self._numbers), again))
-            if counted:
-                each.receipt.note((each.record.headers or {})["offset"], each.attempt)
+        for each, offset in zip(messages, offsets_of(messages), strict=True):
+            tracker = each.receipt
+            if counted or not was_begun:
+                tracker.take_back(offset, each.attempt - 1 + counted)
+            if tracker.leaving or tracker.lost:
+                tracker.put_aside(1)
+            else:
+                again = Received(each.record, tracker, each.attempt + counted, each.partition)
+                heapq.heappush(self._later, (due, next(self._numbers), again))
         self._wake()
 
     async def seek(self, positions: dict[int, int]) -> None:
         """Seek the assigned partitions."""
-        await asyncio.wrap_future(self._group.seek(positions))
+        await asyncio.wrap_future(self.group.seek(positions))
 
 
 class KafkaSource:
-    """One consumer's `Source` on a shared `Member`."""
+    """One consumer's `Source` on a shared `Member`. `give_up` is called with the partitions that leave."""
 
-    def __init__(self, member: Member) -> None:
+    def __init__(self, member: Member, give_up: Callable[[frozenset[int]], None]) -> None:
         self._loop = asyncio.get_running_loop()
         self._member = member
         self._waiting: asyncio.Future[None] | None = None
         self._closed = False
         self._failure: OMSRuntimeException | None = None
-        self.on_lost: Callable[[], None] = lambda: None
-        """Called when partitions are revoked."""
+        self.give_up = give_up
+        self.is_closing = False
         member.enter(self)
 
     def wake(self, failure: OMSRuntimeException | None = None) -> None:
@@ -223,24 +263,11 @@ class KafkaSource:
 
     async def acknowledge(self, messages: Sequence[Received]) -> None:
         """Settle messages and wait for the commit. Raises 1418 if a partition was reassigned."""
-        trackers = self._member.settle(messages)
-        failure = await self._member.commit(trackers)
-        lost = sorted({tracker.partition for tracker in trackers if tracker.lost})
-        if failure is not None:
-            raise failure
-        if lost:
-            step = "Another consumer gets these messages again"
-            raise error(
-                1418,
-                f"partitions {lost} went to another consumer",
-                next_step=step,
-                field="receipt",
-                kind=ErrorKind.REBALANCED,
-            )
+        await self._member.acknowledge(messages)
 
     async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
         """Retry messages on a consumer of this access point."""
-        self._member.nack(messages, delay, counted)
+        self._member.nack(messages, delay, counted, was_begun=self.is_closing)
 
     async def extend(self, messages: Sequence[Received], seconds: float) -> None:
         """Do nothing: no other member reads these partitions."""
@@ -250,3 +277,22 @@ class KafkaSource:
         self._closed = True
         self.wake()
         await self._member.leave(self)
+
+
+def offsets_of(messages: Iterable[Received]) -> list[int]:
+    """The offsets of messages in their partitions."""
+    return [(each.record.headers or {})["offset"] for each in messages]
+
+
+def by_partition(messages: Iterable[Received]) -> dict[OffsetTracker, list[int]]:
+    """Group the offsets of messages by their partitions' trackers."""
+    offsets: dict[OffsetTracker, list[int]] = {}
+    for tracker, run in groupby(messages, _TRACKER):
+        offsets.setdefault(tracker, []).extend(offsets_of(run))
+    return offsets
+
+
+def reassigned(partitions: Sequence[int]) -> OMSRuntimeException:
+    """Build the error for settling messages of partitions that the member no longer has."""
+    reason, step = f"partitions {partitions} went to another consumer", "Another consumer gets these messages again"
+    return error(1418, reason, next_step=step, field="receipt", kind=ErrorKind.REBALANCED)

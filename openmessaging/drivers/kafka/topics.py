@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
+import re
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Future
@@ -23,15 +25,27 @@ from confluent_kafka.admin import (
 )
 
 from openmessaging.drivers.kafka.failures import translate_error
-from openmessaging.drivers.naming import Naming
+from openmessaging.drivers.kafka.settings import (
+    LARGEST,
+    POLICY,
+    Brokers,
+    changes,
+    durability_of,
+    is_compacted,
+    new_topic,
+)
+from openmessaging.drivers.naming import Naming, in_use
 from openmessaging.model.destination import DEFAULT_NAMESPACE, split_name
 from openmessaging.model.errors import Code, OMSRuntimeException, error, unsupported
 from openmessaging.model.spi import Durability
 from openmessaging.system.threads import in_thread
 
+logger = logging.getLogger("openmessaging.driver.kafka")
 NAMING = Naming(".")
-_HIDDEN = "__"
-"""The name prefix of Kafka's internal topics."""
+UNSEEN = (Code.DESTINATION_NOT_FOUND, 1403)
+"""The errors for what does not exist, or is hidden from the account."""
+_INTERNAL = re.compile(r"__(?![0-9a-f]{2})")
+"""The beginning of the names of Kafka's own topics."""
 _LONGEST_NAME = 249
 _REQUEST_TIMEOUT = 3.0
 """The timeout of one admin request before it is retried, in seconds."""
@@ -39,27 +53,65 @@ T = TypeVar("T")
 
 
 class Topic(msgspec.Struct, frozen=True):
-    """The topic metadata needed for sending."""
+    """A queue's topic."""
 
+    name: str
+    """The queue's full name."""
     native: str
     partitions: int
+    replicas: int
+    config: dict[str, str]
+    """With the brokers' defaults. Empty if the account may not read it."""
+    rights: frozenset[str] | None
+    """The operations that the account is allowed, if the broker tells."""
     durability: Durability
-    compact: bool = False
+    compact: bool
+    max_bytes: int
+    """The size of the largest record; 0 if unknown."""
+    partitioner: str | None = None
+    """Set once it is stated or chosen."""
+
+    def allows(self, operation: str) -> bool:
+        """Whether the account has a right such as READ, or may have it."""
+        return self.rights is None or operation in self.rights
 
 
 class Topics:
     """Topic administration. `timeout` is in seconds. `partitions` applies to auto-created topics; None disables
-    auto-creation."""
+    auto-creation. `replicas` is the replication factor of new topics; None chooses it."""
 
-    def __init__(self, admin: AdminClient, timeout: float, partitions: int | None) -> None:
+    def __init__(
+        self, admin: AdminClient, brokers: Brokers, timeout: float, partitions: int | None, replicas: int | None
+    ) -> None:
         self._admin = admin
+        self.brokers = brokers
         self._timeout = timeout
         self._partitions = partitions
+        self.creates = partitions is not None
+        self._replicas = replicas
         self._refreshing: asyncio.Task[None] | None = None
         """The running metadata refresh."""
 
-    async def use(self, name: str, partitions: int | None = None) -> Topic:
-        """Return a queue's topic, auto-creating it if enabled. Raises OMSDestinationException 1404."""
+    async def native(self, name: str) -> str:
+        """The name of a queue's topic. Raises OMSRuntimeException 1418 if it is too long for Kafka."""
+        native = await in_use(NAMING.spellings(name), self._exists)
+        if len(native) > _LONGEST_NAME:
+            raise error(1418, f"topic {native!r} has over {_LONGEST_NAME} characters", next_step="Use a shorter name")
+        return native
+
+    async def _exists(self, native: str) -> bool:
+        try:
+            return len(native) <= _LONGEST_NAME and bool(await self._described(native))
+        except OMSRuntimeException as failure:
+            if failure.code not in UNSEEN:
+                raise
+            return False
+
+    async def use(self, name: str, partitions: int | None = None, config: Mapping[str, Any] | None = None) -> Topic:
+        """Return a queue's topic. A missing one is created if auto-creation is on or `partitions` is given.
+
+        Raises OMSDestinationException 1404.
+        """
         count = partitions or self._partitions
         try:
             return await self.find(name)
@@ -67,37 +119,47 @@ class Topics:
             if failure.code != Code.DESTINATION_NOT_FOUND or count is None:
                 raise
         try:
-            await self.create(name, count, {})
+            await self.create(name, count, config or {})
         except OMSRuntimeException as failure:  # it may have been created concurrently
             if failure.code != Code.DESTINATION_ALREADY_EXISTS:
                 raise
-            await self._await_propagation(name, True)
+            await self._await_propagation(await self.native(name), True)
         return await self.find(name)
 
     async def find(self, name: str) -> Topic:
         """Return a queue's topic. Raises OMSDestinationException 1404."""
-        native = native_name(name)
-        found = await self._described(name)
-        try:
-            config = await self.configuration(name)
-        except Exception:  # no permission to read configs: assume the weakest durability
-            config = {}
+        native = await self.native(name)
+        found = await self._described(native)
+        allowed = found.authorized_operations
+        rights = frozenset(each.name for each in allowed) if allowed else None
+        config: dict[str, str] = {}
+        if rights is None or "DESCRIBE_CONFIGS" in rights:
+            with contextlib.suppress(OMSRuntimeException):  # without configs, the weakest durability is assumed
+                config = await self._configuration(native)
         replicas = len(found.partitions[0].replicas)
-        return Topic(
-            native,
-            len(found.partitions),
-            _durability(config, replicas),
-            "compact" in config.get("cleanup.policy", ""),
-        )
+        facts = durability_of(config, replicas), is_compacted(config), int(config.get(LARGEST) or 0)
+        return Topic(name, native, len(found.partitions), replicas, config, rights, *facts)
 
-    async def _described(self, name: str) -> TopicDescription:
-        native = native_name(name)
-
+    async def _described(self, native: str) -> TopicDescription:
         async def ask(seconds: float) -> TopicDescription:
-            options = {"request_timeout": seconds}
-            return await awaited(self._admin.describe_topics(TopicCollection([native]), **options)[native], name)
+            options = {"request_timeout": seconds, "include_authorized_operations": True}
+            return await awaited(self._admin.describe_topics(TopicCollection([native]), **options)[native], native)
 
         return await self._retry(ask)
+
+    async def sizes(self, topics: Sequence[Topic]) -> list[int | OMSRuntimeException]:
+        """The present number of partitions of each topic, or the error for it, from one request."""
+        if not topics:
+            return []
+        natives = TopicCollection(list({topic.native for topic in topics}))
+        answers = self._admin.describe_topics(natives, request_timeout=_REQUEST_TIMEOUT)
+        found: list[int | OMSRuntimeException] = []
+        for topic in topics:
+            try:
+                found.append(len((await awaited(answers[topic.native], topic.native)).partitions))
+            except OMSRuntimeException as failure:
+                found.append(failure)
+        return found
 
     async def _retry(self, ask: Callable[[float], Awaitable[T]]) -> T:
         """Run a read-only request, retrying while a topic is new or a broker has just started.
@@ -121,59 +183,78 @@ class Topics:
         with contextlib.suppress(KafkaException):
             await in_thread(self._admin.list_topics, timeout=_REQUEST_TIMEOUT)
 
-    async def configuration(self, name: str) -> dict[str, str]:
-        """A topic's configuration, including broker defaults."""
-        resource = ConfigResource(ResourceType.TOPIC, native_name(name))
+    async def _configuration(self, native: str) -> dict[str, str]:
+        resource = ConfigResource(ResourceType.TOPIC, native)
 
         async def ask(seconds: float) -> dict[str, ConfigEntry]:
-            return await awaited(self._admin.describe_configs([resource], request_timeout=seconds)[resource], name)
+            return await awaited(self._admin.describe_configs([resource], request_timeout=seconds)[resource], native)
 
-        return {each.name: each.value or "" for each in (await self._retry(ask)).values()}
-
-    async def create(self, name: str, partitions: int, config: Mapping[str, Any]) -> None:
-        """Create a topic. Raises 1406, 1418, or OMSUnsupportException for a setting that Kafka lacks."""
-        topic = NewTopic(native_name(name), partitions, -1, config=native_config(config))
-        await awaited(self._admin.create_topics([topic], request_timeout=self._timeout)[topic.topic], name)
-        await self._await_propagation(name, True)
-
-    async def _await_propagation(self, name: str, exists: bool) -> None:
-        """Wait until a topic's creation or deletion has propagated to the brokers."""
-        until = time.monotonic() + self._timeout
-        while time.monotonic() < until:
+        until = time.monotonic() + _REQUEST_TIMEOUT
+        while True:
             try:
-                await self._described(name)
-                found = True
-            except OMSRuntimeException as failure:
-                if failure.code != Code.DESTINATION_NOT_FOUND:
+                return {each.name: each.value or "" for each in (await self._retry(ask)).values()}
+            except OMSRuntimeException as failure:  # this request may go to a broker that does not know a new topic yet
+                if failure.code != Code.DESTINATION_NOT_FOUND or time.monotonic() > until:
                     raise
-                found = False
-            if found is exists:
-                return
-            await asyncio.sleep(0.01)
+                await asyncio.sleep(0.02)
+
+    async def create(self, name: str, partitions: int, config: Mapping[str, Any], dry_run: bool = False) -> None:
+        """Create a topic. Raises 1406, 1418, or OMSUnsupportException for a setting that Kafka lacks."""
+        native = await self.native(name)
+        replicas, configs = new_topic(config, self.brokers, self._replicas)
+        topic = NewTopic(native, partitions, replicas, config=configs)
+        options = {"request_timeout": self._timeout, "validate_only": dry_run}
+        try:
+            await awaited(self._admin.create_topics([topic], **options)[native], native)
+        except OMSRuntimeException as failure:
+            if failure.code in (1403, Code.BAD_PARAMETER) and await self._exists(native):  # Kafka checks these first
+                raise error(1406, f"topic {native!r} exists", next_step="Use another name") from failure
+            raise
+        if not dry_run:
+            await self._await_propagation(native, True)
+
+    async def _await_propagation(self, native: str, exists: bool) -> None:
+        """Wait until a topic's creation or deletion has propagated to the brokers."""
+        await self._await_brokers(lambda: self._exists(native), exists)
+
+    async def _await_brokers(self, read: Callable[[], Awaitable[bool]], wanted: bool) -> None:
+        """Ask until the answer is as wanted several times in a row: the client chooses the broker that it asks."""
+        until, agreed = time.monotonic() + self._timeout, 0
+        while agreed < min(2 * self.brokers.count - 1, 5) and time.monotonic() < until:
+            agreed = agreed + 1 if await read() is wanted else 0
+            if not agreed or self.brokers.count > 1:
+                await asyncio.sleep(0.01)
 
     async def update(self, name: str, config: Mapping[str, Any]) -> None:
-        """Change settings. Raises 1404, 1418, OMSUnsupportException."""
-        await self.find(name)
-        resource = ConfigResource(ResourceType.TOPIC, native_name(name))
-        for key, value in native_config(config).items():
-            entry = ConfigEntry(key, value, incremental_operation=AlterConfigOpType.SET)
-            resource.add_incremental_config(entry)
-        if config:
-            changed = self._admin.incremental_alter_configs([resource], request_timeout=self._timeout)
-            await awaited(changed[resource], name)
+        """Change the settings that differ, and log that. Raises 1404, 1418, OMSUnsupportException."""
+        topic = await self.find(name)
+        changed = changes(config, topic.config, topic.replicas)
+        if not changed:
+            return
+        resource = ConfigResource(ResourceType.TOPIC, topic.native)
+        for key, value in changed.items():
+            resource.add_incremental_config(ConfigEntry(key, value, incremental_operation=AlterConfigOpType.SET))
+        await awaited(self._admin.incremental_alter_configs([resource], request_timeout=self._timeout)[resource], name)
+        logger.warning("the topic %s was changed: %s", topic.native, described_changes(changed, topic))
+
+        async def is_seen() -> bool:
+            return await self._configuration(topic.native) != topic.config
+
+        if topic.config:
+            await self._await_brokers(is_seen, True)
 
     async def delete(self, name: str) -> None:
         """Delete a topic. Raises 1404."""
-        native = native_name(name)
+        native = await self.native(name)
         await awaited(self._admin.delete_topics([native], request_timeout=self._timeout)[native], name)
-        await self._await_propagation(name, False)
+        await self._await_propagation(native, False)
 
-    async def offsets(self, name: str, partitions: int) -> list[tuple[int, int]]:
+    async def offsets(self, topic: Topic) -> list[tuple[int, int]]:
         """(first, next) offset per partition."""
-        native = native_name(name)
+        numbers = range(topic.partitions)
         first, last = await asyncio.gather(
-            self.list_offsets([(TopicPartition(native, each), OffsetSpec.earliest()) for each in range(partitions)]),
-            self.list_offsets([(TopicPartition(native, each), OffsetSpec.latest()) for each in range(partitions)]),
+            self.list_offsets([(TopicPartition(topic.native, each), OffsetSpec.earliest()) for each in numbers]),
+            self.list_offsets([(TopicPartition(topic.native, each), OffsetSpec.latest()) for each in numbers]),
         )
         return list(zip(first, last, strict=True))
 
@@ -182,7 +263,12 @@ class Topics:
 
         async def ask(seconds: float) -> list[int]:
             futures = self._admin.list_offsets(dict(wanted), request_timeout=seconds)
-            found = await asyncio.gather(*[awaited(futures[each], each.topic) for each, _ in wanted])
+            try:
+                found = await asyncio.gather(*[awaited(futures[each], each.topic) for each, _ in wanted])
+            except OMSRuntimeException as failure:
+                if failure.code == Code.DESTINATION_NOT_FOUND and await self._exists(wanted[0][0].topic):
+                    raise error(1503, failure.reason, next_step="Try again when its leader has it") from failure
+                raise
             if any(each.offset == OFFSET_INVALID for each in found):  # the only sign of a broken connection
                 step = "Try again when Kafka answers"
                 raise error(1503, f"{wanted[0][0].topic}: the broker returned no offsets", next_step=step)
@@ -193,7 +279,9 @@ class Topics:
     async def purge(self, name: str) -> int:
         """Delete all records and return their number, which includes transaction markers."""
         topic = await self.find(name)
-        spans = await self.offsets(name, topic.partitions)
+        if "delete" not in topic.config.get(POLICY, "delete"):
+            raise unsupported("purging a compacted topic", next_step="Delete the queue, and create it again")
+        spans = await self.offsets(topic)
         ends = [TopicPartition(topic.native, each, end) for each, (_, end) in enumerate(spans)]
         deleted = self._admin.delete_records(ends, request_timeout=self._timeout)
         await asyncio.gather(*[awaited(each, name) for each in deleted.values()])
@@ -209,9 +297,8 @@ class Topics:
 
     async def names(self) -> list[str]:
         """Full names of all queues, sorted."""
-        natives = {each.topic for each in await self.all_partitions() if not each.topic.startswith(_HIDDEN)}
-        found = map(NAMING.full, natives)
-        return sorted(each[0] for each in found if each is not None and each[1] is None)
+        natives = {each.topic for each in await self.all_partitions() if not _INTERNAL.match(each.topic)}
+        return sorted({name for name in map(NAMING.queue_of, natives) if name is not None})
 
     async def namespaces(self) -> list[str]:
         """Namespaces that have queues, and the default one, sorted."""
@@ -225,55 +312,9 @@ class Topics:
         return found
 
 
-def native_name(name: str) -> str:
-    """The topic of a queue. Raises OMSRuntimeException 1418 for a name that is too long for Kafka."""
-    native = NAMING.native(name)
-    if len(native) > _LONGEST_NAME:
-        raise error(1418, f"topic {native!r} has over {_LONGEST_NAME} characters", next_step="Use a shorter name")
-    return native
-
-
-def native_config(config: Mapping[str, Any]) -> dict[str, str]:
-    """Convert queue settings to topic configs. Raises OMSUnsupportException for one that Kafka lacks."""
-    given: dict[str, str] = {}
-    for name, value in config.items():
-        if value is None:
-            continue
-        match name:
-            case "retention" if value == "keep":
-                given.setdefault("retention.ms", "-1")
-            case "retention_age":
-                given["retention.ms"] = str(int(value * 1000))
-            case "retention_bytes":
-                given["retention.bytes"] = str(value)
-            case "compact":
-                given["cleanup.policy"] = "compact" if value else "delete"
-            case "tombstone_age":
-                given["delete.retention.ms"] = str(int(value * 1000))
-            case _:
-                raise unsupported(f"{name}={value!r}", next_step="Kafka retains by age, size or compaction")
-    return given
-
-
-def config_of(native: Mapping[str, str]) -> dict[str, Any]:
-    """Convert topic configs to queue settings."""
-    age, size = int(native.get("retention.ms") or -1), int(native.get("retention.bytes") or -1)
-    compact = "compact" in native.get("cleanup.policy", "")
-    return {
-        "retention": "keep",
-        "retention_age": None if age < 0 or compact else age / 1000,
-        "retention_bytes": None if size < 0 else size,
-        "compact": compact,
-        "tombstone_age": int(native.get("delete.retention.ms") or 86_400_000) / 1000,
-    }
-
-
-def _durability(config: Mapping[str, str], replicas: int) -> Durability:
-    """The durability of a message acknowledged by all in-sync replicas."""
-    if config.get("flush.messages") != "1":
-        return Durability.MEMORY
-    in_sync = int(config.get("min.insync.replicas") or 1)
-    return Durability.QUORUM if replicas > 1 and in_sync > replicas // 2 else Durability.FSYNC
+def described_changes(changed: Mapping[str, str], topic: Topic) -> str:
+    """Configs with their present and new values, for people."""
+    return ", ".join(f"{name} from {topic.config.get(name, 'unknown')} to {value}" for name, value in changed.items())
 
 
 async def awaited(future: Future[T], what: str) -> T:

@@ -28,7 +28,7 @@ def queue() -> str:
 
 
 @asynccontextmanager
-async def opened(kafka: Kafka, queue: str, partitions: int = 1, **config: Any) -> AsyncIterator[Any]:
+async def opened(kafka: Kafka, queue: str, /, partitions: int = 1, **config: Any) -> AsyncIterator[Any]:
     """An access point with a new queue."""
     async with oms.connect(kafka.url) as access_point:
         await access_point.resource_manager().create_queue(queue, partitions=partitions, **config)
@@ -47,3 +47,9 @@ async def receive(consumer: Any, number: int, timeout: float = 30.0) -> list[Any
 
 def run(test: Coroutine[Any, Any, None]) -> None:
     asyncio.run(asyncio.wait_for(test, 250))
+
+
+def native(kafka: Kafka, **settings: Any) -> dict[str, Any]:
+    """The settings of Kafka's own client; `_` in their names stands for `.`."""
+    named = {name.replace("_", "."): value for name, value in settings.items()}
+    return {"bootstrap.servers": f"127.0.0.1:{kafka.port}", **named}

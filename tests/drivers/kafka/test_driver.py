@@ -50,7 +50,7 @@ def test_queues_are_topics(kafka: Any, queue: str) -> None:
 
 async def missing(kafka: Any, queue: str) -> None:
     async with oms.connect(kafka.url, {"auto_create": False}) as point:
-        assert Capability.TRANSACTIONS not in point.capabilities
+        assert Capability.TRANSACTIONS in point.capabilities
         async with point.create_producer() as producer:
             assert await refused(producer.send(producer.create_message(queue, b""))) == 1404
             assert await refused(producer.send(producer.create_message(queue, b"", message_key="k"))) == 1404

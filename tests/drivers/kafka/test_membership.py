@@ -25,7 +25,7 @@ class GroupMember:
             "heartbeat.interval.ms": 500,
         }
         self.feed = Feed(settings, queue, lambda *_: None)
-        self.group = Membership({**settings, "group.id": queue}, queue, {0: 3}, self.feed, lambda *_: None)
+        self.group = Membership({**settings, "group.id": queue}, queue, {0: 3}, self.feed, lambda *_: None, 30.0)
 
     def close(self) -> None:
         """Leave."""
@@ -91,7 +91,8 @@ def test_a_broadcast_has_all_partitions_and_nothing_to_tell(kafka: Any, queue: s
     before = feed.trackers[0]
     broadcast.seek({0: 1}).result(1)
     assert before.lost
-    assert broadcast.commit().result(1) is None
+    broadcast.resize(3)
+    assert feed.trackers.keys() == {0, 1, 2}
     broadcast.close().result(1)
     feed.close().result(20)
 

@@ -13,6 +13,7 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 import openmessaging as oms
 from openmessaging.model.errors import OMSRuntimeException
 from tests.drivers.kafka.conftest import opened, receive, run, send
+from tests.waiting import until
 
 aiokafka = pytest.importorskip("aiokafka")
 PROPERTIES: dict[str, Any] = {"s": "x", "n": 7, "f": 2.5, "b": True, "raw": b"\xff", "oms-x": "y"}
@@ -41,7 +42,7 @@ async def writing(kafka: Any, queue: str) -> None:
             "b": b"true", "raw": b"/w==", "oms-p-oms-x": b"y",
             "oms-types": b"n=long,f=double,b=boolean,raw=binary",
         }.items()  # fmt: skip
-        assert headers["oms"].startswith(f"{result.message_id} {native.timestamp()[1]} ".encode())
+        assert headers["oms"].startswith(f"{result.message_id} +{native.timestamp()[1]} ".encode())
         assert native.timestamp()[0] == confluent_kafka.TIMESTAMP_CREATE_TIME
         consumer = aiokafka.AIOKafkaConsumer(
             queue, bootstrap_servers=f"127.0.0.1:{kafka.port}", group_id="aio", auto_offset_reset="earliest"
@@ -68,7 +69,11 @@ async def reading(kafka: Any, queue: str) -> None:
             one, two, three = await receive(consumer, 3)
         assert (one.data, one.message_key, dict(one.properties)) == (b"one", "k", {"colour": "red", "raw": b"\xff"})
         assert (one.header.born_timestamp, one.offset, one.partition) == (1_600_000_000_000, 0, 0)
-        assert (two.data, two.message_key, dict(two.properties)) == (b"", None, {"kafka-key": b"\xff\x00"})
+        assert (two.data, two.key_bytes, dict(two.properties)) == (
+            b"",
+            b"\xff\x00",
+            {"kafka-key": b"\xff\x00", "kafka_tombstone": True},
+        )
         assert (three.data, dict(three.properties)) == (b"three", {"h": "v"})
         async with point.create_pull_consumer(queue, group=f"{queue}-2") as consumer:
             assert [each.message_id for each in await receive(consumer, 3)] == [
@@ -195,27 +200,30 @@ async def joining(kafka: Any, queue: str) -> None:
     async with opened(kafka, queue) as point:
         await send(point, queue, b"1", b"2")
     settings = {"bootstrap.servers": f"127.0.0.1:{kafka.port}", "group.id": queue, "auto.offset.reset": "earliest"}
-    other = confluent_kafka.Consumer({**settings, "session.timeout.ms": 6_000})
+    other = confluent_kafka.Consumer({**settings, "heartbeat.interval.ms": 200, "enable.auto.commit": False})
     other.subscribe([queue])
     try:
         assert (await asyncio.to_thread(other.consume, 1, 30.0))[0].value() == b"1"
-        async with oms.connect(kafka.url) as point:
+        told = {"KAFKA_SETTINGS": {"partition.assignment.strategy": "cooperative-sticky"}}
+        async with oms.connect(kafka.url, told) as point:
             consumer = point.create_pull_consumer(queue, group=queue)
             with pytest.raises(OMSRuntimeException, match=r"partition\.assignment\.strategy") as refused:
                 async with consumer:
                     await consumer.receive(timeout=30)
             assert refused.value.code == 1400
+        async with oms.connect(kafka.url) as point, point.create_pull_consumer(queue, group=queue) as consumer:
+            receiving = asyncio.ensure_future(consumer.receive(timeout=60))
+            admin = AdminClient({"bootstrap.servers": f"127.0.0.1:{kafka.port}"})
+
+            def members() -> int:
+                other.poll(0.05)
+                return len(admin.describe_consumer_groups([queue])[queue].result(20).members)
+
+            await asyncio.to_thread(until, members, lambda count: count == 2)
+            await asyncio.to_thread(other.close)
+            await (await receiving).ack()
     finally:
         await asyncio.to_thread(other.close)
-    async with oms.connect(
-        kafka.url, {"KAFKA_SETTINGS": {"partition.assignment.strategy": "range,roundrobin"}}
-    ) as point:
-        async with point.create_pull_consumer(queue, group=queue) as consumer:
-            (message,) = await receive(consumer, 1)
-            assert message.data == b"2"
-            await message.ack()
-            await consumer.flush()
-        assert (await point.resource_manager().describe_group(queue, queue)).lag == 0
 
 
 def test_groups_with_another_strategy_can_be_joined(kafka: Any, queue: str) -> None:

@@ -1,97 +1,130 @@
 """Offset tracking and commit metadata."""
 
+import random
+
 from hypothesis import given
 from hypothesis import strategies as st
 
-from openmessaging.drivers.kafka.offsets import METADATA_BYTES, OffsetTracker, decode_metadata, encode_metadata
+from openmessaging.drivers.kafka.offsets import METADATA_BYTES, NOTHING_OPEN, OffsetTracker, Progress, decode_metadata
 
 
-def read(tracker: OffsetTracker, *offsets: int) -> list[int]:
-    return tracker.take(offsets)
+def kept(tracker, *also):
+    commit = tracker.to_commit(also)
+    return commit.offset, commit.metadata
 
 
-def test_the_oldest_that_is_not_settled_is_kept() -> None:
+def test_the_oldest_that_is_not_settled_is_kept():
     tracker = OffsetTracker(0, 10, None)
-    assert tracker.to_commit() is None
-    assert read(tracker, 10, 11, 12, 14) == [1, 1, 1, 1]
-    assert tracker.to_commit() == (10, "oms1 d5 s a")
+    assert kept(tracker) == (10, NOTHING_OPEN)
+    assert tracker.take([10, 11, 12, 14]) == [1, 1, 1, 1]
+    tracker.begin([10, 11, 12, 14])
+    assert kept(tracker) == (10, "oms1 d5 s a")
     tracker.settle([11, 14])
-    assert tracker.to_commit() == (10, "oms1 d5 s1,4 a")
+    assert kept(tracker) == (10, "oms1 d5 s1,3-4 a")
     tracker.settle([10])
-    assert tracker.to_commit() == (12, "oms1 d3 s2 a")
+    assert kept(tracker) == (12, "oms1 d3 s1-2 a")
     tracker.settle([12])
-    assert tracker.to_commit() == (15, "")
+    assert kept(tracker) == (15, NOTHING_OPEN)
+    version = tracker.version
     tracker.at_end(15)
-    assert not tracker.changed
+    assert tracker.version == version
     tracker.at_end(17)  # a mark of a transaction lies between
-    assert tracker.changed
-    assert tracker.to_commit() == (17, "")
+    assert tracker.version > version
+    assert kept(tracker) == (17, NOTHING_OPEN)
 
 
-def test_the_next_owner_goes_on_from_there() -> None:
+def test_the_next_owner_goes_on_from_there():
     tracker = OffsetTracker(0, 10, None)
-    read(tracker, 10, 11, 12, 13)
+    tracker.take([10, 11, 12, 13])
+    tracker.begin([10, 11, 12, 13])
     tracker.settle([11, 13])
-    tracker.note(12, 3)
-    kept = tracker.to_commit()
-    assert kept is not None
-    following = OffsetTracker(0, *kept)
-    assert read(following, 10, 11, 12, 13, 14) == [2, 0, 4, 0, 1]
+    tracker.take_back(12, 3)
+    following = OffsetTracker(0, *kept(tracker))
+    assert kept(following) == kept(tracker)
+    assert following.take([10, 11, 12, 13, 14]) == [2, 0, 4, 0, 1]
+    following.begin([10])
+    assert OffsetTracker(0, *kept(following)).take([10, 11, 12, 13, 14]) == [3, 0, 4, 0, 1]
     following.settle([10, 12])
-    assert following.to_commit() == (14, "oms1 d1 s a")
+    assert kept(following) == (14, NOTHING_OPEN)
 
 
-def test_an_end_without_messages_says_nothing() -> None:
+def test_what_was_only_fetched_or_was_given_back_does_not_count():
     tracker = OffsetTracker(0, 0, None)
-    tracker.at_end(5)
-    assert not tracker.changed
-    assert tracker.to_commit() is None
+    tracker.take(range(4))
+    tracker.begin([0, 1])
+    tracker.take_back(1, 0)
+    assert OffsetTracker(0, *kept(tracker)).take(range(4)) == [2, 1, 1, 1]
 
 
-def test_texts_of_others_are_nothing() -> None:
-    for text in (
-        None,
-        "",
-        "metadata",
-        "oms2 d1 s a",
-        "oms1 dx s a",
-        "oms1 d1 s1-x a",
-        "oms1 d9 s0-99999999 a",
-        "oms1 d1",
-    ):
-        assert decode_metadata(7, text) == (7, set(), {})
-    assert decode_metadata(7, "oms1 d2 s0-9 a" + "1:1," * 5000) == (7, set(), {})
-
-
-places = st.sets(st.integers(0, 3000), max_size=400)
-
-
-@given(st.integers(0, 1 << 40), places, st.dictionaries(st.integers(0, 3000), st.integers(1, 99), max_size=300))
-def test_what_fits_comes_back_and_the_rest_is_delivered_again(
-    offset: int, settled: set[int], attempts: dict[int, int]
-) -> None:
-    done = {offset + each for each in settled}
-    made = {offset + each: count for each, count in attempts.items()}
-    text = encode_metadata(offset, offset + 3001, done, made)
-    assert len(text) <= METADATA_BYTES
-    delivered, found, counted = decode_metadata(offset, text)
-    assert delivered == offset + 3001
-    assert found <= done
-    assert counted.items() <= made.items()
-    if len(settled) < 100 and len(attempts) < 50:
-        assert (found, counted) == (done, made)
-
-
-@given(st.lists(st.integers(0, 30)))
-def test_nothing_that_is_not_settled_is_ever_passed_over(order: list[int]) -> None:
+def test_a_snapshot_for_a_transaction_changes_nothing():
     tracker = OffsetTracker(0, 0, None)
-    read(tracker, *range(30))
-    settled: set[int] = set()
-    for each in order:
-        if each < 30 and each not in settled:
-            tracker.settle([each])
-            settled.add(each)
-        offset, text = tracker.to_commit() or (0, "")
-        _, found, _ = decode_metadata(offset, text)
-        assert set(range(offset)) | found == settled | set(range(offset))
-        assert set(range(offset)) <= settled
+    tracker.take(range(4))
+    assert kept(tracker, 0, 2) == (1, "oms1 d0 s1 a")
+    assert kept(tracker) == (0, NOTHING_OPEN)
+
+
+def test_marks_of_transactions_take_no_room():
+    tracker = OffsetTracker(0, 0, None)
+    tracker.take(range(0, 20_000, 2))
+    tracker.settle(range(2, 20_000, 2))
+    assert kept(tracker) == (0, "oms1 d0 s1-19998 a")
+
+
+def test_an_unknown_position_is_not_committed():
+    assert OffsetTracker(0, -2, None).to_commit() is None
+
+
+def test_a_topic_that_was_made_anew_is_read_whole():
+    assert OffsetTracker(0, 2, "oms1 d3 s1 a0:4").take(range(5)) == [1] * 5
+
+
+def test_a_partition_that_leaves_is_idle_when_all_is_settled_or_put_aside():
+    tracker = OffsetTracker(0, 0, None)
+    tracker.take(range(3))
+    tracker.leave()
+    assert tracker.take([3]) == [0]
+    tracker.put_aside(2)
+    assert not tracker.is_idle
+    tracker.settle([0])
+    assert tracker.is_idle
+    assert kept(tracker) == (1, NOTHING_OPEN)
+
+
+def test_texts_of_others_are_nothing():
+    texts = [None, "", "metadata", "oms2 d1 s a", "oms2 d1 sAAAA a", "oms3 d1 s a", "oms1 dx s a", "oms1 d1 s1-x a"]
+    for text in (*texts, "oms1 d1", "oms1 d2 s0-9 a" + "1:1," * 5000):
+        assert decode_metadata(7, text) == Progress(7)
+
+
+def test_many_gaps_are_packed_and_what_does_not_fit_is_delivered_again():
+    for count, is_whole in ((6_000, True), (60_000, False)):
+        settled = set(random.Random(count).sample(range(1, count), count // 2))
+        tracker = OffsetTracker(0, 0, None)
+        tracker.take(range(count))
+        tracker.settle(settled)
+        commit = tracker.to_commit()
+        assert (len(commit.metadata) <= METADATA_BYTES, commit.is_whole) == (True, is_whole)
+        found = set(filter(decode_metadata(0, commit.metadata).is_settled, range(count)))
+        assert found == settled if is_whole else found < settled
+
+
+@given(st.lists(st.integers(0, 29) | st.none()))
+def test_exactly_what_is_settled_is_passed_over_by_any_later_owner(steps):
+    tracker, settled = OffsetTracker(0, 0, None), set()
+    tracker.take(range(30))
+    for step in steps:
+        offset, text = kept(tracker)
+        if step is None and offset < 30:
+            tracker = OffsetTracker(0, offset, text)
+            for at in range(offset, 30):
+                assert (tracker.take([at]) == [0]) == (at in settled)
+                assert passed_over(tracker) == settled
+        elif step is not None and step not in settled:
+            tracker.settle([step])
+            settled.add(step)
+        assert passed_over(tracker) == settled
+
+
+def passed_over(tracker):
+    offset, text = kept(tracker)
+    return {*range(offset), *filter(decode_metadata(offset, text).is_settled, range(30))}

@@ -6,9 +6,10 @@ from confluent_kafka import TIMESTAMP_CREATE_TIME, Message
 from hypothesis import given
 from hypothesis import strategies as st
 
-from openmessaging.drivers.kafka.records import natives, to_records
+from openmessaging.drivers.kafka.records import natives, placement_of, to_records
 from openmessaging.model.batch import encode, encode_own, encode_shared
 from openmessaging.model.cloud_event import CloudEvent, from_cloudevent, to_cloudevent
+from openmessaging.model.keys import key_of_bytes
 from openmessaging.model.message import Message as OurMessage
 from openmessaging.model.message import Record
 from openmessaging.model.spi import OutgoingBatch
@@ -24,20 +25,21 @@ class Native(NamedTuple):
     headers: list[tuple[str, str | bytes | None]]
 
 
-def sent(*records: Record, compact: bool = False) -> list[Native]:
+def sent(*records: Record, compact: bool = False, crc32c: bool = True) -> list[Native]:
     shared = encode_shared({"bornHost": "web-1:4711"})
     batch = encode(records, shared=shared, born_ms=BORN, producer_id=0xA1B2C3D4E5, first_sequence=1)
-    return [Native(*each) for each in natives(OutgoingBatch("default://q", 0, batch), compact)]
+    return [Native(*each) for each in natives(OutgoingBatch("default://q", 0, batch), compact, crc32c)]
 
 
-def read(native: Native, offset: int = 7) -> Record:
+def read(native: Native) -> Record:
+    return to_records([fetched(native)])[0]
+
+
+def fetched(native: Native, offset: int = 7) -> Message:
     key = native.key.encode() if isinstance(native.key, str) else native.key
     headers = [(name, value.encode() if isinstance(value, str) else value) for name, value in native.headers]
     stamp = (TIMESTAMP_CREATE_TIME, native.timestamp_ms)
-    message = Message(
-        topic="q", partition=0, offset=offset, key=key, value=native.value, headers=headers, timestamp=stamp
-    )
-    return to_records([message])[0]
+    return Message(topic="q", partition=0, offset=offset, key=key, value=native.value, headers=headers, timestamp=stamp)
 
 
 def test_a_plain_message_costs_one_header() -> None:
@@ -83,15 +85,41 @@ def test_an_empty_body_is_a_tombstone_where_the_queue_is_compacted() -> None:
 def test_what_other_programs_write_is_kept() -> None:
     record = read(Native(b"x", b"\xff\x00", BORN, [("h", b"v"), ("bin", b"\xff"), ("none", None)]))
     assert record.properties == {"kafka-key": b"\xff\x00", "h": "v", "bin": b"\xff", "none": ""}
-    assert record.message_key is None
+    assert record.message_key == key_of_bytes(b"\xff\x00")
     odd = read(Native(b"x", None, BORN, [("oms", b"not ours"), ("oms", None)]))
     assert odd.properties == {"oms": ""}
-    batch = encode_own([Record(b"x", None, record.properties, {"messageId": "m", "bornTimestamp": 5})], 9)
-    ((_, key, timestamp_ms, headers),) = natives(OutgoingBatch("default://q", 0, batch), False)
+    batch = encode_own([Record(b"x", record.message_key, record.properties, {"messageId": "m", "bornTimestamp": 5})], 9)
+    ((_, key, timestamp_ms, headers),) = natives(OutgoingBatch("default://q", 0, batch), False, True)
     assert (key, timestamp_ms) == (b"\xff\x00", 9)  # of the copy: retention goes by it
     assert dict(headers) == {
         "oms-messageId": "m", "oms-bornTimestamp": "5", "h": "v", "bin": "/w==", "none": "", "oms-types": "bin=binary",
     }  # fmt: skip
+
+
+def test_a_tombstone_can_be_told_from_an_empty_body_and_sent_to_any_topic() -> None:
+    foreign = read(Native(None, "k", BORN, []))
+    assert foreign.properties == {"kafka_tombstone": True}
+    assert read(Native(b"", "k", BORN, [])).properties is None
+    (forwarded,) = sent(Record(b"", "k", foreign.properties))
+    assert (forwarded.value, read(forwarded).properties) == (None, foreign.properties)
+    (filled,) = sent(Record(b"new", "k", foreign.properties))
+    assert (filled.value, read(filled).properties) == (b"new", None)
+    assert sent(Record(b"", "k", {"kafka_tombstone": False}), compact=True)[0].value == b""
+
+
+def test_the_property_for_binary_keys_of_earlier_releases_still_sets_the_key() -> None:
+    (native,) = sent(Record(b"", None, {"kafka-key": b"\xff"}))
+    assert (native.key, read(native).properties) == (b"\xff", {"kafka-key": b"\xff"})
+
+
+def test_a_record_tells_whether_its_key_was_placed_by_crc32c() -> None:
+    for record in (Record(b"", "k"), Record(b"", "k", {"x": 1})):
+        for crc32c in (True, False):
+            (native,) = sent(record, crc32c=crc32c)
+            assert placement_of(fetched(native)) == (BORN, crc32c)
+            assert read(native).headers["bornTimestamp"] == BORN
+    assert placement_of(fetched(sent(Record(b"no key"))[0])) is None
+    assert placement_of(fetched(Native(b"of another client", "k", BORN, []))) is None
 
 
 def test_an_event_is_one_of_the_binding_for_kafka() -> None:
@@ -113,12 +141,12 @@ def test_an_event_is_one_of_the_binding_for_kafka() -> None:
 
 
 names = st.text(min_size=1).filter(lambda name: "\x00" not in name) | st.sampled_from(
-    ["oms", "content-type", "ce_specversion", "ce_datacontenttype", "oms-types", "oms-p-x", "kafka-key"]
+    ["oms", "content-type", "ce_specversion", "ce_datacontenttype", "oms-types", "oms-p-x"]
 )
 values = st.text() | st.binary() | st.booleans() | st.integers(-(1 << 63), (1 << 63) - 1) | st.floats(allow_nan=False)
 
 
-@given(st.binary(), st.none() | st.text(min_size=1), st.dictionaries(names, values, max_size=6))
+@given(st.binary(), st.none() | st.binary().map(key_of_bytes), st.dictionaries(names, values, max_size=6))
 def test_whatever_we_send_comes_back(body: bytes, key: str | None, properties: dict[str, Any]) -> None:
     (native,) = sent(Record(body, key, properties or None))
     record = read(native)

@@ -112,7 +112,7 @@ def test_one_message_of_a_key_is_out_and_others_wait(kafka: Any, queue: str) -> 
 async def sharing(kafka: Any, queue: str) -> None:
     async with opened(kafka, queue, 4) as point, oms.connect(kafka.url) as other:
         await send(point, queue, *[b"%d" % number for number in range(40)])
-        one = point.create_pull_consumer(queue, group=queue)
+        one = point.create_pull_consumer(queue, group=queue, invisible_time=120.0)
         await one.startup()
         held = await receive(one, 40)
         two = other.create_pull_consumer(queue, group=queue)
@@ -134,6 +134,7 @@ async def sharing(kafka: Any, queue: str) -> None:
         assert (await point.resource_manager().describe_group(queue, queue)).lag == 0
 
 
+@pytest.mark.soak  # it waits for the whole hand-over
 def test_two_consumers_share_and_leases_of_what_moves_end(kafka: Any, queue: str) -> None:
     run(sharing(kafka, queue))
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import sys
 import threading
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Container, Iterable, Sequence
 from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Self, cast
@@ -114,7 +114,8 @@ class PullConsumer(Consumer):
     async def receive(self, timeout: Seconds | None = None) -> ReceivedMessage | None:
         """Return the next message, or None after `timeout` seconds (None: no limit) or when the consumer stops.
 
-        It stays hidden from the rest of the group for at least two thirds of `invisible_time` from now.
+        It stays hidden from the rest of the group for at least two thirds of `invisible_time` from now. Where joining a
+        group takes time, as in Kafka, the timeout begins after that.
 
         Raises OMSRuntimeException 1503 unless started, 1418 when no queue is bound, 1501 for damaged storage.
         """
@@ -348,7 +349,7 @@ class PrefetchBuffer:
     async def take(self, timeout: float | None) -> ReceivedMessage | None:
         """The next message; None after `timeout` seconds without one, or when closed."""
         deadline = None if timeout is None else monotonic() + timeout
-        while await self._fill(1, deadline):
+        while await self._fill(1, deadline, timeout):
             with self.mutex:
                 message = self.ready.pop() if self.ready else None  # another receiver may have been quicker
             if message is not None and message.lease.per_message:
@@ -375,7 +376,7 @@ class PrefetchBuffer:
                 await begin(found)
             if found and self.has_qos_1:
                 found = await settle_first(found)
-            if found or not await self._fill(max_messages, deadline):
+            if found or not await self._fill(max_messages, deadline, timeout):
                 return found
             with self.mutex:
                 if len(self.ready) == 1 and not self._fetched and not self.needs_check:
@@ -383,6 +384,7 @@ class PrefetchBuffer:
 
     def bind(self, queue: str, subscription: Subscription) -> None:
         """Add a subscription, and restart a running fetch to include it."""
+        subscription.on_revoke(partial(self._release, subscription))
         self._subscriptions[queue] = subscription
         self._queue_added.set()
         self._fetch.interrupt()
@@ -403,12 +405,17 @@ class PrefetchBuffer:
         for subscription in list(self._subscriptions.values()):
             self._release(subscription)
 
-    def _release(self, subscription: Subscription) -> None:
+    def _release(self, subscription: Subscription, partitions: Container[int] | None = None) -> None:
+        """Release the prefetched messages of a subscription, or of some of its partitions."""
+
+        def goes(lease: Lease, delivery: Delivery) -> bool:
+            return lease.settler is subscription and (partitions is None or delivery.partition in partitions)
+
         with self.mutex:
-            messages = [message for message in self.ready if message.lease.settler is subscription]
-            self.ready = [message for message in self.ready if message.lease.settler is not subscription]
-            fetched = [pair for pair in self._fetched if pair[0].settler is subscription]
-            self._fetched = deque(pair for pair in self._fetched if pair[0].settler is not subscription)
+            messages = [message for message in self.ready if goes(message.lease, message.arrival.delivery)]
+            self.ready = [message for message in self.ready if not goes(message.lease, message.arrival.delivery)]
+            fetched = [pair for pair in self._fetched if goes(*pair)]
+            self._fetched = deque(pair for pair in self._fetched if not goes(*pair))
         if messages:
             for lease, offsets in by_lease(messages):
                 lease.release(offsets)
@@ -433,8 +440,9 @@ class PrefetchBuffer:
         """The subscription of a queue (full name), None when it is not bound."""
         return self._subscriptions.get(queue)
 
-    async def _fill(self, at_least: int, deadline: float | None) -> bool:
-        """Fetch until a message is ready. Returns False at the deadline or when closed."""
+    async def _fill(self, at_least: int, deadline: float | None, timeout: float | None) -> bool:
+        """Fetch until a message is ready. Returns False when closed, or at the deadline, which is at least `timeout`
+        seconds after all subscriptions have joined their groups."""
         left = None if deadline is None else max(deadline - monotonic(), 0.0)
         if not await self._fetching.acquire_within(left):
             return bool(self.ready)
@@ -460,6 +468,9 @@ class PrefetchBuffer:
                 if self.ready and not self._closed:
                     return True
                 if deadline is not None and monotonic() >= deadline:
+                    joined = max((each.ready_since for each, _ in sources), default=0.0)
+                    if timeout and (deadline := joined + timeout) > monotonic():
+                        continue
                     with self.mutex:
                         return bool(self.ready) or self._decode()
             return False

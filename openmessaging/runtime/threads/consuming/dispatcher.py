@@ -12,7 +12,8 @@ from __future__ import annotations
 import os
 import threading
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
+from contextvars import ContextVar
 from functools import partial
 from math import inf
 from time import monotonic
@@ -73,6 +74,8 @@ CLEANUP = (1.0, 5.0)
 
 Unit = list[ReceivedMessage]
 """The messages of one listener call."""
+make_way: ContextVar[Callable[[], None]] = ContextVar("make_way", default=lambda: None)
+"""In a listener, the function that lets the next call begin, because this one only waits for its commit from now on."""
 
 
 class _WorkerQueue:
@@ -92,6 +95,7 @@ class _Worker:
         "backlog",
         "call",
         "contexts",
+        "has_made_way",
         "is_abandoned",
         "part",
         "since",
@@ -115,7 +119,7 @@ class _Worker:
         """Those of `part`."""
         self.threads: list[ThreadCall] = []
         """The threads that a cancelled coroutine was waiting for."""
-        self.is_abandoned = False
+        self.is_abandoned = self.has_made_way = False
         self.task: Task
         self.thread: int
         self.waits: Interruptible
@@ -174,6 +178,7 @@ class Dispatcher:
         self._now = self._alarm.now
         self._fetch = Fetcher(self._on_fetched)
         self._keeper = Heartbeat(consumer.invisible_time / 3, self._renew, self._renew_from_thread)
+        subscription.on_revoke(self._release_partitions)
         with self._mutex:  # workers read `_main`, so they must not start before it is set
             self._main = Task(self._run)
 
@@ -290,6 +295,7 @@ class Dispatcher:
     def _work(self, worker: _Worker) -> None:
         worker.thread, worker.waits = threading.get_ident(), Interruptible()
         left_running.set(worker.threads)
+        make_way.set(partial(self._make_way, worker))
         try:
             while unit := self._next(worker):
                 isolated(self._handle, worker, unit)
@@ -307,7 +313,7 @@ class Dispatcher:
         with self._mutex:
             if worker.is_abandoned:
                 return []
-            if worker.unit:
+            if worker.unit and not worker.has_made_way:
                 took, pace = now - worker.since, self._pace
                 self._pace = took if pace is None else pace + (took - pace) / 8
             if not worker.backlog.units or self._stopping:
@@ -323,6 +329,22 @@ class Dispatcher:
         if not last.lease.per_message:
             last.lease.begin(last.leased_offset + 1)
         return unit
+
+    def _make_way(self, worker: _Worker) -> None:
+        """Give a worker's place to another, and let it end after its call. A batch may yet be tried again in halves,
+        so it keeps its place."""
+        with self._mutex:
+            if len(worker.unit) > 1 or worker.has_made_way or worker.is_abandoned:
+                return
+            took, pace = self._now() - worker.since, self._pace
+            self._pace = took if pace is None else pace + (took - pace) / 8
+            backlog, worker.backlog = worker.backlog, _WorkerQueue()
+            worker.has_made_way = True
+            worker.backlog.workers += 1
+            backlog.workers -= 1
+            if not self._stopping:
+                self._start_workers(backlog)
+        self._room.set()
 
     def _remove(self, worker: _Worker) -> None:
         """Forget a worker and its unit. Called under the mutex."""
@@ -561,6 +583,21 @@ class Dispatcher:
                 backlog.units.clear()
             self._held -= len(waiting)
         release(waiting)
+
+    def _release_partitions(self, partitions: Container[int]) -> None:
+        """Release the waiting messages of partitions that go to another consumer."""
+        leaving: Unit = []
+        with self._mutex:
+            for backlog in self._worker_queues.values():
+                units, backlog.units = backlog.units, deque()
+                for unit, since in units:  # the messages of a unit are of one delivery
+                    if unit[0].arrival.delivery.partition in partitions:
+                        leaving += unit
+                    else:
+                        backlog.units.append((unit, since))
+            self._held -= len(leaving)
+        release(leaving)
+        self._room.set()
 
     def wind_down(self) -> None:
         """Stop starting listener calls, permanently."""

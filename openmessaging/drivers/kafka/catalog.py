@@ -1,0 +1,134 @@
+"""The topics that a driver has in use, with their partitioners. Added partitions are noticed here."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar
+
+from msgspec.structs import replace
+
+from openmessaging.drivers.kafka.partitioners import CRC32C, MURMUR2, PARTITIONERS, Stated, in_use
+from openmessaging.drivers.kafka.reader import Reader
+from openmessaging.drivers.kafka.topics import Topic, Topics
+from openmessaging.model.errors import Code, OMSRuntimeException
+from openmessaging.model.keys import Partitions
+
+logger = logging.getLogger("openmessaging.driver.kafka")
+LOOK_EVERY = 5.0
+"""Seconds between checks for added partitions."""
+SAY_IT = 'Name its partitioner: KAFKA_SETTINGS={"partitioner": "murmur2"} as Java has it, or "crc32c"'
+T = TypeVar("T")
+
+
+class Catalog:
+    """A cache of topics, by the full names of their queues. `resized` is awaited before a new size is used."""
+
+    def __init__(
+        self, topics: Topics, reader: Reader, stated: Stated, resized: Callable[[Topic], Awaitable[object]]
+    ) -> None:
+        self._topics = topics
+        self._reader = reader
+        self._stated = stated
+        self._resized = resized
+        self.known: dict[str, Topic] = {}
+        self._seen: dict[str, Topic] = {}
+        """Also those that were forgotten, which clients may still remember."""
+        self._asked: dict[str, asyncio.Task[Topic]] = {}
+        self._choosing: dict[str, asyncio.Task[str]] = {}
+        self._watching: asyncio.Task[None] | None = None
+
+    def ask(self, name: str) -> asyncio.Task[Topic]:
+        """Start looking up a queue, and creating it if that is allowed. Concurrent callers share the task."""
+        return _shared(self._asked, name, partial(self.use, name))
+
+    async def get(self, name: str) -> Topic:
+        """Return a queue's topic as `ask` does, without waiting if it is known. Raises 1404."""
+        known = self.known.get(name)
+        return known if known is not None else await asyncio.shield(self.ask(name))
+
+    async def use(self, name: str, partitions: int | None = None, config: dict[str, Any] | None = None) -> Topic:
+        """Look up a queue anew; see `Topics.use`."""
+        return await self._keep(await self._topics.use(name, partitions, config))
+
+    async def find(self, name: str) -> Topic:
+        """Look up a queue anew, and never create it. Raises 1404."""
+        return await self._keep(await self._topics.find(name))
+
+    async def _keep(self, topic: Topic) -> Topic:
+        before = self._seen.get(topic.name)
+        if before is not None and before.partitions != topic.partitions:
+            await self._resized(topic)
+        known = self.known.get(topic.name)
+        topic = replace(topic, partitioner=self._stated.of(topic.native) or (known and known.partitioner) or None)
+        self.known[topic.name] = self._seen[topic.name] = topic
+        self._watching = self._watching or asyncio.ensure_future(self._watch())
+        return topic
+
+    def forget(self, name: str) -> None:
+        """Look up a queue again at its next use: it was changed or deleted."""
+        self.known.pop(name, None)
+
+    async def partitions(self, name: str) -> Partitions:
+        """A queue's number of partitions, with the partitioner for its keys. Raises 1404."""
+        topic = await self.get(name)
+        chosen = topic.partitioner
+        if chosen is None and topic.partitions > 1:
+            chosen = await asyncio.shield(_shared(self._choosing, name, partial(self._choose, topic)))
+        return Partitions(topic.partitions, PARTITIONERS[chosen or MURMUR2])
+
+    async def _choose(self, topic: Topic) -> str:
+        chosen = CRC32C  # an account that cannot tell stays with what earlier releases did
+        if not topic.allows("READ"):
+            logger.warning("%s. %s", unreadable(topic), SAY_IT)
+        else:
+            spans = await self._topics.offsets(topic)
+            chosen = in_use(await self._reader.placements(topic, spans))
+            if chosen == CRC32C:
+                logger.info("keys of %s are placed by CRC-32C, as its newest records are", topic.native)
+        if known := self.known.get(topic.name):
+            self.known[topic.name] = replace(known, partitioner=chosen)
+        return chosen
+
+    def is_guessed(self, topic: Topic) -> bool:
+        """Whether a topic's partitioner is neither stated nor can be read from its records."""
+        return topic.partitions > 1 and self._stated.of(topic.native) is None and not topic.allows("READ")
+
+    async def _watch(self) -> None:
+        while True:
+            await asyncio.sleep(LOOK_EVERY)
+            topics = list(self._seen.values())
+            for topic, size in zip(topics, await self._topics.sizes(topics), strict=True):
+                if isinstance(size, OMSRuntimeException):
+                    if size.code == Code.DESTINATION_NOT_FOUND:
+                        self.forget(topic.name)
+                elif size != topic.partitions:
+                    with suppress(OMSRuntimeException):  # the next check tries again
+                        await self.find(topic.name)
+
+    async def close(self) -> None:
+        """Stop watching, and wait for the lookups that sends wait for."""
+        try:
+            await asyncio.gather(*self._asked.values(), *self._choosing.values(), return_exceptions=True)
+        finally:
+            if self._watching is not None:
+                self._watching.cancel()
+
+
+def unreadable(topic: Topic) -> str:
+    """The warning for a topic whose records cannot tell its partitioner."""
+    return f"keys of {topic.native} are placed by CRC-32C, as up to 0.2, because the account may not read the topic"
+
+
+def _shared(tasks: dict[str, asyncio.Task[T]], name: str, work: Callable[[], Awaitable[T]]) -> asyncio.Task[T]:
+    def ended(task: asyncio.Task[T]) -> None:
+        del tasks[name]
+        task.cancelled() or task.exception()  # its callers may be gone
+
+    if name not in tasks:
+        tasks[name] = asyncio.ensure_future(work())
+        tasks[name].add_done_callback(ended)
+    return tasks[name]

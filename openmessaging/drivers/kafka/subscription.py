@@ -1,0 +1,88 @@
+"""A consumer's subscription: leases over a `KafkaSource`, and their part in rebalances and in counting deliveries."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from functools import partial
+from itertools import groupby
+from operator import attrgetter
+
+from openmessaging.drivers.consuming import DeadLetter, ForeignSubscription, Received
+from openmessaging.drivers.kafka.source import KafkaSource, Member, offsets_of
+from openmessaging.model.spi import Delivery, SubscriptionSpec
+
+
+class KafkaSubscription(ForeignSubscription):
+    """A subscription on a member of a group. It is its own `InFlightTracker`, so that prefetched messages do not count
+    as delivered after a crash."""
+
+    reports_each = False
+
+    def __init__(self, member: Member, spec: SubscriptionSpec, dead_letter: DeadLetter) -> None:
+        self.member = member
+        self._kafka = KafkaSource(member, self._give_up)
+        super().__init__(self._kafka, spec, dead_letter, redelivers=False)
+        self.in_flight_tracker = self
+        self._on_revoke: Callable[[frozenset[int]], object] = lambda _: None
+        self._last_lease: tuple[int, int, list[Received]] | None = None
+        """The id, first number and messages of the last fetch, until its consumer asks for them in `fetched`."""
+        self._is_told = False
+        """Whether the consumer tells which messages it begins on."""
+
+    @property
+    def ready_since(self) -> float:  # type: ignore[override] # nothing sets it
+        """The time at which the member first had its partitions open; the present until then."""
+        return self.member.ready_since()
+
+    def on_revoke(self, callback: Callable[[frozenset[int]], object]) -> None:
+        """Have `callback` release the waiting messages of partitions that go to another consumer."""
+        self._on_revoke = callback
+
+    def _give_up(self, partitions: frozenset[int]) -> None:
+        self._on_revoke(partitions)
+        if leaving := [each for each in self._ready if each.receipt.leaving]:
+            self._ready = deque(each for each in self._ready if not each.receipt.leaving)
+            self.member.nack(leaving, 0.0, counted=False)
+        self.lose(lambda message: message.receipt.lost)
+
+    async def fetch(self, max_messages: int, max_bytes: int, wait: float) -> list[Delivery]:
+        """Return messages as soon as there are any, or none after `wait` seconds."""
+        deliveries = await super().fetch(max_messages, max_bytes, wait)
+        if deliveries:
+            first = deliveries[0]
+            messages = list(self._leases[first.lease_id].left.values())
+            self._last_lease = first.lease_id, first.base_offset, messages
+            if not self._is_told:
+                _begin(messages)
+        return deliveries
+
+    def fetched(self, lease_id: int) -> Callable[[int, int], None] | None:
+        """Return the function that is told which messages of a lease the application has begun on. Thread-safe."""
+        last, self._last_lease = self._last_lease, None
+        if last is None or last[0] != lease_id:
+            return None
+        _, number, messages = last
+        if not self._is_told:
+            self._is_told = True
+            for message, offset in zip(messages, offsets_of(messages), strict=True):
+                message.receipt.take_back(offset, message.attempt - 1)
+        return partial(_begin_up_to, messages, [number])
+
+    async def close(self) -> None:
+        """Leave the group. Messages that the application still has count as delivered."""
+        self._kafka.is_closing = True
+        await super().close()
+
+
+def _begin_up_to(waiting: list[Received], number: list[int], first: int, behind: int) -> None:
+    """Mark the messages numbered below `behind`. `waiting` has those that are not marked yet, from `number[0]` on."""
+    if first < behind and (count := behind - number[0]) > 0:
+        number[0] = behind
+        _begin(waiting[:count])
+        del waiting[:count]
+
+
+def _begin(messages: Iterable[Received]) -> None:
+    for tracker, run in groupby(messages, attrgetter("receipt")):
+        tracker.begin(offsets_of(run))

@@ -1,0 +1,277 @@
+"""Kafka transactions: sends and the offsets of groups that take effect together.
+
+A transaction takes five round trips, and brokers make the next one wait. So one runs at a time, in a thread, and all
+that is asked for meanwhile shares the next.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import msgspec
+from confluent_kafka import KafkaError, KafkaException, Producer, TopicPartition
+
+from openmessaging.drivers.kafka.failures import REJOINING, is_passing, translate_error
+from openmessaging.drivers.kafka.membership import Membership
+from openmessaging.drivers.kafka.offsets import Commit, OffsetTracker
+from openmessaging.drivers.kafka.sender import PendingBatch, produce
+from openmessaging.drivers.kafka.settings import Brokers
+from openmessaging.drivers.kafka.source import reassigned
+from openmessaging.drivers.kafka.topics import Topic
+from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.spi import OutgoingBatch, Placement
+from openmessaging.system.threads import in_thread
+
+TRANSACTIONAL_ID = "transactional.id"
+LOG = "__transaction_state"
+"""The topic in which brokers keep transactions."""
+_STEP_TIMEOUT = 30.0
+"""The timeout of each transaction step, in seconds."""
+_OPEN_MS = 30_000
+"""The transaction timeout. Until it ends, a dead producer's open transaction blocks readers."""
+_PAUSE = 0.1
+"""Seconds before a transaction that met a rebalance is tried again."""
+_REFUSED = frozenset(
+    (
+        KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        KafkaError.CLUSTER_AUTHORIZATION_FAILED,
+        KafkaError.INVALID_TRANSACTION_TIMEOUT,
+        KafkaError.UNSUPPORTED_VERSION,
+        KafkaError._UNSUPPORTED_FEATURE,
+    )
+)
+_EFFECTS = frozenset((KafkaError._STATE, KafkaError._PURGE_QUEUE, KafkaError._PURGE_INFLIGHT))
+Addressed = tuple[Topic, int, OutgoingBatch]
+Settled = dict[Membership, dict[OffsetTracker, list[int]]]
+Outcome = list[Placement] | OMSRuntimeException
+
+
+class _Request(msgspec.Struct, eq=False):
+    batches: Sequence[Addressed]
+    settled: Settled
+    answer: asyncio.Future[list[Placement]]
+
+
+class _Aborted(Exception):
+    """A transaction certainly had no effect. `passing`: the same may succeed in a moment."""
+
+    def __init__(self, failure: OMSRuntimeException, passing: bool = False) -> None:
+        self.failure, self.passing = failure, passing
+
+
+class Transactor:
+    """A transactional producer. A `transactional.id` in its settings is the prefix of its id."""
+
+    def __init__(self, settings: Mapping[str, Any], largest: int) -> None:
+        self._prefix = str(settings.get(TRANSACTIONAL_ID) or "oms-")
+        open_ms = settings.get("transaction.timeout.ms", _OPEN_MS)
+        self._settings = {
+            "retry.backoff.ms": 2,  # brokers refuse a transaction until the markers of the last one are written
+            **settings,
+            TRANSACTIONAL_ID: self._prefix + secrets.token_hex(8),
+            "transaction.timeout.ms": open_ms,
+            "message.timeout.ms": open_ms,
+        }
+        self._settings.pop("delivery.timeout.ms", None)
+        self._largest = largest
+        self._sizes = (largest, largest)
+        """The lowest and the highest limit of the topics so far, in bytes."""
+        self._counts: dict[str, int] = {}
+        """The producer's topics, with their numbers of partitions."""
+        self._producer: Producer | None = None
+        self._waiting: list[_Request] = []
+        self._running: asyncio.Task[None] | None = None
+
+    async def obstacle(self, brokers: Brokers, has_log: bool, timeout: float) -> str | None:
+        """Find out why there can be no transactions, if so. `has_log`: the brokers have the topic `LOG`."""
+        needed = brokers.number("transaction.state.log.replication.factor", 1)
+        if needed > brokers.count and not has_log:
+            return f"transaction.state.log.replication.factor is {needed}, but there are {brokers.count} brokers"
+        if brokers.config.get("authorizer.class.name") == "":
+            return None
+        return await in_thread(self._probe, timeout)
+
+    def _probe(self, timeout: float) -> str | None:
+        """Open a producer. All probes share an id, since brokers remember each one for days."""
+        producer = Producer({**self._settings, TRANSACTIONAL_ID: f"{self._prefix}probe", "log_level": 0})
+        try:
+            producer.list_topics(LOG, timeout)  # without a connection the next call pauses for half a second
+            producer.init_transactions(timeout)
+        except KafkaException as cause:
+            if cause.args[0].code() in _REFUSED:
+                return f"the brokers refuse transactional ids that begin with {self._prefix} ({cause.args[0].name()})"
+        return None
+
+    def commit(self, batches: Sequence[Addressed], settled: Settled) -> asyncio.Future[list[Placement]]:
+        """Store all batches and settle all offsets, or do none of it. Transactions take effect in this order."""
+        answer: asyncio.Future[list[Placement]] = asyncio.get_running_loop().create_future()
+        self._waiting.append(_Request(batches, settled, answer))
+        if self._running is None:
+            self._running = asyncio.ensure_future(self._run())
+        return answer
+
+    async def _run(self) -> None:
+        try:
+            while self._waiting:
+                requests, self._waiting = self._waiting, []
+                try:
+                    outcomes = await in_thread(self._serve, requests)
+                except Exception as cause:
+                    self._producer = None
+                    failure = error(1500, f"{type(cause).__name__}: {cause}", next_step="Check the broker's log")
+                    failure.__cause__ = cause
+                    outcomes = [failure] * len(requests)
+                for request, outcome in zip(requests, outcomes, strict=True):
+                    if request.answer.done():
+                        continue
+                    if isinstance(outcome, list):
+                        request.answer.set_result(outcome)
+                    else:
+                        request.answer.set_exception(outcome)
+        finally:
+            self._running = None
+
+    def _serve(self, requests: Sequence[_Request]) -> list[Outcome]:
+        """Run requests in one transaction. If one of them makes it fail, the others go on without it."""
+        until = time.monotonic() + _STEP_TIMEOUT
+        while True:
+            try:
+                return list(self._transact(requests))
+            except OMSRuntimeException as failure:
+                return [failure] * len(requests)
+            except _Aborted as aborted:
+                if aborted.passing and time.monotonic() < until:
+                    time.sleep(_PAUSE)
+                elif aborted.passing or len(requests) == 1:
+                    return [aborted.failure] * len(requests)
+                else:
+                    middle = len(requests) // 2
+                    return self._serve(requests[:middle]) + self._serve(requests[middle:])
+
+    def _transact(self, requests: Sequence[_Request]) -> list[list[Placement]]:
+        """Raises _Aborted, or OMSRuntimeException if no transaction can begin or its outcome is unknown."""
+        settled: Settled = {}
+        for request in requests:
+            for group, trackers in request.settled.items():
+                for tracker, offsets in trackers.items():
+                    settled.setdefault(group, {}).setdefault(tracker, []).extend(offsets)
+        producer = self._opened([topic for request in requests for topic, _, _ in request.batches])
+        with contextlib.ExitStack() as held:
+            for group in settled:
+                held.enter_context(group.committing)
+            identities = {group: group.identity for group in settled}
+            commits = {each: _snapshot(each, also) for group in settled.values() for each, also in group.items()}
+            try:
+                producer.begin_transaction()
+                for group, trackers in settled.items():
+                    positions = [
+                        TopicPartition(group.topic, each.partition, commits[each].offset, commits[each].metadata)
+                        for each in trackers
+                    ]
+                    producer.send_offsets_to_transaction(positions, identities[group], _STEP_TIMEOUT)
+                pending = [[_produced(producer, *each) for each in request.batches] for request in requests]
+                _flush(producer, [each for batches in pending for each in batches])
+                placements = [list(map(_placement, each)) for each in pending]
+            except KafkaException as cause:
+                raise self._abort(producer, cause.args[0]) from cause
+            self._end(producer, settled)
+            for trackers in settled.values():
+                for tracker, offsets in trackers.items():
+                    version = tracker.settle(offsets)
+                    unchanged = version == commits[tracker].version + 1
+                    tracker.stored = version if unchanged else commits[tracker].version
+        return placements
+
+    def _end(self, producer: Producer, settled: Settled) -> None:
+        try:
+            producer.commit_transaction(_STEP_TIMEOUT)
+        except KafkaException as cause:
+            if cause.args[0].txn_requires_abort():
+                raise self._abort(producer, cause.args[0]) from cause
+            self._producer = None  # opening the next one ends this transaction
+            for group, trackers in settled.items():
+                group.doubt(trackers)
+            step = "It may have been committed. If not, its received messages are delivered again"
+            raise error(1410, f"the transaction did not end: {cause.args[0].str()}", next_step=step) from cause
+
+    def _abort(self, producer: Producer, failure: KafkaError) -> _Aborted:
+        """Abort the transaction. If that fails, opening the next producer aborts it."""
+        try:
+            producer.begin_transaction()  # always refused: with the first cause, of which `failure` may be an effect
+        except KafkaException as cause:
+            if cause.args[0].txn_requires_abort() and failure.code() in _EFFECTS:
+                failure = cause.args[0]
+        self._producer = None
+        with contextlib.suppress(KafkaException):
+            producer.abort_transaction(_STEP_TIMEOUT)
+            if failure.code() in REJOINING:  # after refused messages its sequence numbers have gaps
+                self._producer = producer
+        passing = is_passing(failure) or failure.fatal() or failure.code() == KafkaError._MSG_TIMED_OUT
+        return _Aborted(translate_error(failure), passing)
+
+    def _opened(self, topics: Sequence[Topic]) -> Producer:
+        """Return the producer; a new one if it does not know of added partitions, or of a topic's limit."""
+        limits = [*self._sizes, *(topic.max_bytes or self._largest for topic in topics)]
+        sizes = min(limits), max(limits)
+        counts = {topic.native: topic.partitions for topic in topics}
+        if sizes != self._sizes or any(self._counts.get(name, count) < count for name, count in counts.items()):
+            self._producer = None
+        self._sizes = sizes
+        self._counts.update(counts)
+        if self._producer is None:
+            batch_size = min(sizes[0], int(self._settings.get("batch.size", sizes[0])))
+            try:
+                producer = Producer(
+                    {**self._settings, "batch.size": batch_size, "message.max.bytes": min(sizes[1], 10**9)}
+                )
+                producer.list_topics(LOG, _STEP_TIMEOUT)  # as in `_probe`
+                producer.init_transactions(_STEP_TIMEOUT)
+            except KafkaException as cause:
+                raise translate_error(cause) from cause
+            self._producer = producer
+        return self._producer
+
+    async def close(self) -> None:
+        """Return when the last transaction has ended."""
+        if self._running is not None:
+            await asyncio.wait([self._running])
+        if self._producer is not None:
+            await in_thread(setattr, self, "_producer", None)  # destroying a client waits for its threads
+
+
+def _snapshot(tracker: OffsetTracker, offsets: list[int]) -> Commit:
+    commit = None if tracker.lost else tracker.to_commit(set(offsets))
+    if commit is None:
+        raise _Aborted(reassigned([tracker.partition]))
+    if not commit.is_whole:
+        reason = f"partition {tracker.partition} has more gaps of unsettled messages than Kafka can record"
+        raise _Aborted(error(1502, reason, next_step="Settle the older messages first"))
+    return commit
+
+
+def _produced(producer: Producer, topic: Topic, partition: int, outgoing: OutgoingBatch) -> PendingBatch:
+    pending = PendingBatch(outgoing.batch.count, partition, topic.durability, lambda _: None)
+    refused = produce(producer, topic, partition, outgoing, pending)
+    if refused is not None:
+        raise KafkaException(refused[0])
+    return pending
+
+
+def _flush(producer: Producer, pending: Sequence[PendingBatch]) -> None:
+    """Wait for delivery reports. After the first failure the client holds the other messages until the abort."""
+    until = time.monotonic() + _STEP_TIMEOUT
+    while producer.flush(_PAUSE) and time.monotonic() < until and all(each.failure is None for each in pending):
+        pass
+    if failure := next((each.failure for each in pending if each.failure is not None), None):
+        raise KafkaException(failure)
+
+
+def _placement(pending: PendingBatch) -> Placement:
+    if pending.placement is None:
+        raise KafkaException(KafkaError(KafkaError._TIMED_OUT, "the broker did not answer"))
+    return pending.placement

@@ -1,0 +1,88 @@
+"""Consuming, processing and producing in one Kafka transaction."""
+
+import asyncio
+
+import pytest
+from confluent_kafka import KafkaError, KafkaException, Producer
+
+import openmessaging as oms
+from openmessaging.model.errors import OMSRuntimeException
+from tests.drivers.kafka.conftest import opened, receive, send
+
+
+async def forward(producer, message, target, body=None):
+    async with producer.transaction() as transaction:
+        await transaction.send(target, message.data if body is None else body)
+        await transaction.ack(message)
+
+
+async def test_acknowledgements_out_of_order_are_committed_with_their_results(kafka, queue):
+    async with opened(kafka, queue) as point, point.create_producer() as producer:
+        await point.resource_manager().create_queue(small := f"{queue}-out", kafka={"max.message.bytes": 2_000})
+        await send(point, queue, *[b"%d" % number for number in range(5)])
+        async with point.create_pull_consumer(queue, queue) as consumer:
+            found = await receive(consumer, 5)
+            outcomes = await asyncio.gather(
+                forward(producer, found[1], small),
+                forward(producer, found[2], small, b"x" * 5_000),
+                forward(producer, found[4], small),
+                return_exceptions=True,
+            )
+            assert [each and each.code for each in outcomes] == [None, 1413, None]
+            assert (await point.resource_manager().describe_group(queue, queue)).lag == 3
+            await forward(producer, found[2], small)
+        async with point.create_pull_consumer(queue, queue) as consumer:
+            assert [message.data for message in await receive(consumer, 2)] == [b"0", b"3"]
+        async with point.create_pull_consumer(small, small) as consumer:
+            assert [message.data for message in await receive(consumer, 3)] == [b"1", b"4", b"2"]
+
+
+async def test_a_message_whose_partition_is_gone_has_no_result(kafka, queue):
+    async with opened(kafka, queue) as point, point.create_producer() as producer:
+        await send(point, queue, b"in")
+        async with point.create_pull_consumer(queue, queue) as consumer:
+            message = await consumer.receive(30)
+            await point.resource_manager().seek_group(queue, queue, "earliest")
+            with pytest.raises(OMSRuntimeException) as refused:
+                await forward(producer, message, f"{queue}-out")
+            assert refused.value.code == 1418
+        assert (await point.resource_manager().describe_queue(f"{queue}-out")).messages == 0
+
+
+@pytest.mark.parametrize("committed", [True, False])
+async def test_after_a_lost_answer_kafka_says_whether_it_was_committed(kafka, queue, monkeypatch, committed):
+    class Unanswered(Producer):
+        def commit_transaction(self, timeout):
+            monkeypatch.undo()
+            (super().commit_transaction if committed else super().abort_transaction)(timeout)
+            raise KafkaException(KafkaError(KafkaError._TIMED_OUT))
+
+    async with opened(kafka, queue) as point, point.create_producer() as producer:
+        await send(point, queue, b"0", b"1")
+        async with point.create_pull_consumer(queue, queue) as consumer:
+            monkeypatch.setattr("openmessaging.drivers.kafka.transactions.Producer", Unanswered)
+            with pytest.raises(OMSRuntimeException) as unknown:
+                await forward(producer, await consumer.receive(30), f"{queue}-out")
+            assert unknown.value.indefinite
+            for message in await receive(consumer, 1 if committed else 2):
+                await forward(producer, message, f"{queue}-out")
+        async with point.create_pull_consumer(f"{queue}-out", f"{queue}-out") as consumer:
+            assert [message.data for message in await receive(consumer, 2)] == [b"0", b"1"]
+
+
+async def test_the_results_of_a_listener_share_transactions_and_keep_their_order(kafka, queue):
+    app, running = oms.App(kafka.url), []
+
+    @app.listener(queue, group=queue, sends_to=f"{queue}-out")
+    async def copy(number: int) -> int:
+        running.append(number)
+        await asyncio.sleep(0)
+        assert running.pop() == number, "calls do not overlap"
+        return number
+
+    async with opened(kafka, queue) as point:
+        await asyncio.gather(*[point.send(queue, number) for number in range(300)])
+        async with app, point.create_pull_consumer(f"{queue}-out", f"{queue}-out") as consumer:
+            results = await receive(consumer, 300)
+    assert [message.json() for message in results] == list(range(300))
+    assert results[-1].offset < 2 * 299, "each transaction leaves one mark"
