@@ -14,6 +14,7 @@ from openmessaging.app.callee import Callee, Handler, Rule, Rules, Watch, decode
 from openmessaging.app.fields import field_of
 from openmessaging.app.injection import BODY, Call, Overrides, Planner, waits
 from openmessaging.model.codec import Decode
+from openmessaging.model.field_map import typed_body
 from openmessaging.model.message import Message
 from openmessaging.runtime.aio.primitives import call
 from openmessaging.runtime.listener import NOT_RUN, ListenerContext, Reject, Retry, not_run
@@ -78,9 +79,12 @@ def _without_repeated_requests(call: Call, of: Callee) -> Call:
 
 
 def _single(call: Call, decode: Decode, of: Callee) -> Handler:
+    kind = of.body
+
     async def handle(message: Message, context: ListenerContext | None) -> Any:
+        data, properties = message.record.data, message.record.properties
         try:
-            body = decode(message.record.data)
+            body = decode(typed_body(data, properties, kind) if properties else data)
         except Exception as failure:
             raise of.refusal(_unreadable(of, failure)) from failure
         if context is None:
@@ -98,11 +102,14 @@ def _single(call: Call, decode: Decode, of: Callee) -> Handler:
 
 
 def _batch(call: Call, decode: Decode, of: Callee) -> Handler:
+    kind = of.body
+
     async def handle(messages: Sequence[Any], context: ListenerContext) -> Any:
         bodies, kept = [], []
         for message in messages:
+            data, properties = message.record.data, message.record.properties
             try:
-                bodies.append(decode(message.record.data))
+                bodies.append(decode(typed_body(data, properties, kind) if properties else data))
             except Exception as failure:
                 why = _unreadable(of, failure)
                 context.reject(message, why)

@@ -16,6 +16,7 @@ import msgspec
 from openmessaging.model.codec import JsonCodec
 from openmessaging.model.conversion import convert
 from openmessaging.model.errors import OMSMessageFormatException, bad_format
+from openmessaging.model.field_map import typed_body
 from openmessaging.model.headers import PROVIDER_FIELDS, ExtensionHeader, Header, check_header
 from openmessaging.model.key_value import KeyValue
 from openmessaging.model.keys import bytes_of_key
@@ -120,7 +121,8 @@ class Message(msgspec.Struct, eq=False, gc=False):
         Raises OMSMessageFormatException 1400 when it is not JSON, or with the field that does not fit.
         """
         try:
-            return _decoder(kind)(self.record.data)
+            body, properties = self.record.data, self.record.properties
+            return _decoder(kind)(typed_body(body, properties, kind) if properties else body)
         except (msgspec.DecodeError, ValueError) as cause:
             raise bad_format("data", str(cause), next_step="Look at `body`, or reject the message") from None
 
