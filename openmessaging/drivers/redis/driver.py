@@ -2,226 +2,137 @@
 
 from __future__ import annotations
 
-import asyncio
-import secrets
-import time
 from collections.abc import Sequence
-from typing import Any
+from contextlib import ExitStack
+from typing import TYPE_CHECKING
+from weakref import WeakKeyDictionary
 
 import msgspec
-from redis.exceptions import ResponseError
+from redis.exceptions import NoPermissionError, ResponseError
 
 from openmessaging.drivers.consuming import ForeignSubscription
-from openmessaging.drivers.mapping import unpacked
-from openmessaging.drivers.partial import Outcome, check_spec, closed
-from openmessaging.drivers.redis import names, scripts
+from openmessaging.drivers.partial import Outcome, check_spec, closed, dead_letter
+from openmessaging.drivers.redis import checks, names
 from openmessaging.drivers.redis.admin import Admin
-from openmessaging.drivers.redis.entries import Argument, to_entry
-from openmessaging.drivers.redis.link import ConnectionLost, Hosts, Link, script, translate_error
-from openmessaging.drivers.redis.reader import logger, start_of
+from openmessaging.drivers.redis.catalog import Catalog, Queue, logger
+from openmessaging.drivers.redis.link import Link, Patience
+from openmessaging.drivers.redis.node import ConnectionLost
+from openmessaging.drivers.redis.plain import MORE_RIGHTS, PlainCatalog, PlainSource, PlainWriter
 from openmessaging.drivers.redis.source import RedisSource
-from openmessaging.model.batch import encode_own
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.drivers.redis.topology import Sentinels, Topology
+from openmessaging.drivers.redis.writer import Writer
+from openmessaging.model.checking import Problem, Use
+from openmessaging.model.errors import error, unsupported
 from openmessaging.model.message import Record
-from openmessaging.model.spi import (
-    Capability,
-    Durability,
-    GroupConfig,
-    GroupInfo,
-    OutgoingBatch,
-    Placement,
-    SubscriptionSpec,
-)
+from openmessaging.model.spi import Capability, GroupInfo, OutgoingBatch, Placement, ProducerEpoch, SubscriptionSpec
 
-CALL_MESSAGES = 2_000
-"""The limit of messages per script call, which blocks the server for a few ms."""
-CALL_BYTES = 8 << 20
-CALL_ARGUMENTS = 1_000_000
-"""The server takes about a million per call."""
-_RENEW_EVERY = 60.0
-"""Seconds between renewals of the deduplication marker, which expires after ten minutes."""
+if TYPE_CHECKING:
+    from openmessaging.model.transaction import Settlement
+
 OLDEST = (7, 0)
-
-
-class _Part(msgspec.Struct, eq=False):
-    """Messages of one batch for one call."""
-
-    outgoing: OutgoingBatch
-    partition: int
-    partitions: int
-    count: int
-    arguments: list[Argument]
-
-
-_SYNCS = {"appendonly": b"yes", "appendfsync": b"always", "no-appendfsync-on-rewrite": b"no"}
-"""The settings with which the server fsyncs every write before it replies."""
+_PLAIN = frozenset(
+    {
+        Capability.KEEP,
+        Capability.SHARE,
+        Capability.COUNT,
+        Capability.DURABLE_ACK,
+        Capability.LEASE,
+        Capability.EXTEND_LEASE,
+        Capability.NACK_DELAY,
+        Capability.DEAD_LETTER,
+        Capability.SEEK,
+        Capability.BROWSE,
+        Capability.BROADCAST,
+        Capability.ADMIN,
+    }
+)
+_SCRIPTED = _PLAIN | {Capability.PAUSE, Capability.RATE_LIMIT, Capability.UNIQUE}
+"""The capabilities of an account with scripts on a cluster, where a script stays within one slot."""
 
 
 class RedisDriver(Admin):
-    """A driver with one connection for sending, one per subscription, and one for everything else."""
+    """A driver with one connection for sending, one per subscription, and one for everything else, to each master.
 
-    capabilities = frozenset(
-        {
-            Capability.KEEP,
-            Capability.SHARE,
-            Capability.COUNT,
-            Capability.DURABLE_ACK,
-            Capability.LEASE,
-            Capability.EXTEND_LEASE,
-            Capability.NACK_DELAY,
-            Capability.DEAD_LETTER,
-            Capability.SEEK,
-            Capability.BROWSE,
-            Capability.BROADCAST,
-            Capability.ATOMIC_BATCH,
-            Capability.ADMIN,
-            Capability.PAUSE,
-            Capability.RATE_LIMIT,
-        }
-    )
+    `scripted`: whether the account may run scripts on the keys `__oms:*`. `wait_replicas`: as the attribute.
+    """
+
+    capabilities = _SCRIPTED | {Capability.ATOMIC_BATCH, Capability.TRANSACTIONS}
     max_body_bytes = 16 << 20
-    one_answer = True
 
-    def __init__(self, hosts: Hosts, link: Link, default_partitions: int | None) -> None:
-        super().__init__(link, default_partitions)
-        self._hosts = hosts
-        self._sends = Link(hosts)
-        self._calling = asyncio.Lock()
-        self._marker = f"__oms:sent/{secrets.token_hex(8)}"
-        self._renew_marker = 0.0
-        self._number = 0
-        self._durability = Durability.MEMORY
-        self._durability_of = -1
+    def __init__(
+        self, topology: Topology, scripted: bool, wait_replicas: int | None, default_partitions: int | None
+    ) -> None:
+        catalog = (Catalog if scripted else PlainCatalog)(Link(topology, wait_replicas), default_partitions)
+        super().__init__(catalog)
+        self.scripted = scripted
+        if not scripted or topology.sharded:
+            self.capabilities = _SCRIPTED if scripted else _PLAIN
+        self.one_answer = not topology.sharded
+        self._topology = topology
+        self._wait_replicas = wait_replicas
+        self._writer = (Writer if scripted else PlainWriter)(Link(topology, wait_replicas), catalog, self._stored)
+        self._sources: WeakKeyDictionary[object, RedisSource] = WeakKeyDictionary()
+        """By subscription."""
         self._limits: dict[tuple[str, str], float | None] = {}
         """The rate limits that this client has set, by queue and group."""
+
+    async def check_uses(self, uses: Sequence[Use]) -> list[Problem]:
+        """Return missing rights, refused settings and weaker durability."""
+        return await checks.check_uses(self._catalog, uses, self._wait_replicas)
 
     # ---- sending ---------------------------------------------------------------------------------------------------
 
     async def put(self, batches: Sequence[OutgoingBatch]) -> Sequence[Outcome]:
-        """Store batches independently, splitting those of more than `CALL_MESSAGES` messages."""
-        outcomes: list[Outcome | None] = [None] * len(batches)
-        waiting: list[tuple[int, _Part]] = []
-        for at, outgoing in enumerate(batches):
-            try:
-                parts = _split(await self._part(outgoing))
-            except OMSRuntimeException as failure:
-                outcomes[at] = failure
-                continue
-            for part in parts:
-                if waiting and _full([each for _, each in waiting], part):
-                    await self._store(waiting, outcomes)
-                    waiting = []
-                waiting.append((at, part))
-        await self._store(waiting, outcomes)
-        return [outcome or error(1500, "it was not sent") for outcome in outcomes]
+        """Store batches independently."""
+        return await self._writer.put(batches)
 
     async def send(self, batches: Sequence[OutgoingBatch]) -> list[Placement]:
-        """Store batches atomically. Raises like `Driver.send`, and OMSRuntimeException 1418 if they exceed one script
-        call."""
+        """Store batches, atomically if one script can. Raises like `Driver.send`, and OMSRuntimeException 1418 if they
+        exceed one script call."""
+        if self.scripted and len({self._writer.prefix_of(outgoing.destination) for outgoing in batches}) == 1:
+            return await self.commit(batches, ())
+        return await super().send(batches)
+
+    async def commit(self, batches: Sequence[OutgoingBatch], settlements: Sequence[Settlement]) -> list[Placement]:
+        """Store batches and acknowledge messages in one script. Raises like `Driver.commit`; OMSUnsupportException,
+        before anything is done, for queues in several slots of a cluster."""
+        self._check_scripted("a transaction or a send with deduplication")
+        sources = [self._source_of(each.subscription) for each in settlements]
+        prefixes = {self._writer.prefix_of(outgoing.destination) for outgoing in batches}
+        prefixes.update(source.queue.keys.prefix for source in sources)
+        if len(prefixes) > 1:
+            step = 'Give their names one hash tag, as in {shop}:orders; or connect with emulate="transactions"'
+            raise unsupported("a transaction over queues in several slots of a cluster", next_step=step)
+        if not prefixes:
+            return []
+        with ExitStack() as stack:
+            taken = []
+            for source, each in zip(sources, settlements, strict=True):
+                assert isinstance(each.subscription, ForeignSubscription)
+                taken.append((source, stack.enter_context(each.subscription.committing(each.lease_id, each.offsets))))
+            acks = [held for source, messages in taken for held in source.held(messages)]
+            placements = await self._writer.commit(prefixes.pop(), batches, acks)
+        for source, messages in taken:
+            source.committed(messages)
+        return placements
+
+    async def open_producer(self, name: str) -> ProducerEpoch:
+        """Open a named producer. Earlier producers of that name get error 1409 from now on."""
+        self._check_scripted("a named producer")
+        return await self._writer.producers.open(name)
+
+    def _source_of(self, subscription: object) -> RedisSource:
+        source = self._sources.get(subscription) if isinstance(subscription, ForeignSubscription) else None
+        if source is None:
+            step = "Receive and commit through one access point"
+            raise error(1418, "the message came through another access point", next_step=step, field="receipt")
+        return source
+
+    def _check_scripted(self, what: str) -> None:
         if self._closed:
             raise closed()
-        parts = [await self._part(outgoing) for outgoing in batches]
-        if sum(len(part.arguments) for part in parts) > CALL_ARGUMENTS:
-            total = sum(part.count for part in parts)
-            raise error(
-                1418, f"{total:,} messages are more than Redis takes in one step", next_step="Send less at once"
-            )
-        outcomes: list[Outcome | None] = [None] * len(parts)
-        await self._store(list(enumerate(parts)), outcomes, "all")
-        for outcome in outcomes:
-            if isinstance(outcome, OMSRuntimeException):
-                raise outcome
-        return [outcome for outcome in outcomes if isinstance(outcome, Placement)]
-
-    async def _part(self, outgoing: OutgoingBatch) -> _Part:
-        """Encode a batch as script arguments. Raises 1404, 1411, OMSUnsupportException."""
-        partitions = await self.partition_count(outgoing.destination)
-        partition = outgoing.partition
-        if partition is None:
-            partition = self._next_partition(outgoing.destination, partitions)
-        if not 0 <= partition < partitions:
-            raise error(1418, f"{outgoing.destination} has no partition {partition}", field="partition")
-        arguments: list[Argument] = []
-        for record in unpacked(outgoing):
-            arguments += to_entry(record)
-        return _Part(outgoing, partition, partitions, outgoing.batch.count, arguments)
-
-    async def _store(
-        self, parts: Sequence[tuple[int, _Part]], outcomes: list[Outcome | None], mode: str = "each"
-    ) -> None:
-        """Store parts in one script call and record the outcomes of their batches."""
-        if not parts:
-            return
-        try:
-            async with self._calling:
-                answer = await self._put([part for _, part in parts], mode)
-        except OMSRuntimeException as failure:
-            for at, _ in parts:
-                outcomes[at] = failure
-            return
-        for (at, part), first in zip(parts, answer, strict=True):
-            before = outcomes[at]
-            if isinstance(before, OMSRuntimeException):
-                continue
-            if first.startswith(b"OMS"):
-                self._forget(part.outgoing.destination)
-                outcomes[at] = translate_error(first.decode(), part.outgoing.destination)
-            else:
-                outcomes[at] = self._placed(before, part, first)
-                self._stored(part.outgoing.destination, part.partition, part.partitions)
-
-    def _placed(self, before: Placement | None, part: _Part, first: bytes) -> Placement:
-        offset = names.offset_of(first)
-        if before is None:
-            base = -1 if offset is None else offset
-            return Placement(part.partition, base, names.time_of(first), self._durability)
-        # A later part of a split batch. Offsets are consecutive only within one ms.
-        return msgspec.structs.replace(before, base_offset=-1)
-
-    async def _put(self, parts: Sequence[_Part], mode: str) -> list[bytes]:
-        """Store parts, and once more those whose queues the server has lost."""
-        answer = await self._call(parts, mode)
-        if b"OMSGONE" in answer:
-            gone = {at: parts[at].outgoing.destination for at, first in enumerate(answer) if first == b"OMSGONE"}
-            back = {queue for queue in set(gone.values()) if await self._look_up(queue)}
-            again = [at for at, queue in gone.items() if queue in back]
-            if again and (mode == "each" or len(again) == len(parts)):
-                for at, first in zip(again, await self._call([parts[at] for at in again], mode), strict=True):
-                    answer[at] = first
-        return answer
-
-    async def _call(self, parts: Sequence[_Part], mode: str) -> list[bytes]:
-        """Run `PUT`, retrying after a lost connection. The script detects a repeated call."""
-        keys = [self._marker, names.REGISTRY]
-        heads: list[Argument] = []
-        arguments: list[Argument] = []
-        for part in parts:
-            keys.append(names.stream(part.outgoing.destination, part.partition, part.partitions))
-            heads += (part.outgoing.destination, part.partitions, part.count, len(part.arguments))
-            arguments += part.arguments
-        self._number += 1
-        now = self._loop.time()
-        renewed = now > self._renew_marker
-        if renewed:
-            self._renew_marker = now + _RENEW_EVERY
-        command = script(scripts.PUT, keys, self._number, mode, int(renewed), *heads, *arguments)
-        (answer,) = await self._sends.execute(command)
-        if self._durability_of != self._sends.connected:
-            self._durability = await self._find_durability()
-            self._durability_of = self._sends.connected
-        return list(answer)
-
-    async def _find_durability(self) -> Durability:
-        """The durability of an acknowledged write; MEMORY if the server's settings cannot be read."""
-        found: dict[bytes, bytes] = {}
-        try:
-            for pair in await self._sends.ask(*[("CONFIG", "GET", name) for name in _SYNCS]):
-                if not isinstance(pair, ResponseError) and len(pair) == 2:
-                    found[pair[0]] = pair[1]
-        except ConnectionLost:
-            return Durability.MEMORY
-        always = all(found.get(name.encode()) == value for name, value in _SYNCS.items())
-        return Durability.FSYNC if always else Durability.MEMORY
+        if not self.scripted:
+            raise unsupported(f"{what}, for an account without scripts,", next_step=MORE_RIGHTS)
 
     # ---- receiving -------------------------------------------------------------------------------------------------
 
@@ -230,63 +141,52 @@ class RedisDriver(Admin):
         check_spec(spec, broadcast=True)
         if self._closed:
             raise closed()
-        queue = spec.destination
-        partitions = await self._look_up(queue) or await self.partition_count(queue)
-        spec = msgspec.structs.replace(spec, config=await self._join(spec, partitions, spec.config.start))
+        catalog = self._catalog
+        queue = await catalog.provide(spec.destination, 0.0)
+        group = await catalog.group_name(queue, spec.group)
+        config = msgspec.structs.replace(spec.config, broadcast=spec.broadcast)
+        spec = msgspec.structs.replace(spec, config=await catalog.join(queue, group, config, config.start, spec.update))
         epoch = await self._epoch(queue)
 
         async def rejoin() -> bool:
             nonlocal epoch
-            if epoch in (None, await self._ask("HGET", names.CONFIG, names.EPOCH)):  # deleted on purpose
+            if epoch is None or epoch == await catalog.epoch(queue.keys):  # deleted on purpose
                 return False
-            await self._rejoin(spec, partitions)
+            await self._rejoin(spec, group)
             epoch = await self._epoch(queue)
             return True
 
-        source = RedisSource(Link(self._hosts), self._link, spec, partitions, self._stored, self._leave, rejoin)
-        return ForeignSubscription(source, spec, self._dead_letter, redelivers=True)
+        kind = RedisSource if self.scripted else PlainSource
+        source = kind(Link(self._topology), self.link, spec, queue, group, self._stored, self._leave, rejoin)
+        subscription = ForeignSubscription(source, spec, self._dead_letter, redelivers=True)
+        self._sources[subscription] = source
+        return subscription
+
+    async def pause_group(self, queue: str, group: str, paused: bool) -> GroupInfo:
+        """See `Admin.pause_group`."""
+        self._check_scripted("a pause")
+        return await super().pause_group(queue, group, paused)
 
     async def limit_group(self, queue: str, group: str, rate_limit: float | None) -> GroupInfo:
         """See `Admin.limit_group`."""
+        self._check_scripted("a rate limit")
         info = await super().limit_group(queue, group, rate_limit)
         self._limits[queue, group] = rate_limit
         return info
 
-    async def _epoch(self, queue: str) -> bytes | None:
-        await self._begin_epoch()
-        return (await self._see(queue))[1]
+    async def _epoch(self, queue: Queue) -> bytes | None:
+        await self._catalog.begin_epoch(queue.keys)
+        found = await self._catalog.look_up(queue.keys.queue)
+        return None if found is None else found.epoch
 
-    async def _rejoin(self, spec: SubscriptionSpec, partitions: int) -> None:
+    async def _rejoin(self, spec: SubscriptionSpec, group: str) -> None:
         """Create the queue and the group that the server has lost."""
-        await self._current_partitions(spec.destination)
+        queue = await self._catalog.get(spec.destination)
         if rate_limit := self._limits.get((spec.destination, spec.group)):
-            _, field, _ = names.throttle(names.NAMING.group(spec.group))
-            await self._ask("HSETNX", names.groups(spec.destination), field, repr(rate_limit))
-        await self._join(spec, partitions, "earliest")  # all that is there was sent after the loss
+            await self.link.write(("HSETNX", queue.keys.groups, names.throttle(group)[1], repr(rate_limit)))
+        # All that is there was sent after the loss.
+        await self._catalog.join(queue, group, spec.config, "earliest", spec.update)
         logger.warning("Redis has lost its data: the group %s of %s is created again", spec.group, spec.destination)
-
-    async def _join(self, spec: SubscriptionSpec, partitions: int, start: str) -> GroupConfig:
-        """Create the group if needed and return its effective settings."""
-        config = msgspec.structs.replace(spec.config, broadcast=spec.broadcast)
-        group = names.NAMING.group(spec.group)
-        streams = names.streams(spec.destination, partitions)
-        command = script(
-            scripts.JOIN,
-            [names.groups(spec.destination), names.REGISTRY, *streams],
-            group,
-            msgspec.json.encode(config),
-            int(spec.update),
-            spec.destination,
-            partitions,
-            names.consumer("join", config.invisible_time),
-            *[start_of(start)] * partitions,
-        )
-        try:
-            (settings,) = await self._link.execute(command)
-        except OMSRuntimeException:
-            self._forget(spec.destination)
-            raise
-        return msgspec.json.decode(settings, type=GroupConfig)
 
     async def _leave(self, spec: SubscriptionSpec) -> None:
         """A broadcast group ends with its consumer."""
@@ -294,52 +194,47 @@ class RedisDriver(Admin):
             await self.delete_group(spec.destination, spec.group)
 
     async def _dead_letter(self, queue: str, records: list[Record]) -> None:
-        await self._ensure(queue, 1)
-        batch = encode_own(records, time.time_ns() // 1_000_000)
-        await self.send([OutgoingBatch(queue, None, batch)])
+        if await self._catalog.look_up(queue) is None:
+            await self._catalog.ensure(queue, 1)
+        await dead_letter(self.put, queue, records)
 
     async def disconnect(self) -> None:
         """Disconnect."""
+        await self._writer.close()
         await self._stop_trimming()
-        await self._sends.close()
-        await self._link.close()
+        await self.link.close()
+        await self._topology.close()
 
 
-def _split(part: _Part) -> list[_Part]:
-    if part.count <= CALL_MESSAGES:
-        return [part]
-    parts: list[_Part] = []
-    at = begin = count = 0
-    arguments = part.arguments
-    while at < len(arguments):
-        at += int(arguments[at]) + 1
-        count += 1
-        if count == CALL_MESSAGES or at == len(arguments):
-            parts.append(_Part(part.outgoing, part.partition, part.partitions, count, arguments[begin:at]))
-            begin, count = at, 0
-    return parts
+async def open_driver(topology: Topology, wait_replicas: int | None, default_partitions: int | None) -> RedisDriver:
+    """Check the server's version and the account's rights. Raises ConnectionLost; OMSRuntimeException 10000, 1401."""
+    patience = Patience(topology.patience)
+    while True:
+        try:
+            return RedisDriver(topology, await _is_scripted(topology), wait_replicas, default_partitions)
+        except ConnectionLost as lost:
+            if not isinstance(topology, Sentinels) or "master_name" in lost.next_step:
+                raise
+            await patience.wait(lost)  # a failover is under way
 
 
-def _full(parts: Sequence[_Part], following: _Part) -> bool:
-    size = sum(part.outgoing.batch.size for part in parts) + following.outgoing.batch.size
-    return sum(part.count for part in parts) + following.count > CALL_MESSAGES or size > CALL_BYTES
-
-
-async def open_driver(hosts: Hosts, url: str, default_partitions: int | None) -> RedisDriver:
-    """Connect and check the server's version and mode. Raises OMSRuntimeException 10000, 1401."""
-    link = Link(hosts)
+async def _is_scripted(topology: Topology) -> bool:
+    node = await topology.dialer.dial(await topology.locate(None))
     try:
-        (found,) = await link.ask(("INFO", "server"))
-    except ConnectionLost as lost:
-        raise error(10000, f"{url}: {lost}", next_step="Start it: redis-server") from lost
-    facts: dict[str, Any] = {}
-    if not isinstance(found, ResponseError):  # an ACL may forbid INFO
-        facts = dict(line.split(":", 1) for line in found.decode().splitlines() if ":" in line)
-    version = tuple(int(number) for number in facts.get("redis_version", "7.0").split(".")[:2])
-    mode = facts.get("redis_mode") or facts.get("server_mode", "standalone")  # Valkey has the second
-    if version < OLDEST or mode != "standalone":
-        await link.close()
-        what = f"Redis {facts.get('redis_version')}, {mode}"
-        step = "Use one server of Redis 7.0 or newer, with replicas if you like: no cluster, no sentinel's address"
-        raise error(10000, f"{url} is {what}", next_step=step)
-    return RedisDriver(hosts, link, default_partitions)
+        node.check_master()
+        # A cluster checks rights before it redirects.
+        info, *answers = await node.ask(
+            ("INFO", "server"),
+            ("SCRIPT", "LOAD", "return 1"),
+            ("EVALSHA", "0" * 40, 1, names.REGISTRY),
+            ("HGET", names.REGISTRY, ""),
+            ("TYPE", names.REGISTRY),
+        )
+    finally:
+        await node.close()
+    lines = [] if isinstance(info, ResponseError) else info.splitlines()
+    told = next((line.partition(b":")[2] for line in lines if line.startswith(b"redis_version:")), b"7.0")
+    version = node.facts.get(b"version", told).decode()
+    if tuple(int(number) for number in version.split(".")[:2]) < OLDEST:
+        raise error(10000, f"the server is Redis {version}", next_step="Use Redis 7.0 or newer, or Valkey")
+    return not any(isinstance(each, NoPermissionError) or "unknown command" in str(each) for each in answers)

@@ -6,10 +6,14 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any
 
+import msgspec
+
 from openmessaging.drivers.mapping import PREFIX, from_fields, to_fields
 from openmessaging.drivers.redis.names import time_and_offset
 from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.field_map import FIELD_MAP
 from openmessaging.model.headers import check_header
+from openmessaging.model.keys import bytes_of_key, key_of_bytes
 from openmessaging.model.message import Record
 
 BODY, KEY, BORN = "body", "key", "oms"
@@ -17,6 +21,9 @@ _OWN = (BODY, KEY, BORN)
 _ORIGIN_HEADERS = ("messageId", "bornTimestamp", "bornHost")
 """The headers that every message has. They share one field, because field names cost memory in Redis."""
 _PROPERTY = f"{PREFIX}p-"
+_MAP_KEY = f"{PREFIX}messageKey"
+"""The field with the key of a field map, whose field `key` is a part of the body."""
+_read_object = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 MAX_FIELDS = 2_000
 """The limit of fields per entry; a Lua script cannot pass more."""
 Argument = str | bytes | int
@@ -27,7 +34,7 @@ def to_entry(record: Record) -> list[Argument]:
     fields."""
     entry: list[Argument] = [2, BODY, record.data]
     if record.message_key is not None:
-        entry += (KEY, record.message_key)
+        entry += (KEY, bytes_of_key(record.message_key))
     headers = record.headers or {}
     birth = [headers.get(name) for name in _ORIGIN_HEADERS]
     if None not in birth:
@@ -40,14 +47,47 @@ def to_entry(record: Record) -> list[Argument]:
         )
     for name, value in to_fields(record):
         entry += (_PROPERTY + name if name in _OWN else name, value)
+    return _counted(entry)
+
+
+def to_field_map(record: Record) -> list[Argument]:
+    """Encode a record as `to_entry`, with a field for each member of its JSON body. Raises OMSRuntimeException 1411."""
+    try:
+        members = {name: bytes(raw) for name, raw in _read_object(record.data).items() if bytes(raw) != b"null"}
+        values = {name: msgspec.json.decode(raw) if raw[:1] == b'"' else raw for name, raw in members.items()}
+    except (ValueError, RecursionError):
+        values = {}
+    if not values or any(name.startswith(PREFIX) for name in values):
+        text = (
+            f"a queue of field maps takes a JSON object with at least one value, and no name that begins with {PREFIX}"
+        )
+        raise error(1411, text, next_step='Send a dict or a dataclass, or set redis={"fields": False}', field="data")
+    properties = dict(record.properties or {})
+    if properties.pop(FIELD_MAP, None):  # it was read from a field map, whose fields became properties too
+        for name in values.keys() & properties.keys():
+            if type(value := properties.pop(name)) is bytes and members[name] == msgspec.json.encode(value):
+                values[name] = value
+    entry: list[Argument] = [0, *(each for pair in values.items() for each in pair)]
+    if record.message_key is not None:
+        entry += (_MAP_KEY, bytes_of_key(record.message_key))
+    headers = {name: value for name, value in (record.headers or {}).items() if name not in _ORIGIN_HEADERS}
+    for name, value in to_fields(Record(b"", None, properties, headers)):
+        entry += (name if name.startswith(PREFIX) else _PROPERTY + name, value)
+    return _counted(entry)
+
+
+def _counted(entry: list[Argument]) -> list[Argument]:
     entry[0] = len(entry) - 1
     if len(entry) > 2 * MAX_FIELDS:
         raise error(1411, f"{len(entry) // 2:,} fields, Redis takes {MAX_FIELDS:,}", next_step="Put them into the body")
     return entry
 
 
-def from_entry(entry: bytes, flat: Sequence[bytes]) -> Record:
-    """Decode an entry from its id and its flat list of names and values."""
+def from_entry(entry: bytes, flat: Sequence[bytes], field_maps: bool = False) -> Record:
+    """Decode an entry from its id and its flat list of names and values.
+
+    Another client's entry without a `body` is a field map; with `field_maps`, also one with it.
+    """
     stored_ms, offset = time_and_offset(entry)
     headers: dict[str, Any] = {"storeTimestamp": stored_ms}
     if offset is not None:
@@ -55,20 +95,38 @@ def from_entry(entry: bytes, flat: Sequence[bytes]) -> Record:
     if len(flat) == 4 and flat[2] == b"oms" and flat[0] == b"body" and (birth := _parse_origin(flat[3])) is not None:
         headers["messageId"], headers["bornTimestamp"], headers["bornHost"] = birth
         return Record(flat[1], None, None, headers)  # the common case
-    body, key = b"", None
+    body, key = None, None
     others: list[tuple[str, bytes]] = []
     for name, value in zip(flat[::2], flat[1::2], strict=True):
         if name == b"body":
             body = value
         elif name == b"oms" and (birth := _parse_origin(value)) is not None:
             headers.update(zip(_ORIGIN_HEADERS, birth, strict=True))
-        elif not (name == b"key" and (key := _as_key(value))):
+        elif name in (b"key", b"oms-messageKey") and (found := _as_key(value)):
+            key = found
+        else:
             others.append((name.decode(errors="backslashreplace"), value))
-    if not others:
-        return Record(body, key, None, headers)
-    record = from_fields(body, key, others)
+    if (body is None or field_maps) and "messageId" not in headers and b"oms-messageId" not in flat[::2]:
+        record = from_fields(_as_object(flat), key, others)
+        record.properties = {**(record.properties or {}), FIELD_MAP: True}
+    elif others:
+        record = from_fields(body or b"", key, others)
+    else:
+        return Record(body or b"", key, None, headers)
     record.headers = {**headers, **(record.headers or {})}
     return record
+
+
+def _as_object(flat: Sequence[bytes]) -> bytes:
+    """The fields as a JSON object of strings. A value that is not UTF-8 is in base64, as JSON has bytes."""
+    members: dict[str, str | bytes] = {}
+    for field, value in zip(flat[::2], flat[1::2], strict=True):
+        if not (name := field.decode(errors="backslashreplace")).startswith(PREFIX):
+            try:
+                members[name] = value.decode()
+            except UnicodeDecodeError:
+                members[name] = value
+    return msgspec.json.encode(members)
 
 
 def _parse_origin(value: bytes) -> tuple[str, int, str] | None:
@@ -89,7 +147,7 @@ def _born(text: bytes) -> tuple[int, str]:
 
 def _as_key(value: bytes) -> str | None:
     try:
-        key: str | None = check_header("messageKey", value.decode())
-    except (UnicodeDecodeError, OMSRuntimeException):
+        key: str | None = check_header("messageKey", key_of_bytes(value))
+    except OMSRuntimeException:
         return None
     return key

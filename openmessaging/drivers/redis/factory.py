@@ -2,29 +2,59 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
+
+import msgspec
 
 from openmessaging.drivers.connecting import Servers, default_partitions, requires
 from openmessaging.model.access_point import AccessPoint
+from openmessaging.model.errors import error
 from openmessaging.model.spi import Driver, FactoryDefaults
+from openmessaging.transport.credentials import check_cleartext, key_of
 
 
 class RedisFactory(FactoryDefaults):
-    """Opens drivers on Redis servers."""
+    """Opens drivers on Redis and Valkey: one server, Sentinels, or a cluster."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> Driver:
         """Connect. Attributes: those of `openmessaging/transport/credentials.py`; `auto_create` (default True: create a
-        queue on first use); `partitions` (1, for auto-created queues).
+        queue on first use); `partitions` (1, for auto-created queues); `database` (0); `wait_replicas` (the replicas
+        that must have a write; default: those in sync); for Sentinels `master_name` (needed if they watch several),
+        `sentinel_account` and `SENTINEL_PASSWORD` (if they have a login of their own).
 
-        Raises OMSRuntimeException 10000 if redis-py is missing, no host is reachable, or the server is too old, a
-        cluster or a sentinel; 1401 if the login fails.
+        Raises OMSRuntimeException 10000 if redis-py is missing, no master is reachable, or the server is too old; 1401
+        if the login fails; 1418 for a wrong attribute.
         """
         with requires(access_point, "redis-py", "redis"):
             from openmessaging.drivers.redis.driver import open_driver
-            from openmessaging.drivers.redis.link import Hosts
-        hosts = Hosts(Servers.of(access_point, attributes))
+            from openmessaging.drivers.redis.node import ConnectionLost, Dialer
+            from openmessaging.drivers.redis.topology import discover
+        servers = Servers.of(access_point, attributes)
         partitions = default_partitions(attributes)
-        return await open_driver(hosts, access_point.url, partitions)
+        database, wait_replicas = _number(attributes, "database") or 0, _number(attributes, "wait_replicas")
+        master_name, account = (attributes.get(name) for name in ("master_name", "sentinel_account"))
+        login = {
+            "ACCOUNT_KEY": attributes.get("SENTINEL_PASSWORD"),
+            "ALLOW_CLEARTEXT": attributes.get("ALLOW_CLEARTEXT"),
+        }
+        dialer = Dialer(servers, lambda host: check_cleartext([host], servers.tls, attributes), database)
+        sentinels = None
+        if account or login["ACCOUNT_KEY"]:
+            theirs = msgspec.structs.replace(servers, user=str(account or ""), key=key_of(login))
+            sentinels = Dialer(theirs, lambda host: check_cleartext([host], servers.tls, login))
+        try:
+            topology = await discover(dialer, sentinels, None if master_name is None else str(master_name))
+            return await open_driver(topology, wait_replicas, partitions)
+        except ConnectionLost as lost:
+            raise error(10000, f"{access_point.url}: {lost}", next_step=lost.next_step) from lost
+
+
+def _number(attributes: Mapping[str, Any], name: str) -> int | None:
+    given = attributes.get(name)
+    if given is not None and not (str(given).isascii() and str(given).isdecimal() and len(str(given)) < 10):
+        raise error(1418, f"{name}: {given!r}", next_step="Give a whole number, 0 or more", field=name)
+    return None if given is None else int(given)
 
 
 driver = RedisFactory()

@@ -1,228 +1,256 @@
-"""Pipelined connections to Redis, with automatic reconnection.
-
-redis-py's client takes a pooled connection per call. A batching driver needs ordered commands in one packet, so a
-`Link` uses a single connection.
-"""
+"""Pipelined calls to the master of their key, over failovers and a cluster's redirections."""
 
 from __future__ import annotations
 
 import asyncio
 import random
+from collections import defaultdict
 from collections.abc import Sequence
+from functools import cache
 from hashlib import sha1
-from ssl import SSLContext
 from typing import Any
 
-from hiredis import pack_command
-from redis.asyncio.connection import AbstractConnection, Connection, SSLConnection
-from redis.asyncio.retry import Retry
-from redis.backoff import NoBackoff
-from redis.exceptions import (
-    AuthenticationError,
-    AuthorizationError,
-    NoPermissionError,
-    NoScriptError,
-    OutOfMemoryError,
-    ReadOnlyError,
-    RedisError,
-    ResponseError,
-)
+from redis.exceptions import AskError, MovedError, NoScriptError, ResponseError, TryAgainError
 
-from openmessaging.drivers.connecting import Servers
-from openmessaging.drivers.redis import scripts
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.drivers.redis.failures import is_passing, translate_error
+from openmessaging.drivers.redis.node import Address, Command, ConnectionLost, Node, shown
+from openmessaging.drivers.redis.replication import Replicas
+from openmessaging.drivers.redis.topology import Topology, announced
+from openmessaging.model.errors import error
+from openmessaging.model.spi import Durability
 
-CONNECT_TIMEOUT = 5.0
-"""The connect timeout per host, in seconds."""
-REPLY_TIMEOUT = 10.0
-"""The reply timeout in seconds, on top of a command's blocking time. The connection then counts as broken."""
 FIRST_PAUSE, LONGEST_PAUSE = 0.02, 1.0
 """The reconnect back-off in seconds: doubled each time, with jitter down to half."""
-RETRY_TIMEOUT = 30.0
-"""Seconds without a connection after which calls and sends fail."""
-Command = Sequence[Any]
-_SCRIPTS = [text for name, text in vars(scripts).items() if name.isupper()]
-_SHAS = {text: sha1(text.encode()).hexdigest() for text in _SCRIPTS}  # noqa: S324 - EVALSHA needs SHA-1
+_MAX_DETOURS = 6
+"""Redirections and loads of scripts in a row, after which a call pauses."""
+_TEXTS: dict[str, str] = {}
+"""Scripts by their digest."""
+_OPEN: Any = object()
+"""The reply to a command that has not run yet."""
 
 
-class ConnectionLost(Exception):
-    """The connection is down or broke. `sent`: whether the commands may have run."""
+class Patience:
+    """The back-off of one outage, which lasts `seconds` from now."""
 
-    def __init__(self, text: str, sent: bool) -> None:
-        super().__init__(text)
-        self.sent = sent
+    def __init__(self, seconds: float) -> None:
+        self._seconds = seconds
+        self._deadline = asyncio.get_running_loop().time() + seconds
+        self._pause = FIRST_PAUSE
+        self._sent = False
 
-
-class Hosts:
-    """Opens connections to the servers. The last working address is tried first."""
-
-    def __init__(self, servers: Servers) -> None:
-        self._servers = servers
-        self._addresses = servers.addresses
-
-    async def dial(self) -> AbstractConnection:
-        """Connect to the first writable host. Raises ConnectionLost, or OMSSecurityException if the login fails."""
-        failure: Exception | None = None
-        for _ in range(len(self._addresses)):
-            connection = self._connection(*self._addresses[0])
-            try:
-                await connection.connect()  # type: ignore[no-untyped-call]
-                await self._prepare(connection)
-                return connection
-            except (AuthenticationError, AuthorizationError, NoPermissionError) as cause:
-                await connection.disconnect(nowait=True)
-                step = "Check the account of the URL and the attribute ACCOUNT_KEY"
-                raise error(1401, str(cause), next_step=step) from cause
-            except (RedisError, OSError) as cause:
-                await connection.disconnect(nowait=True)
-                failure = cause
-                self._addresses.append(self._addresses.pop(0))
-        raise ConnectionLost(str(failure), sent=False) from failure
-
-    def _connection(self, host: str, port: int) -> AbstractConnection:
-        facts: dict[str, Any] = {
-            "host": host,
-            "port": port,
-            "username": self._servers.user or None,
-            "password": self._servers.key() or None,  # read each time: it may have been rotated
-            "socket_connect_timeout": CONNECT_TIMEOUT,
-            "socket_timeout": None,
-            "protocol": 2,
-            "retry": Retry(NoBackoff(), 0),
-        }
-        if self._servers.tls is None:
-            return Connection(**facts)
-        secure = SSLConnection(**facts)
-        secure.ssl_context = _TlsContext(self._servers.tls)  # type: ignore[assignment] # only `get` is used
-        return secure
-
-    async def _prepare(self, connection: AbstractConnection) -> None:
-        role, *shas = await _ask(connection, [("ROLE",), *(("SCRIPT", "LOAD", text) for text in _SCRIPTS)])
-        refused = next((each for each in shas if isinstance(each, ResponseError)), None)
-        if not isinstance(role, ResponseError) and role[0] != b"master":
-            raise ReadOnlyError(f"{connection} is a {role[0].decode()}")
-        if refused is not None:
-            raise refused
+    async def wait(self, lost: ConnectionLost) -> None:
+        """Pause before the next attempt. At the end raises OMSRuntimeException 1503, or 1410 if one may have run."""
+        self._sent |= lost.sent
+        if asyncio.get_running_loop().time() > self._deadline:
+            text = f"Redis was unavailable for {self._seconds:.0f} s: {lost}"
+            if self._sent:
+                raise error(1410, f"{text}; it may have been done", next_step=lost.next_step) from lost
+            raise error(1503, text, next_step=lost.next_step) from lost
+        await asyncio.sleep(self._pause * random.uniform(0.5, 1.0))  # noqa: S311 - jitter
+        self._pause = min(self._pause * 2, LONGEST_PAUSE)
 
 
-class _TlsContext:
-    """Supplies an existing TLS context to redis-py."""
+class _Line:
+    """The connection to one server, used by one pipeline at a time."""
 
-    def __init__(self, context: SSLContext) -> None:
-        self._context = context
+    def __init__(self) -> None:
+        self.lock = asyncio.Lock()
+        self.open: tuple[Node, Replicas] | None = None
 
-    def get(self) -> SSLContext:
-        return self._context
+    async def drop(self) -> None:
+        opened, self.open = self.open, None
+        if opened is not None:
+            await opened[0].close()
+
+
+class _Call:
+    """A pipeline and the replies that it has got so far."""
+
+    __slots__ = ("answers", "asking", "commands", "confirmed", "durability", "fixed", "loading", "target", "wait")
+
+    def __init__(
+        self, commands: Sequence[Command], wait: float = 0.0, confirmed: bool = False, at: Address | None = None
+    ) -> None:
+        self.commands, self.wait, self.confirmed = commands, wait, confirmed
+        self.answers = [_OPEN] * len(commands)
+        self.durability = Durability.MEMORY
+        self.fixed = self.target = at
+        self.asking = False
+        self.loading: list[Command] = []
 
 
 class Link:
-    """A connection shared by several tasks, one pipeline at a time."""
+    """Connections shared by several tasks. In a cluster, the keys of one call must be in one slot.
 
-    def __init__(self, hosts: Hosts) -> None:
-        self._hosts = hosts
-        self._connection: AbstractConnection | None = None
-        self._lock = asyncio.Lock()
-        self.connected = 0
-        """The number of connections opened so far."""
+    `wait_replicas`: as `Replicas` takes it.
+    """
+
+    def __init__(self, topology: Topology, wait_replicas: int | None = None) -> None:
+        self.topology = topology
+        self._wait_replicas = wait_replicas
+        self._lines: dict[Address, _Line] = defaultdict(_Line)
 
     async def ask(self, *commands: Command, wait: float = 0.0) -> list[Any]:
-        """Run a pipeline that may block for `wait` seconds and return its replies, including error replies. Raises
-        ConnectionLost, OMSSecurityException."""
-        async with self._lock:
-            if self._connection is None:
-                self._connection = await self._hosts.dial()
-                self.connected += 1
-            try:
-                async with asyncio.timeout(REPLY_TIMEOUT + wait):
-                    answers = await _ask(self._connection, commands)
-            except (RedisError, OSError) as cause:
-                await self._drop()
-                raise ConnectionLost(str(cause) or "no answer in time", sent=True) from cause
-            except BaseException:
-                await self._drop()
-                raise
-            if any(isinstance(each, NoScriptError | ReadOnlyError) for each in answers):
-                await self._drop()  # the scripts were flushed, or the server was demoted
-                raise ConnectionLost(f"{next(each for each in answers if isinstance(each, ResponseError))}", sent=False)
-            return answers
+        """Run a pipeline that may block for `wait` seconds, once. Return its replies, including error replies.
 
-    async def execute(self, *commands: Command, wait: float = 0.0) -> list[Any]:
-        """Run idempotent commands, retrying on new connections.
-
-        Raises the first error reply. After `RETRY_TIMEOUT` seconds raises OMSRuntimeException 1503, or 1410 if the
-        commands may have run.
+        Raises ConnectionLost, OMSSecurityException.
         """
-        loop = asyncio.get_running_loop()
-        deadline, pause, sent = loop.time() + RETRY_TIMEOUT, FIRST_PAUSE, False
-        while True:
-            try:
-                answers = await self.ask(*commands, wait=wait)
-            except ConnectionLost as lost:
-                sent |= lost.sent
-                if loop.time() > deadline:
-                    raise gone(lost, sent) from lost
-                await asyncio.sleep(pause * random.uniform(0.5, 1.0))  # noqa: S311 - jitter
-                pause = min(pause * 2, LONGEST_PAUSE)
-            else:
-                for answer in answers:
-                    if isinstance(answer, ResponseError):
-                        raise translate_error(answer) from answer
-                return answers
+        call = _Call(commands, wait)
+        await self._attempt(call)
+        return call.answers
+
+    async def replies(self, *commands: Command, at: Address | None = None) -> list[Any]:
+        """Run idempotent commands, retrying on new connections. Return their replies, including error replies.
+
+        `at` names the server for commands without a key. Raises as `Patience.wait`, and OMSSecurityException.
+        """
+        return (await self._persist(_Call(commands, at=at))).answers
+
+    async def execute(self, *commands: Command, at: Address | None = None) -> list[Any]:
+        """As `replies`, but raise the first error reply."""
+        return checked(commands, (await self._persist(_Call(commands, at=at))).answers)
+
+    async def try_write(self, *commands: Command) -> tuple[list[Any], Durability]:
+        """As `replies`, and wait until the replicas have the changes. Also returns how safe those are."""
+        call = await self._persist(_Call(commands, confirmed=True))
+        return call.answers, call.durability
+
+    async def write(self, *commands: Command) -> tuple[list[Any], Durability]:
+        """As `try_write`, but raise the first error reply."""
+        call = await self._persist(_Call(commands, confirmed=True))
+        return checked(commands, call.answers), call.durability
 
     async def close(self) -> None:
-        """Disconnect after the running pipeline."""
-        async with self._lock:
-            await self._drop()
+        """Disconnect after the running pipelines."""
+        for line in list(self._lines.values()):
+            async with line.lock:
+                await line.drop()
 
-    async def _drop(self) -> None:
-        connection, self._connection = self._connection, None
-        if connection is not None:
-            await connection.disconnect(nowait=True)
+    async def _persist(self, call: _Call) -> _Call:
+        patience = None
+        while True:
+            try:
+                await self._attempt(call)
+            except ConnectionLost as lost:
+                patience = patience or Patience(self.topology.patience)
+                await patience.wait(lost)
+                call.target, call.asking = call.fixed, False
+            else:
+                return call
 
+    async def _attempt(self, call: _Call) -> None:
+        """Run the commands that have no reply yet, following redirections."""
+        topology = self.topology
+        if (watching := topology.watch()) is not None:
+            await watching
+        key = key_of(call.commands[0]) if topology.sharded else None
+        for _ in range(_MAX_DETOURS):
+            address = call.target or topology.known(key)
+            located = call.target is not None
+            if not located and self._lines[address].open is None:
+                address, located = await topology.locate(key), True
+            line = self._lines[address]
+            async with line.lock:
+                if line.open is None and not (located and address == (call.target or topology.known(key))):
+                    raise ConnectionLost(f"the connection to {shown(address)} was lost")  # while this call waited
+                try:
+                    detour = await self._exchange(call, line, address)
+                except BaseException:
+                    await line.drop()
+                    raise
+                if detour is None:
+                    return
+                if isinstance(detour, AskError):  # MOVED is a subclass
+                    call.target = announced(detour.host, detour.port, address)
+                    call.asking = not isinstance(detour, MovedError)
+                    if not call.asking:
+                        topology.moved(detour.slot_id, call.target)
+                elif isinstance(detour, TryAgainError):
+                    step = "Finish moving the slot: redis-cli --cluster fix"
+                    raise ConnectionLost(f"the slot of {key} is being moved", next_step=step)
+                elif not isinstance(detour, NoScriptError):
+                    await line.drop()  # the next connection looks for the master again
+                    raise ConnectionLost(f"{shown(address)}: {detour}", next_step="Check the server's log")
+        raise ConnectionLost(f"the nodes disagree about the slot of {key}", next_step="Run redis-cli --cluster check")
 
-async def _ask(connection: AbstractConnection, commands: Sequence[Command]) -> list[Any]:
-    # Packed in C; the client's own packing for asyncio is in Python, and takes longer than the server does.
-    await connection.send_packed_command([pack_command(tuple(each)) for each in commands], check_health=False)
-    answers: list[Any] = []
-    for _ in commands:
+    async def _exchange(self, call: _Call, line: _Line, address: Address) -> ResponseError | None:
+        """Send the open commands and record their replies. Return the first reply that leaves one open."""
+        node, replicas = line.open or await self._open(line, address)
+        left = [at for at, answer in enumerate(call.answers) if answer is _OPEN]
+        commands = call.commands if len(left) == len(call.commands) else [call.commands[at] for at in left]
+        if call.asking:
+            commands = [each for command in commands for each in (("ASKING",), command)]
+        loading, call.loading = call.loading, []
+        answers = await node.ask(*loading, *commands, wait=call.wait)
+        if loading:
+            checked(loading, [each for each in answers[: len(loading)] if not _is_detour(each)])
+            del answers[: len(loading)]
+        if call.asking:
+            checked(commands[::2], answers[::2])
+            answers = answers[1::2]
+        detour, ran = None, False
+        for at, answer in enumerate(answers):
+            if not isinstance(answer, ResponseError):
+                ran = True
+            elif _is_detour(answer):
+                detour, answers[at] = detour or answer, _OPEN
+                if isinstance(answer, NoScriptError):
+                    call.loading.append(("SCRIPT", "LOAD", _TEXTS[call.commands[left[at]][1]]))
+        if ran and call.confirmed:
+            try:
+                call.durability = await replicas.confirm()
+            except ConnectionLost as lost:
+                lost.sent = True
+                raise
+        for at, answer in zip(left, answers, strict=True):
+            call.answers[at] = answer
+        return detour
+
+    async def _open(self, line: _Line, address: Address) -> tuple[Node, Replicas]:
+        node = await self.topology.dialer.dial(address)
+        opened = line.open = node, Replicas(node, self.topology, self._wait_replicas)
+        node.check_master()
         try:
-            answers.append(await connection.read_response(disable_decoding=True))
-        except ResponseError as refused:
-            answers.append(refused)
+            await opened[1].begin()
+        except ConnectionLost as lost:
+            lost.sent = False
+            raise
+        return opened
+
+
+def _is_detour(answer: object) -> bool:
+    return isinstance(answer, ResponseError) and (isinstance(answer, AskError | NoScriptError) or is_passing(answer))
+
+
+def checked(commands: Sequence[Command], answers: list[Any]) -> list[Any]:
+    """Return replies, or raise the first error among them."""
+    for command, answer in zip(commands, answers, strict=False):
+        if isinstance(answer, ResponseError):
+            name = "a script" if command[0] == "EVALSHA" else command[0]
+            keys = ", ".join(command[3 : 3 + command[2]][:6]) if command[0] == "EVALSHA" else key_of(command)
+            raise translate_error(answer, f"{name} on {keys}" if keys else name) from answer
     return answers
 
 
+def key_of(command: Command) -> str | None:
+    """The first key of a command that the driver uses."""
+    name = command[0]
+    if name == "EVALSHA":
+        return str(command[3]) if command[2] else None
+    if name == "XREADGROUP":
+        return str(command[command.index("STREAMS", 4) + 1])
+    if name in ("ASKING", "CONFIG", "PING", "ROLE", "SCAN", "SCRIPT", "TIME"):
+        return None
+    return str(command[2 if name in ("XINFO", "XGROUP") else 1])
+
+
 def script(text: str, keys: Sequence[str], *arguments: str | bytes | int | float) -> Command:
-    """The command that runs a script of `scripts.py`."""
-    return ("EVALSHA", _SHAS[text], len(keys), *keys, *arguments)
+    """The command that runs a Lua script. A server gets its text when it asks for it."""
+    return ("EVALSHA", _digest(text), len(keys), *keys, *arguments)
 
 
-def gone(cause: ConnectionLost, sent: bool) -> OMSRuntimeException:
-    """The error for a server that was not reached in time."""
-    text = f"Redis did not answer for {RETRY_TIMEOUT:.0f} s: {cause}"
-    return error(1410, f"{text}; it may have been done") if sent else error(1503, text, next_step="Start the server")
-
-
-_CODES: dict[str, tuple[int, str]] = {
-    "OMSGONE": (1404, "Create it, or let queues be created by their first use"),
-    "OMSCHANGED": (1503, "The queue was recreated with other partitions: try again"),
-    "OMSTYPE": (1418, "A key of this name is not a stream: use another name"),
-    "OMSNAMESPACE": (1405, "Create the namespace first"),
-    "OMSTHERE": (1406, "Use another name"),
-    "NOGROUP": (1404, "The group was deleted: subscribe again"),
-    "WRONGTYPE": (1418, "A key of this name is not a stream: use another name"),
-    "MISCONF": (1501, "Check the server's log: it cannot write to its disk"),
-}
-
-
-def translate_error(answer: Exception | str, what: str = "") -> OMSRuntimeException:
-    """Translate an error reply or its text."""
-    text = str(answer)
-    if isinstance(answer, NoPermissionError):
-        return error(1403, text, next_step="Let the account use these commands and keys (ACL SETUSER)")
-    if isinstance(answer, OutOfMemoryError):
-        return error(1502, text, next_step="Raise maxmemory, or let consumers catch up")
-    for prefix, (code, step) in _CODES.items():
-        if prefix in text:
-            return error(code, f"{what}: {text}" if what else text, next_step=step)
-    return error(1500, text, next_step="Check the server's log")
+@cache
+def _digest(text: str) -> str:
+    digest = sha1(text.encode()).hexdigest()  # noqa: S324 - EVALSHA needs SHA-1
+    _TEXTS[digest] = text
+    return digest

@@ -1,7 +1,8 @@
 """Key names, and the conversion between entry ids and offsets.
 
 The stream `orders` is the queue `default://orders` with one partition; with several, they are `orders__p0`,
-`orders__p1`… The driver's metadata is in keys that start with `__oms`, which no queue name does.
+`orders__p1`… The driver's metadata is in keys that start with `__oms:`, which no queue's stream does. In a cluster, all
+keys of a queue are in the slot of its name, so that one script or one read can use them all.
 
 The entry id `<ms>-<sequence>` is the offset `ms * 2^20 + sequence`, so offsets ascend with gaps.
 """
@@ -10,17 +11,21 @@ from __future__ import annotations
 
 from functools import lru_cache
 
+import msgspec
+
 from openmessaging.drivers.naming import Naming
+from openmessaging.drivers.redis.slots import hashed_part, tag_of
 from openmessaging.model.errors import error
 
-NAMING = Naming(".:")
-REGISTRY = "__oms:partitions"
+NAMING = Naming(".:", forbidden=r"\A_(?=_oms:)")
+PREFIX = "__oms:"
+REGISTRY = f"{PREFIX}partitions"
 """Hash: full name of a queue to its number of partitions."""
-CONFIG = "__oms:config"
-"""Hash: full name of a queue to its settings as JSON."""
+PLAIN = "/plain"
+"""The suffix of the hashes for queues that releases up to 0.2 spell otherwise, and must not take for theirs."""
 EPOCH = "epoch"
-"""A field of that hash with a random value. If it is gone or has changed, the server has lost its data."""
-NAMESPACES = "__oms:namespaces"
+"""A field of the settings' hash with a random value. If it is gone or has changed, the server has lost its data."""
+NAMESPACES = f"{PREFIX}namespaces"
 """Set of namespaces beside the default one."""
 WAITING = "oms-waiting"
 """The consumer that owns entries awaiting a retry."""
@@ -28,30 +33,70 @@ _SEQUENCE_BITS = 20
 _LAST = (1 << 64) - 1
 
 
-def stream(queue: str, partition: int, partitions: int) -> str:
-    """Key of a partition of a queue (full name)."""
-    return NAMING.native(queue, partition if partitions > 1 else None)
+class Keys(msgspec.Struct, frozen=True):
+    """The keys of a queue."""
+
+    queue: str
+    """Full name."""
+    native: str
+    """Its spelling in Redis."""
+    prefix: str
+    """The beginning of its metadata's keys. Queues with the same prefix can be used by one script."""
+    registry: str
+    """The hash with its number of partitions."""
+    config: str
+    """The hash with its settings."""
+
+    def streams(self, partitions: int) -> list[str]:
+        """The keys of all partitions."""
+        native = self.native
+        if partitions == 1:
+            return [native]
+        before = after = ""
+        if self.prefix != PREFIX and hashed_part(native) == native:
+            # A tag at the end leaves the key within the patterns of an ACL, but only a key's first brace counts.
+            before, after = (tag_of(native), "") if "{" in native else ("", tag_of(native))
+        return [f"{before}{native}__p{partition}{after}" for partition in range(partitions)]
+
+    def of(self, kind: str) -> str:
+        """The key of one kind of its metadata."""
+        return f"{self.prefix}{kind}/{self.native}"
+
+    @property
+    def groups(self) -> str:
+        """The hash with the settings of its groups."""
+        return self.of("groups")
+
+    @property
+    def options(self) -> str:
+        """The field of `config` with the settings that releases up to 0.2 would refuse."""
+        return f"{self.queue}/options"
+
+    def retry(self, stream: str, group: str) -> str:
+        """The retry set: entry ids sorted by the time of their next attempt, in ms since the epoch."""
+        return f"{self.prefix}retry/{stream}/{group}"
 
 
-def streams(queue: str, partitions: int) -> list[str]:
-    """Keys of all partitions."""
-    return [stream(queue, partition, partitions) for partition in range(partitions)]
-
-
-def groups(queue: str) -> str:
-    """Key of the hash with the settings of a queue's groups."""
-    return f"__oms:groups/{NAMING.native(queue)}"
+@lru_cache(10_000)
+def spellings(queue: str, sharded: bool) -> tuple[Keys, ...]:
+    """The keys that a queue (full name) may have, in the order of `Naming.spellings`. No release ran on a cluster."""
+    *earlier, native = NAMING.spellings(queue)
+    if sharded:
+        prefix = f"{PREFIX}{tag_of(native)}:"
+        return (Keys(queue, native, prefix, f"{prefix}partitions", f"{prefix}config"),)
+    spelled = [(each, "") for each in earlier] + [(native, PLAIN if earlier else "")]
+    return tuple(Keys(queue, each, PREFIX, REGISTRY + end, f"{PREFIX}config{end}") for each, end in spelled)
 
 
 def throttle(group: str) -> tuple[str, str, str]:
-    """The fields of a group in that hash: set during a pause; its rate limit; the time of its last turn, in ms. No
+    """The fields of a group in `Keys.groups`: set during a pause; its rate limit; the time of its last turn, in ms. No
     group's name has a slash."""
     return f"{group}/paused", f"{group}/rate", f"{group}/turn"
 
 
-def retry(of_stream: str, group: str) -> str:
-    """Key of the retry set: entry ids sorted by the time of their next attempt, in ms since the epoch."""
-    return f"__oms:retry/{of_stream}/{group}"
+def sweep(group: str) -> str:
+    """The field of a large group in `Keys.groups` with the time of the last search for expired leases, in ms."""
+    return f"{group}/sweep"
 
 
 def consumer(token: str, invisible_time: float) -> str:
@@ -106,3 +151,14 @@ def entry_before(offset: int) -> str:
 def time_of(entry: bytes) -> int:
     """When an entry was stored, ms since the epoch, by the server's clock."""
     return time_and_offset(entry)[0]
+
+
+def start_of(text: str) -> str:
+    """The entry id just before a position. Raises OMSRuntimeException 1418 for an invalid position."""
+    kind, _, number = text.partition(":")
+    if text in ("earliest", "latest"):
+        return "0-0" if text == "earliest" else "$"
+    if kind not in ("offset", "ts") or not number.isdecimal():
+        step = "Use earliest, latest, offset:<n> or ts:<ms>"
+        raise error(1418, f"{text!r} is not a valid position", next_step=step, field="position")
+    return entry_before(int(number) if kind == "offset" else int(number) << _SEQUENCE_BITS)

@@ -6,71 +6,176 @@ A script refuses a request with an error (in `PUT`, a string) that starts with `
 from __future__ import annotations
 
 PUT = """
--- Add messages to streams. KEYS: marker, registry, then a stream per batch.
--- ARGV: number, all or each, 1 to renew the marker's TTL; per batch: queue, partitions, messages, arguments; then the
+-- Run steps, each whole or not at all: add batches to streams, and acknowledge entries. KEYS: the marker, then those
+-- that the steps name by their index. ARGV: the call's number; the steps as JSON (see `writer.py`); then their
 -- messages: how many arguments follow, names and values.
--- Returns, per batch, the id of its first entry or why it was refused.
--- The marker has the number and the result of this client's last call, so a repeated call gets the same result.
-local before, answer = redis.call('HGET', KEYS[1], 'number'), {}
-if before then
-  if before == ARGV[1] then
-    for each in string.gmatch(redis.call('HGET', KEYS[1], 'answer'), '[^|]+') do answer[#answer + 1] = each end
-    return answer
-  end
-  if tonumber(before) > tonumber(ARGV[1]) then return {} end
+-- Returns for each step why it was refused, or for each of its batches the id of the first entry or, after `=`, where
+-- its original is. The marker has the number and the result of this client's last call, which a repeated call gets.
+local number = redis.call('HGET', KEYS[1], 'number')
+if number and tonumber(number) >= tonumber(ARGV[1]) then
+  redis.call('EXPIRE', KEYS[1], 600) -- a write, so that WAIT covers the first call's too
+  return redis.call('HGET', KEYS[1], 'answer')
 end
-local batches, at, refused = #KEYS - 2, 4, false
-for batch = 1, batches do
-  local wanted, known = ARGV[at + 1], redis.call('HGET', KEYS[2], ARGV[at])
-  if known ~= wanted or batches > 1 then
-    local kind = redis.call('TYPE', KEYS[batch + 2]).ok
-    if not known and wanted == '1' and kind == 'stream' then known = '1' end
-    if kind ~= 'stream' and kind ~= 'none' then
-      answer[batch] = 'OMSTYPE ' .. kind
-    elseif known ~= wanted then
-      answer[batch] = known and 'OMSCHANGED' or 'OMSGONE'
+local at = 3
+
+-- A named producer's last batches are members 'PRODUCER FIRST LAST PLACE', with numbers of 20 digits.
+local function numbered(by)
+  local near = redis.call('ZRANGE', KEYS[by.batches], '(' .. by.id .. ' ' .. by.last .. '!', '[' .. by.id .. ' ',
+    'BYLEX', 'REV', 'LIMIT', 0, 1)[1]
+  if near then
+    local first, last, place = string.match(near, '^%d+ (%d+) (%d+) (.*)')
+    if first <= by.first and by.last <= last then return '=' .. first .. ' ' .. place end
+    if by.first <= last then return 'OMSPART' end
+  end
+  local floor = redis.call('HGET', KEYS[by.producers], by.id .. '/floor')
+  if floor and by.first <= floor then return by.last <= floor and '=' or 'OMSPART' end
+end
+
+local function number_stored(by, place)
+  local batches, from, to = KEYS[by.batches], '[' .. by.id .. ' ', '(' .. by.id .. '!'
+  redis.call('ZADD', batches, 0, table.concat({by.id, by.first, by.last, place}, ' '))
+  local oldest = redis.call('ZRANGE', batches, from, to, 'BYLEX', 'REV', 'LIMIT', 256, 1)[1]
+  if oldest then
+    redis.call('ZREM', batches, oldest)
+    redis.call('HSET', KEYS[by.producers], by.id .. '/floor', string.match(oldest, '^%d+ %d+ (%d+)'))
+  end
+end
+
+local function now()
+  local time = redis.call('TIME')
+  return time[1] * 1000 + math.floor(time[2] / 1000)
+end
+
+local function keyed(once)
+  local stored = redis.call('ZSCORE', KEYS[once.times], once.key)
+  local place = stored and tonumber(stored) >= now() - once.window and redis.call('HGET', KEYS[once.places], once.key)
+  return place and '=- ' .. place
+end
+
+local function key_stored(once, place)
+  local times, places, time = KEYS[once.times], KEYS[once.places], now()
+  redis.call('ZADD', times, time, once.key)
+  redis.call('HSET', places, once.key, place)
+  for _, old in ipairs(redis.call('ZRANGE', times, '-inf', time - once.window - 1, 'BYSCORE', 'LIMIT', 0, 10)) do
+    redis.call('ZREM', times, old)
+    redis.call('HDEL', places, old)
+  end
+  for _, key in ipairs({times, places}) do redis.call('EXPIRE', key, math.ceil(once.window / 1000) + 600) end
+end
+
+local function refusal(step)
+  for _, batch in ipairs(step.batches) do
+    local known, kind = redis.call('HGET', KEYS[batch.registry], batch.queue), redis.call('TYPE', KEYS[batch.stream]).ok
+    if kind ~= 'stream' and kind ~= 'none' then return 'OMSTYPE' end
+    if not known and kind == 'stream' then known = '1' end
+    local options = redis.call('HGET', KEYS[batch.config], batch.queue .. '/options') or ''
+    if tonumber(known or 0) ~= batch.partitions or options ~= batch.options then return 'OMSCHANGED' end
+    local by = batch.numbers
+    if by and tonumber(redis.call('HGET', KEYS[by.producers], by.id) or 0) > by.epoch then return 'OMSFENCED' end
+    if by and numbered(by) == 'OMSPART' then return 'OMSPART' end
+  end
+  for _, held in ipairs(step.acks) do
+    for _, entry in ipairs(held.entries) do
+      local row = redis.pcall('XPENDING', KEYS[held.stream], held.group, entry[1], entry[1], 1)[1]
+      if not row or string.sub(row[2], -#held.token) ~= held.token or row[4] ~= entry[2] then return 'OMSLEASE' end
     end
-    refused = refused or answer[batch]
   end
-  at = at + 4
 end
-local all = refused and ARGV[2] == 'all'
-for batch = 1, batches do
-  local stop = at + ARGV[batch * 4 + 3]
-  if all or answer[batch] then
-    answer[batch] = answer[batch] or refused
-  else
-    local stream, stop_one = KEYS[batch + 2], at + ARGV[at]
-    local first = redis.call('XADD', stream, '*', unpack(ARGV, at + 1, stop_one))
-    answer[batch], at = first, stop_one + 1
-    if at < stop then
-      local ms, sequence = string.match(first, '(%d+)-(%d+)')
-      while at < stop do
-        sequence, stop_one = sequence + 1, at + ARGV[at]
-        redis.call('XADD', stream, ms .. '-' .. sequence, unpack(ARGV, at + 1, stop_one))
-        at = stop_one + 1
-      end
+
+-- Delete the entry that this one replaces. Its arguments are: their number, 'body', the body, 'key', the key.
+local function replace(batch, arguments, id)
+  local newest, key = KEYS[batch.compact.newest], batch.compact.partition .. ARGV[arguments + 4]
+  local older = redis.call('HGET', newest, key)
+  if older and older ~= id then redis.call('XDEL', KEYS[batch.stream], older) end
+  redis.call('HSET', newest, key, id)
+end
+
+local function add(batch)
+  local stream, stop, stop_one = KEYS[batch.stream], at + batch.arguments, at + ARGV[at]
+  local first = redis.call('XADD', stream, '*', unpack(ARGV, at + 1, stop_one))
+  if batch.compact then replace(batch, at, first) end
+  local next = stop_one + 1
+  if next < stop then
+    local ms, sequence = string.match(first, '(%d+)-(%d+)')
+    while next < stop do
+      sequence, stop_one = sequence + 1, next + ARGV[next]
+      local id = redis.call('XADD', stream, ms .. '-' .. sequence, unpack(ARGV, next + 1, stop_one))
+      if batch.compact then replace(batch, next, id) end
+      next = stop_one + 1
     end
   end
-  at = stop
+  if batch.maxlen then redis.call('XTRIM', stream, 'MAXLEN', batch.maxlen) end
+  if batch.numbers then number_stored(batch.numbers, first .. ' ' .. batch.origin) end
+  if batch.once then key_stored(batch.once, first .. ' ' .. batch.origin) end
+  return first
 end
-redis.call('HSET', KEYS[1], 'number', ARGV[1], 'answer', table.concat(answer, '|'))
-if not before or ARGV[3] == '1' then redis.call('EXPIRE', KEYS[1], 600) end
+
+local answers = {}
+for index, step in ipairs(cjson.decode(ARGV[2])) do
+  local refused, places = refusal(step), {}
+  for _, batch in ipairs(step.batches) do
+    if not refused then
+      places[#places + 1] = batch.numbers and numbered(batch.numbers) or batch.once and keyed(batch.once) or add(batch)
+    end
+    at = at + batch.arguments
+  end
+  for _, held in ipairs(refused and {} or step.acks) do
+    for _, entry in ipairs(held.entries) do redis.call('XACK', KEYS[held.stream], held.group, entry[1]) end
+  end
+  answers[index] = refused or table.concat(places, ',')
+end
+local answer = table.concat(answers, '|')
+redis.call('HSET', KEYS[1], 'number', ARGV[1], 'answer', answer)
+redis.call('EXPIRE', KEYS[1], 600)
 return answer
+"""
+
+OPEN_PRODUCER = """
+-- Give a named producer its next epoch. KEYS: the producer. ARGV: an id for a new one, a token that tells a repeated
+-- call. Returns all its fields.
+redis.call('HSETNX', KEYS[1], 'id', ARGV[1])
+if redis.call('HGET', KEYS[1], 'token') ~= ARGV[2] then redis.call('HINCRBY', KEYS[1], 'epoch', 1) end
+redis.call('HSET', KEYS[1], 'token', ARGV[2])
+return redis.call('HGETALL', KEYS[1])
+"""
+
+ENLIST = """
+-- Note that a named producer sends to a queue. KEYS: the producer. ARGV: its id (empty: not known), epoch, queue.
+-- Returns its id, or nothing if it has a successor.
+if ARGV[1] ~= '' and redis.call('HSETNX', KEYS[1], 'id', ARGV[1]) == 1 then -- the server has lost its data
+  redis.call('HSET', KEYS[1], 'epoch', ARGV[2])
+end
+local id, epoch = unpack(redis.call('HMGET', KEYS[1], 'id', 'epoch'))
+if epoch ~= ARGV[2] or (ARGV[1] ~= '' and id ~= ARGV[1]) then return false end
+redis.call('HSET', KEYS[1], ARGV[3], 1)
+return id
+"""
+
+FENCE = """
+-- Refuse a named producer's earlier epochs in a queue. KEYS: producers and batches of the queue. ARGV: id, epoch.
+-- Returns the last number that it stored there.
+if tonumber(redis.call('HGET', KEYS[1], ARGV[1]) or 0) <= tonumber(ARGV[2]) then
+  redis.call('HSET', KEYS[1], ARGV[1], ARGV[2])
+end
+local last = redis.call('ZRANGE', KEYS[2], '(' .. ARGV[1] .. '!', '[' .. ARGV[1] .. ' ', 'BYLEX', 'REV', 'LIMIT', 0, 1)
+return last[1] and string.match(last[1], '^%d+ %d+ (%d+)') or false
 """
 
 CLAIM = """
 -- Claim entries whose retry is due or whose lease expired. KEYS: stream and retry set of each partition, then the
 -- groups of the queue. ARGV: group, consumer, how many, the lease of other clients' consumers in ms, the retry
--- consumer, the partition to begin after, the burst in ms, the three fields of the throttle.
+-- consumer, the partition to begin after, the burst in ms, the three fields of the throttle, the field of the sweep,
+-- ms between the sweeps of a large group.
 -- Returns ms until it is worth asking again (-1: not known); partition, id, attempt, fields of each; 1 if throttled.
 -- A paused or limited group gets its new entries here too, by the algorithm of `broker/receiving/throttle.py`.
 local group, me, left, waiting = ARGV[1], ARGV[2], tonumber(ARGV[3]), ARGV[5]
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
 local found, soonest, groups = {}, -1, KEYS[#KEYS]
-local paused, rate, last = unpack(redis.call('HMGET', groups, ARGV[8], ARGV[9], ARGV[10]))
+local paused, rate, last, swept = unpack(redis.call('HMGET', groups, ARGV[8], ARGV[9], ARGV[10], ARGV[11]))
 if paused then return {-1, found, 1} end
+-- The sweep for expired leases visits every consumer, so in a large group one does it for all.
+local sweeps, visited = not swept or math.abs(now - swept) >= tonumber(ARGV[12]), 0
 local interval, turn = rate and 1000 / rate, nil
 if interval then
   last = tonumber(last) or -interval
@@ -93,26 +198,30 @@ local function take(at, id, idle)
 end
 for at = 1, #KEYS - 1, 2 do
   local stream, retry = KEYS[at], KEYS[at + 1]
-  if left > 0 then
+  local first = redis.call('ZRANGE', retry, 0, 0, 'WITHSCORES')[2]
+  if first and tonumber(first) <= now and left > 0 then
     for _, id in ipairs(redis.call('ZRANGE', retry, '-inf', now, 'BYSCORE', 'LIMIT', 0, left)) do
       redis.call('ZREM', retry, id)
       take(at, id, 0)
     end
+    first = redis.call('ZRANGE', retry, 0, 0, 'WITHSCORES')[2]
   end
-  for _, found_consumer in ipairs(redis.call('XINFO', 'CONSUMERS', stream, group)) do
+  for _, found_consumer in ipairs(sweeps and redis.call('XINFO', 'CONSUMERS', stream, group) or {}) do
     local name, pending, idle = found_consumer[2], found_consumer[4], found_consumer[6]
+    visited = visited + 1
     if name ~= waiting and pending > 0 and left > 0 then
       local lease = string.match(name, '^oms%-(%d+)%-') or ARGV[4]
       for _, row in ipairs(redis.call('XPENDING', stream, group, 'IDLE', lease, '-', '+', left, name)) do
         take(at, row[1], lease)
       end
-    elseif name ~= me and pending == 0 and idle > 60000 then
+    elseif name ~= me and pending == 0 and idle > 60000 and string.sub(name, 1, 4) == 'oms-' then
       redis.call('XGROUP', 'DELCONSUMER', stream, group, name)
     end
   end
-  local first = redis.call('ZRANGE', retry, 0, 0, 'WITHSCORES')[2]
   if first and (soonest < 0 or first - now < soonest) then soonest = math.max(first - now, 0) end
 end
+-- A server without memory refuses this write, and must still let its consumers work.
+if visited > 16 * (#KEYS - 1) / 2 and left > 0 then redis.pcall('HSET', groups, ARGV[11], now) end
 if not interval then return {soonest, found, 0} end
 local partitions = (#KEYS - 1) / 2
 for step = 1, partitions do
@@ -145,25 +254,6 @@ for at = 5, #ARGV, 2 do
   end
 end
 return moved
-"""
-
-RECOVER = """
--- Find entries delivered to a consumer but lost with its connection. KEYS: stream. ARGV: group, consumer, then the
--- ids it knows of. Returns id, attempt, fields of each.
-local known, found = {}, {}
-for at = 3, #ARGV do known[ARGV[at]] = true end
-local from = '-'
-while true do
-  local rows = redis.call('XPENDING', KEYS[1], ARGV[1], from, '+', 500, ARGV[2])
-  for _, row in ipairs(rows) do
-    if not known[row[1]] then
-      local entry = redis.call('XCLAIM', KEYS[1], ARGV[1], ARGV[2], 0, row[1], 'RETRYCOUNT', row[4])[1]
-      if entry then found[#found + 1] = {row[1], row[4], entry[2]} end
-    end
-    from = '(' .. row[1]
-  end
-  if #rows < 500 then return found end
-end
 """
 
 TRIM = """
@@ -226,32 +316,36 @@ return redis.call('XGROUP', 'SETID', KEYS[1], ARGV[1], ARGV[2])
 """
 
 CREATE = """
--- Create a queue. KEYS: registry, settings, namespaces, then its streams. ARGV: queue, namespace, partitions, settings.
-if ARGV[2] ~= 'default' and redis.call('SISMEMBER', KEYS[3], ARGV[2]) == 0 then
-  return redis.error_reply('OMSNAMESPACE ' .. ARGV[2])
-end
-for at = 4, #KEYS do
+-- Create a queue. KEYS: registry, settings, then its streams. ARGV: queue, partitions, settings, options.
+for at = 3, #KEYS do
   if redis.call('EXISTS', KEYS[at]) == 1 then return redis.error_reply('OMSTHERE ' .. KEYS[at]) end
 end
-if redis.call('HSETNX', KEYS[1], ARGV[1], ARGV[3]) == 0 then return redis.error_reply('OMSTHERE ' .. ARGV[1]) end
-redis.call('HSET', KEYS[2], ARGV[1], ARGV[4])
+if redis.call('HSETNX', KEYS[1], ARGV[1], ARGV[2]) == 0 then return redis.error_reply('OMSTHERE ' .. ARGV[1]) end
+redis.call('HSET', KEYS[2], ARGV[1], ARGV[3], ARGV[1] .. '/options', ARGV[4])
+redis.pcall('PERSIST', KEYS[2])
+for at = 3, #KEYS do -- accounts that cannot read the registry find the queue by its streams
+  redis.pcall('XGROUP', 'CREATE', KEYS[at], 'oms', '$', 'MKSTREAM')
+  redis.pcall('XGROUP', 'DESTROY', KEYS[at], 'oms')
+end
 return 1
 """
 
 DELETE = """
--- Delete a queue with all that belongs to it. KEYS: registry, settings, groups, then its streams. ARGV: queue, first
--- characters of the names of retry sets.
-for at = 4, #KEYS do
-  if redis.call('EXISTS', KEYS[at]) == 1 then
+-- Delete a queue with all that belongs to it. KEYS: registry, settings, its streams, its other keys. ARGV: queue, first
+-- characters of the names of retry sets, partitions, seconds for which a hash of settings without queues is kept (0:
+-- for ever).
+for at = 3, #KEYS do
+  if at < 3 + ARGV[3] and redis.call('EXISTS', KEYS[at]) == 1 then
     for _, group in ipairs(redis.call('XINFO', 'GROUPS', KEYS[at])) do
       redis.call('DEL', ARGV[2] .. KEYS[at] .. '/' .. group[2])
     end
   end
   redis.call('DEL', KEYS[at])
 end
-redis.call('HDEL', KEYS[2], ARGV[1])
-redis.call('DEL', KEYS[3])
-return redis.call('HDEL', KEYS[1], ARGV[1])
+redis.call('HDEL', KEYS[2], ARGV[1], ARGV[1] .. '/options')
+redis.call('HDEL', KEYS[1], ARGV[1])
+if ARGV[4] ~= '0' and redis.call('EXISTS', KEYS[1]) == 0 then redis.call('EXPIRE', KEYS[2], ARGV[4]) end
+return 1
 """
 
 JOIN = """
@@ -260,7 +354,7 @@ JOIN = """
 -- settings.
 local known = redis.call('HGET', KEYS[2], ARGV[4])
 if not known and ARGV[5] == '1' and redis.call('EXISTS', KEYS[3]) == 1 then known = '1' end
-if known ~= ARGV[5] then return redis.error_reply(known and 'OMSCHANGED' or 'OMSGONE') end
+if known ~= ARGV[5] then return redis.error_reply('OMSCHANGED ' .. ARGV[4]) end
 for at = 3, #KEYS do
   local there = false
   if redis.call('EXISTS', KEYS[at]) == 1 then
@@ -275,4 +369,15 @@ else
   redis.call('HSETNX', KEYS[1], ARGV[1], ARGV[2])
 end
 return redis.call('HGET', KEYS[1], ARGV[1])
+"""
+
+REFUSED = """
+-- Find the commands that the account may not run on a key. ARGV: the key, then commands with `?` for it.
+local refused = {}
+for at = 2, #ARGV do
+  local words = {}
+  for word in string.gmatch(ARGV[at], '%S+') do words[#words + 1] = word == '?' and ARGV[1] or word end
+  if not redis.acl_check_cmd(unpack(words)) then refused[#refused + 1] = words[1] end
+end
+return refused
 """

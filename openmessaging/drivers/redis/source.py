@@ -17,12 +17,14 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 import msgspec
-from redis.exceptions import ResponseError
 
 from openmessaging.drivers.consuming import Received
 from openmessaging.drivers.redis import names, scripts
+from openmessaging.drivers.redis.catalog import Queue
 from openmessaging.drivers.redis.entries import from_entry
-from openmessaging.drivers.redis.link import ConnectionLost, Link, script, translate_error
+from openmessaging.drivers.redis.link import Link, Patience, checked, script
+from openmessaging.drivers.redis.node import Command, ConnectionLost
+from openmessaging.drivers.redis.writer import Held
 from openmessaging.model.errors import OMSDestinationException
 from openmessaging.model.rate import BURST_MS
 from openmessaging.model.spi import SubscriptionSpec
@@ -33,6 +35,8 @@ _JITTER = 0.02
 """Seconds by which a throttled consumer may ask late, so that the nearest one does not get every turn."""
 _MAX_TRACKED = 20_000
 """Expired entries are pruned once more than this many are tracked."""
+_PAGE = 500
+"""The COUNT of one XPENDING."""
 
 
 class PendingEntry(msgspec.Struct, eq=False, gc=False):
@@ -53,24 +57,26 @@ class RedisSource:
         pulls: Link,
         settles: Link,
         spec: SubscriptionSpec,
-        partitions: int,
-        stored: Callable[[str, int, int], None],
+        queue: Queue,
+        group: str,
+        stored: Callable[[Queue, int], None],
         leave: Callable[[SubscriptionSpec], Awaitable[None]],
         rejoin: Callable[[], Awaitable[bool]],
     ) -> None:
         self._pulls = pulls
         self._settles = settles
         self._spec = spec
-        self._streams = names.streams(spec.destination, partitions)
-        self._group = names.NAMING.group(spec.group)
+        self.queue = queue
+        self._streams = queue.streams
+        self._group = group
         self._token = secrets.token_hex(8)
         self._invisible = spec.config.invisible_time
         self._me = names.consumer(self._token, self._invisible)
-        self._retries = [names.retry(stream, self._group) for stream in self._streams]
+        self._retries = [queue.keys.retry(stream, group) for stream in self._streams]
         self._stored = stored
         self._on_close = leave
         self._rejoin = rejoin
-        """Creates the group again if the server has lost its data, and says whether it has."""
+        """Creates the group again if the server has lost its data, and says whether the group is there now."""
         self._loop = asyncio.get_running_loop()
         self._held: set[PendingEntry] = set()
         self._claim_at = 0.0
@@ -83,19 +89,21 @@ class RedisSource:
         """Entries that are due, expired, or new."""
         deadline = self._loop.time() + wait
         async with self._pulling:
+            outage = None
             while not self._closed:
                 try:
                     found = await self._pull_once(maximum, max(deadline - self._loop.time(), 0.0))
-                except ConnectionLost:
+                except ConnectionLost as lost:
                     self._lost = True
-                    await self._pulls.execute(("PING",))
+                    outage = outage or Patience(self._pulls.topology.patience)
+                    await outage.wait(lost)
                     continue
                 except OMSDestinationException:
                     if not await self._rejoin():
                         raise
-                    self._held.clear()
                     self._claim_at = 0.0  # learn of a rate limit before reading
                     continue
+                outage = None
                 if found and self._closed:
                     await self.nack(found, 0.0, counted=False)
                 elif found or self._loop.time() >= deadline:
@@ -125,9 +133,7 @@ class RedisSource:
         if wait > 0:
             command += ["BLOCK", math.ceil(wait * 1000)]
         command += ["STREAMS", *self._streams, *[">"] * len(self._streams)]
-        (answer,) = await self._pulls.ask(command, wait=wait)
-        if isinstance(answer, ResponseError):
-            raise translate_error(answer, self._spec.destination)
+        (answer,) = await self._ask(command, wait=max(wait, 0.0))
         found: list[Received] = []
         for stream, entries in answer or ():
             partition = self._streams.index(stream.decode())
@@ -137,27 +143,42 @@ class RedisSource:
     async def _claim(self, maximum: int) -> tuple[int, list[Received]]:
         keys = [key for pair in zip(self._streams, self._retries, strict=True) for key in pair]
         lease = max(int(self._invisible * 1000), 1)
-        keys.append(names.groups(self._spec.destination))
+        keys.append(self.queue.keys.groups)
         throttle = secrets.randbelow(len(self._streams)), BURST_MS, *names.throttle(self._group)
-        (answer,) = await self._pulls.ask(
-            script(scripts.CLAIM, keys, self._group, self._me, maximum, lease, names.WAITING, *throttle)
+        sweep = names.sweep(self._group), int(CLAIM_INTERVAL * 1000)
+        ((soonest, rows, throttled),) = await self._ask(
+            script(scripts.CLAIM, keys, self._group, self._me, maximum, lease, names.WAITING, *throttle, *sweep)
         )
-        if isinstance(answer, ResponseError):
-            raise translate_error(answer, self._spec.destination)
-        soonest, rows, throttled = answer
         self._throttled = bool(throttled)
         return soonest, [received for partition, *row in rows for received in self._received(partition, [row])]
+
+    async def _ask(self, *commands: Command, wait: float = 0.0) -> list[Any]:
+        return checked(commands, await self._pulls.ask(*commands, wait=wait))
 
     async def _recover(self) -> list[Received]:
         """Fetch the entries that were delivered to this consumer but lost with the connection."""
         self._forget_expired()
-        found: list[Received] = []
+        known = {(pending.partition, pending.entry) for pending in self._held}
+        lost: list[tuple[int, list[Any]]] = []
         for partition, stream in enumerate(self._streams):
-            known = [pending.entry for pending in self._held if pending.partition == partition]
-            (rows,) = await self._pulls.ask(script(scripts.RECOVER, [stream], self._group, self._me, *known))
-            if isinstance(rows, ResponseError):
-                raise translate_error(rows, self._spec.destination)
-            found += self._received(partition, rows)
+            after: bytes | None = b"-"
+            while after is not None:
+                (rows,) = await self._ask(("XPENDING", stream, self._group, after, "+", _PAGE, self._me))
+                lost += [(partition, row) for row in rows if (partition, row[0]) not in known]
+                after = b"(" + rows[-1][0] if len(rows) == _PAGE else None
+        return await self._take(lost, counted=False)
+
+    async def _take(self, pending: Sequence[tuple[int, Sequence[Any]]], counted: bool) -> list[Received]:
+        """Claim entries, given by their partition and their row of XPENDING, unless another consumer is faster."""
+        if not pending:
+            return []
+        claims = [
+            ("XCLAIM", self._streams[partition], self._group, self._me, idle, entry, "RETRYCOUNT", attempt + counted)
+            for partition, (entry, _, idle, attempt) in pending
+        ]
+        found: list[Received] = []
+        for (partition, row), claimed in zip(pending, await self._ask(*claims), strict=True):
+            found += self._received(partition, [(entry, row[3] + counted, fields) for entry, fields in claimed])
         return found
 
     def _received(self, partition: int, rows: Sequence[Sequence[Any]]) -> list[Received]:
@@ -165,8 +186,9 @@ class RedisSource:
         until = self._loop.time() + self._invisible
         entries = [PendingEntry(partition, row[0], self._me, until) for row in rows]
         self._held.update(entries)
+        field_maps = self.queue.options.fields
         return [
-            Received(from_entry(entry, fields), pending, attempt, partition)
+            Received(from_entry(entry, fields, field_maps), pending, attempt, partition)
             for pending, (entry, attempt, fields) in zip(entries, rows, strict=True)
         ]
 
@@ -182,28 +204,42 @@ class RedisSource:
         for message in messages:
             pending = message.receipt
             entries[pending.partition].append(pending.entry)
-        await self._settles.execute(
+        await self._settles.write(
             *[("XACK", self._streams[partition], self._group, *found) for partition, found in entries.items()]
         )
         self._untrack(messages)
         for partition in entries:
-            self._stored(self._spec.destination, partition, len(self._streams))
+            self._stored(self.queue, partition)
+
+    def held(self, messages: Sequence[Received]) -> list[Held]:
+        """Messages as a transaction acknowledges them."""
+        entries: dict[int, list[tuple[str, int]]] = defaultdict(list)
+        for message in messages:
+            entries[message.partition].append((message.receipt.entry.decode(), message.attempt))
+        return [Held(self._streams[at], self._group, self._token, found) for at, found in entries.items()]
+
+    def committed(self, messages: Sequence[Received]) -> None:
+        """Forget messages that a transaction has acknowledged."""
+        self._untrack(messages)
+        for partition in {message.partition for message in messages}:
+            self._stored(self.queue, partition)
 
     async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
         """Move messages to the retry set, to be redelivered when due."""
-        await self._transfer(messages, names.WAITING, str(math.ceil(delay * 1000)), 0 if counted else 1)
+        await self._transfer(messages, names.WAITING, math.ceil(delay * 1000), 0 if counted else 1)
         self._untrack(messages)
         self._claim_at = 0.0
 
     async def extend(self, messages: Sequence[Received], seconds: float) -> None:
         """Transfer messages to a consumer name with the new lease duration."""
         owner = names.consumer(self._token, seconds)
-        await self._transfer(messages, owner, "-1", 0)
+        await self._transfer(messages, owner, -1, 0)
         for message in messages:
             message.receipt.owner = owner
             message.receipt.until = self._loop.time() + seconds
 
-    async def _transfer(self, messages: Sequence[Received], owner: str, delay_ms: str, back: int) -> None:
+    async def _transfer(self, messages: Sequence[Received], owner: str, delay_ms: int, back: int) -> None:
+        """Give messages to another owner, with `back` attempts less. They wait for `delay_ms`, unless that is -1."""
         entries: dict[int, list[str | bytes]] = defaultdict(list)
         for message in messages:
             pending = message.receipt

@@ -6,7 +6,7 @@ import redis.asyncio as redis
 import openmessaging as oms
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, OMSUnsupportException
 from openmessaging.testing.servers import Server
-from tests.drivers.redis.test_driver import run
+from tests.drivers.redis.test_driver import driver_of, run
 from tests.drivers.redis.test_source import send
 
 
@@ -48,8 +48,8 @@ def test_namespaces_and_queues(server: Server, queue: str) -> None:
             await manager.create_queue(queue, 0)
         with pytest.raises(OMSRuntimeException, match="1418"):
             await manager.create_queue(queue, retention="never")
-        with pytest.raises(OMSUnsupportException, match="compact"):
-            await manager.create_queue(queue, compact=True)
+        with pytest.raises(OMSUnsupportException, match="maxlen"):
+            await manager.create_queue(queue, retention_bytes=1 << 20)
 
     run(server, work)
 
@@ -150,24 +150,24 @@ def test_settings_of_a_group_are_kept_until_they_are_updated(server: Server, que
 def test_what_all_groups_have_settled_goes(server: Server, queue: str) -> None:
     async def work(access_point: oms.AccessPoint) -> None:
         manager = access_point.resource_manager()
-        driver = await access_point.get_driver()
-        place = (f"default://{queue}", 0, 1)
+        driver = await driver_of(access_point)
         await send(access_point, queue, 10)
+        place = (await driver._catalog.get(f"default://{queue}"), queue)
         async with access_point.create_pull_consumer(queue, group="slow", prefetch=1) as slow:
             async with access_point.create_pull_consumer(queue, group="quick") as quick:
                 await quick.ack(await quick.batch_receive(10, 30))
                 await quick.flush()
-            await driver._trim(place)
+            await driver._trim(*place)
             assert (await manager.describe_queue(queue)).messages == 10
             messages = await slow.batch_receive(6, 30)
             await messages[2].nack(60)
             await slow.ack([message for message in messages if message is not messages[2]])
             await slow.flush()
-            await driver._trim(place)
+            await driver._trim(*place)
             info = await manager.describe_queue(queue)
             assert (info.messages, info.offsets[0][0]) == (8, messages[2].offset), "what waits is still needed"
         await manager.update_queue(queue, retention="keep", retention_age=0.0)
-        await driver._trim(place)
+        await driver._trim(*place)
         assert (await manager.describe_queue(queue)).messages == 0
 
     run(server, work)

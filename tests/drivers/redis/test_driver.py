@@ -94,14 +94,15 @@ def test_the_systems_own_client_reads_ours_and_ours_reads_its(server: Server, qu
             b"oms": f"{sent.message_id} {sent.origin.born_ms} {sent.origin.born_host}".encode(),
         }
         native = queue + "-native"
-        first = await client.xadd(native, {"temperature": "21", "raw": b"\xff", "key": "\n", "oms-bornTimestamp": "x"})
+        first = await client.xadd(native, {"temperature": "21", "raw": b"\xff", "key": "", "oms-bornTimestamp": "x"})
         await client.xadd(native, {"body": "theirs", "key": "bob"})
         async with access_point.create_pull_consumer(native, group="g") as consumer:
             one, two = await consumer.batch_receive(2, 30)
             assert dict(one.properties) == {
-                "temperature": "21", "raw": b"\xff", "key": "\n", "oms-bornTimestamp": "x"
+                "temperature": "21", "raw": b"\xff", "key": "", "oms-bornTimestamp": "x", "redis_fields": True
             }  # fmt: skip
-            assert (one.data, one.message_key, two.data, two.message_key) == (b"", None, b"theirs", "bob")
+            assert one.json() == {"temperature": "21", "raw": "/w==", "key": ""}
+            assert (one.message_key, two.data, two.message_key) == (None, b"theirs", "bob")
             assert one.header.born_timestamp == one.extension_header.store_timestamp == int(first.split(b"-")[0])
             assert one.header.message_id is not None
             assert one.header.message_id != two.header.message_id
@@ -122,22 +123,24 @@ def test_batches_are_whole_and_their_offsets_follow(server: Server, queue: str) 
             many = await producer.send([producer.create_message(queue, b"%d" % at, partition=1) for at in range(700)])
             assert [each.offset - many[0].offset for each in many] == list(range(700))
             driver = await driver_of(access_point)
+            await manager.create_queue(f"{queue}-gone")
+            async with oms.connect(server.url) as other:
+                await other.resource_manager().delete_queue(f"{queue}-gone")
             with pytest.raises(OMSDestinationException, match="1404"):
                 # the second queue is gone although the driver knew it: nothing of the first is stored
-                driver._partitions["default://nowhere"] = 2
-                await driver.send([batch(queue, b"x", partition=0), batch("nowhere", b"y")])
+                await driver.send([batch(queue, b"x", partition=0), batch(f"{queue}-gone", b"y")])
             assert (await manager.describe_queue(queue)).messages == 700
             placements = await driver.send([batch(queue, b"x", partition=0), batch(queue, b"y", b"z", partition=2)])
             assert [each.partition for each in placements] == [0, 2]
             spread = [await producer.send(producer.create_message(queue, b"t")) for _ in range(3)]
             assert {each.partition for each in spread} == {0, 1, 2}
 
-    run(server, work)
+    run(server, work, auto_create=False)
 
 
 def test_long_batches_go_in_parts(server: Server, queue: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("openmessaging.drivers.redis.driver.CALL_MESSAGES", 40)
-    monkeypatch.setattr("openmessaging.drivers.redis.driver.CALL_ARGUMENTS", 500)
+    monkeypatch.setattr("openmessaging.drivers.redis.writer.CALL_MESSAGES", 40)
+    monkeypatch.setattr("openmessaging.drivers.redis.writer.CALL_ARGUMENTS", 500)
 
     async def work(access_point: oms.AccessPoint) -> None:
         driver = await driver_of(access_point)
@@ -192,9 +195,11 @@ def test_a_queue_made_anew_with_other_partitions_is_noticed(server: Server, queu
         async with oms.connect(server.url) as other, other.create_producer() as producer:
             await producer.send(producer.create_message(queue, b"1"))
             await manager.delete_queue(queue)
+            await manager.create_queue(queue, 3)
+            with pytest.raises(OMSRuntimeException, match="1503"):  # its key was placed among two
+                await (await driver_of(other)).send([batch(queue, b"2", partition=1)])
+            await manager.delete_queue(queue)
             await manager.create_queue(queue, 1)
-            with pytest.raises(OMSRuntimeException, match="1503"):
-                await producer.send(producer.create_message(queue, b"2"))
             assert (await producer.send(producer.create_message(queue, b"3"))).partition == 0
 
     run(server, work)
@@ -206,7 +211,7 @@ def test_a_call_that_is_made_again_is_answered_and_not_done_again(server: Server
     async def work(access_point: oms.AccessPoint) -> None:
         driver = await driver_of(access_point)
         (first,) = await driver.send([batch(queue, b"once")])
-        driver._number -= 1
+        driver._writer._number -= 1
         (again,) = await driver.send([batch(queue, b"once")])
         assert again == first
         assert (await access_point.resource_manager().describe_queue(queue)).messages == 1

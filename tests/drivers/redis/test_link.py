@@ -13,7 +13,7 @@ import trustme
 
 import openmessaging as oms
 from openmessaging.chaos.proxy import Proxy
-from openmessaging.drivers.redis import link
+from openmessaging.drivers.redis import node
 from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException
 from openmessaging.testing.servers import Server
 from openmessaging.testing.servers.redis import Redis
@@ -97,7 +97,7 @@ def test_a_port_without_a_server_is_told_at_once() -> None:
         with pytest.raises(OMSRuntimeException, match=r"10000.*redis-server"):
             async with oms.connect(f"oms:redis://127.0.0.1:{free_port()}/local"):
                 pass
-        assert time.monotonic() - began < link.CONNECT_TIMEOUT + 1
+        assert time.monotonic() - began < node.CONNECT_TIMEOUT + 1
 
     asyncio.run(work())
 
@@ -207,23 +207,4 @@ def test_tls(queue: str) -> None:
                 pass
 
     with Secure() as server:
-        asyncio.run(work(server))
-
-
-class Cluster(Redis):
-    def launch(self) -> None:
-        super().launch()
-        self.kill()
-        command = [self.program("redis-server"), "--port", str(self.port), "--dir", str(self.folder)]
-        self.spawn([*command, "--bind", "127.0.0.1", "--cluster-enabled", "yes", "--cluster-port", str(free_port())])
-
-
-@pytest.mark.system("redis")
-def test_a_cluster_is_refused() -> None:
-    async def work(server: Server) -> None:
-        with pytest.raises(OMSRuntimeException, match=r"10000.*cluster.*no cluster"):
-            async with oms.connect(server.url):
-                pass
-
-    with Cluster() as server:
         asyncio.run(work(server))

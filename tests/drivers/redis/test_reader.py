@@ -7,7 +7,7 @@ import pytest
 import redis.asyncio as redis
 
 import openmessaging as oms
-from openmessaging.drivers.redis.reader import start_of
+from openmessaging.drivers.redis.names import start_of
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.testing.servers import Server
 from tests.drivers.redis.test_driver import run

@@ -1,0 +1,329 @@
+"""The queues and groups that exist: finding, creating and deleting them, and creating them again after a data loss."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from openmessaging.drivers.naming import in_use
+from openmessaging.drivers.redis import names, scripts
+from openmessaging.drivers.redis.failures import is_missing, no_queue, translate_error
+from openmessaging.drivers.redis.link import Link, Patience, checked, script
+from openmessaging.drivers.redis.names import Keys
+from openmessaging.drivers.redis.node import ConnectionLost, as_dict
+from openmessaging.drivers.redis.settings import FOREIGN, Options, checked_config, retention_of
+from openmessaging.model.destination import DEFAULT_NAMESPACE, split_name
+from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, error
+from openmessaging.model.spi import GroupConfig
+
+logger = logging.getLogger("openmessaging.driver")
+MAX_AGE = 1.0
+"""Seconds for which a reader trusts what it knows of a queue. A send needs no limit: its script checks."""
+METADATA = ("groups", "producers", "batches", "once", "once-times", "newest")
+"""The kinds of keys that belong to one queue."""
+_SCANNED = 5_000
+"""The COUNT of one SCAN."""
+_EPOCH_KEPT = 7 * 86_400
+"""Seconds for which a cluster remembers that a queue was deleted, not lost."""
+
+
+class Queue(msgspec.Struct, frozen=True):
+    """A queue as this client last saw it."""
+
+    keys: Keys
+    streams: list[str]
+    seen: float
+    """The loop time at which it did."""
+    retention: bytes | None = None
+    """The stored settings; None for a stream that another program made."""
+    options_text: str = ""
+    options: Options = Options()
+    epoch: bytes | None = None
+
+    @property
+    def settings(self) -> dict[str, Any]:
+        """All its settings."""
+        stored = FOREIGN if self.retention is None else checked_config(msgspec.json.decode(self.retention), {})
+        return {**stored, **self.options.settings}
+
+
+class Catalog:
+    """The metadata in the `__oms:` keys, and a cache of it. `default_partitions` is None without `auto_create`."""
+
+    def __init__(self, link: Link, default_partitions: int | None) -> None:
+        self.link = link
+        self.default_partitions = default_partitions
+        self._loop = asyncio.get_running_loop()
+        self._known: dict[str, Queue] = {}
+
+    def spellings(self, name: str) -> tuple[Keys, ...]:
+        """The keys that a queue may have. All have the same prefix."""
+        return names.spellings(name, self.link.topology.sharded)
+
+    # ---- finding ---------------------------------------------------------------------------------------------------
+
+    async def provide(self, name: str, max_age: float | None = None) -> Queue:
+        """A queue as seen within `max_age` seconds, created if it is missing and that is allowed. Raises 1404."""
+        queue = self._known.get(name)
+        if queue is None or (max_age is not None and self._loop.time() - queue.seen >= max_age):
+            queue = await self.look_up(name)
+        if queue is not None:
+            return queue
+        if self.default_partitions is None:
+            raise no_queue(name)
+        return await self.ensure(name, self.default_partitions)
+
+    async def get(self, name: str, max_age: float = 0.0) -> Queue:
+        """A queue as seen within `max_age` seconds. Raises 1404."""
+        queue = self._known.get(name)
+        if queue is None or self._loop.time() - queue.seen >= max_age:
+            queue = await self.look_up(name)
+        if queue is None:
+            raise no_queue(name)
+        return queue
+
+    async def look_up(self, name: str) -> Queue | None:
+        """A queue as it is now; None if it is missing. One that the server has lost is made again."""
+        before = self._known.get(name)
+        queue = await self.find(name)
+        if queue is not None:
+            self._known[name] = queue
+            return queue
+        if before is None or before.epoch is None or before.epoch == await self.epoch(before.keys):
+            self._known.pop(name, None)  # deleted on purpose
+            return None
+        logger.warning("Redis has lost its data: the queue %s is created again, without its messages", name)
+        if (namespace := split_name(name)[0]) != DEFAULT_NAMESPACE:
+            await self.link.write(("SADD", names.NAMESPACES, namespace))
+        return await self.ensure(name, len(before.streams), before.settings, before.keys)
+
+    async def find(self, name: str) -> Queue | None:
+        """A queue as it is now, or None. Changes nothing. Raises 1418 if a key of its name is not a stream."""
+        return await self._see(await self._keys(name))
+
+    async def _keys(self, name: str) -> Keys:
+        by_native = {keys.native: keys for keys in self.spellings(name)}
+
+        async def exists(native: str) -> bool:
+            try:
+                return await self._see(by_native[native]) is not None
+            except OMSRuntimeException as failure:
+                if failure.code not in (1403, 1418):
+                    raise
+                return False
+
+        return by_native[await in_use(list(by_native), exists)]
+
+    async def _see(self, keys: Keys) -> Queue | None:
+        # The stream first: if it is there, so is the entry of the registry that was made with it.
+        kind, partitions, retention, options, epoch = await self.link.execute(
+            ("TYPE", keys.native),
+            ("HGET", keys.registry, keys.queue),
+            *[("HGET", keys.config, field) for field in (keys.queue, keys.options, names.EPOCH)],
+        )
+        if partitions is None and kind == b"none":
+            return None
+        if partitions is None and kind != b"stream":
+            raise translate_error(f"WRONGTYPE it is a {kind.decode()}", keys.native)
+        text = (options or b"").decode()
+        streams = keys.streams(int(partitions or 1))
+        return Queue(keys, streams, self._loop.time(), retention, text, Options.read(text), epoch)
+
+    async def epoch(self, keys: Keys) -> bytes | None:
+        """A value that is gone or changed once the server of a queue has lost its data."""
+        found: bytes | None = (await self.link.execute(("HGET", keys.config, names.EPOCH)))[0]
+        return found
+
+    async def begin_epoch(self, keys: Keys) -> None:
+        """Give the server of a queue an epoch, unless it has one."""
+        with suppress(OMSSecurityException):
+            await self.link.write(("HSETNX", keys.config, names.EPOCH, secrets.token_hex(8)))
+
+    async def namespaces(self) -> list[str]:
+        """The namespaces, sorted."""
+        (found,) = await self.link.execute(("SMEMBERS", names.NAMESPACES))
+        return sorted({DEFAULT_NAMESPACE, *(each.decode() for each in found)})
+
+    async def check_namespace(self, namespace: str) -> None:
+        """Raises 1405 if a namespace is missing."""
+        if namespace != DEFAULT_NAMESPACE and namespace not in await self.namespaces():
+            raise error(1405, f"there is no namespace {namespace}", next_step="Create it first")
+
+    async def queues(self, namespace: str) -> list[str]:
+        """The full names of a namespace's queues, sorted, with the streams that other programs made. Raises 1405."""
+        await self.check_namespace(namespace)
+        registered = await self._registered()
+        streams = await self._scan("stream")
+        for name, partitions in registered.items():
+            for keys in self.spellings(name):
+                streams.difference_update(keys.streams(partitions))
+        found = {*registered, *filter(None, map(names.NAMING.queue_of, streams))}
+        return sorted(name for name in found if split_name(name)[0] == namespace)
+
+    async def _registered(self) -> dict[str, int]:
+        """The number of partitions of each queue that this library made."""
+        registries = {names.REGISTRY, names.REGISTRY + names.PLAIN}
+        if self.link.topology.sharded:
+            registries = await self._scan("hash", f"{names.PREFIX}{{*}}:partitions")
+        found: dict[str, int] = {}
+        for registry in registries:
+            (pairs,) = await self.link.execute(("HGETALL", registry))
+            found |= {name.decode(): int(count) for name, count in as_dict(pairs).items() if b"://" in name}
+        return found
+
+    async def _scan(self, kind: str, pattern: str = "*") -> set[str]:
+        patience = Patience(self.link.topology.patience)
+        while True:
+            try:
+                masters = await self.link.topology.masters()
+                break
+            except ConnectionLost as lost:
+                await patience.wait(lost)
+        found: set[str] = set()
+        for master in masters:
+            cursor = None
+            while cursor != b"0":
+                command = ("SCAN", cursor or 0, "MATCH", pattern, "COUNT", _SCANNED, "TYPE", kind)
+                ((cursor, keys),) = await self.link.execute(command, at=master)
+                for key in keys:
+                    with suppress(UnicodeDecodeError):  # no queue has such a name
+                        found.add(key.decode())
+        return found
+
+    # ---- changing --------------------------------------------------------------------------------------------------
+
+    async def ensure(
+        self, name: str, partitions: int, config: Mapping[str, Any] | None = None, keys: Keys | None = None
+    ) -> Queue:
+        """Create a queue if it is missing, and return it."""
+        try:
+            return await self.create(name, partitions, config or {}, keys)
+        except OMSRuntimeException as failure:
+            if failure.code != Code.DESTINATION_ALREADY_EXISTS or (queue := await self.find(name)) is None:
+                raise
+        self._known[name] = queue
+        return queue
+
+    def accepted(self, config: Mapping[str, Any], partitions: int, before: Queue | None) -> dict[str, Any]:
+        """The settings of a new or changed queue. Raises as `checked_config`."""
+        if not 1 <= partitions <= 1024:
+            raise error(1418, f"{partitions} partitions, 1 to 1,024 are possible", field="partitions")
+        return checked_config(config, {} if before is None else before.settings)
+
+    async def create(self, name: str, partitions: int, config: Mapping[str, Any], keys: Keys | None = None) -> Queue:
+        """Create a queue. Raises 1406 if it or a key of its name exists, 1405 for its namespace, and as `accepted`."""
+        keys = keys or await self._keys(name)
+        if partitions > 1 and await self._has_stream(keys):  # its partitions would hide that stream
+            raise translate_error(f"OMSTHERE {keys.native}")
+        await self._create(keys, partitions, self.accepted(config, partitions, None))
+        queue = await self._see(keys)
+        if queue is None:
+            raise no_queue(name)
+        self._known[name] = queue
+        return queue
+
+    async def _has_stream(self, keys: Keys) -> bool:
+        (found,) = await self.link.replies(("XINFO", "GROUPS", keys.native))
+        return isinstance(found, list)
+
+    async def _create(self, keys: Keys, partitions: int, settings: dict[str, Any]) -> None:
+        await self.check_namespace(split_name(keys.queue)[0])
+        stored = retention_of(settings), Options.of(settings).text
+        used = [keys.registry, keys.config, *keys.streams(partitions)]
+        await self.link.write(script(scripts.CREATE, used, keys.queue, partitions, *stored))
+        await self.begin_epoch(keys)
+
+    async def update(self, name: str, config: Mapping[str, Any]) -> None:
+        """Change settings, registering a stream that another client created. Raises 1404, and as `accepted`."""
+        queue = await self.get(name)
+        settings = self.accepted(config, len(queue.streams), queue)
+        if queue.retention is None and (setting := trimming(settings)):
+            logger.warning("%s was made by another program; %s now deletes its entries", name, setting)
+        await self._update(queue, settings)
+        await self.look_up(name)
+
+    async def _update(self, queue: Queue, settings: dict[str, Any]) -> None:
+        keys = queue.keys
+        await self.link.write(
+            ("HSET", keys.config, keys.queue, retention_of(settings), keys.options, Options.of(settings).text),
+            ("HSET", keys.registry, keys.queue, len(queue.streams)),
+        )
+        if self.link.topology.sharded:
+            await self.link.write(("PERSIST", keys.config))
+
+    async def delete(self, name: str) -> None:
+        """Delete a queue and its groups. Raises 1404."""
+        await self._delete(await self.get(name))
+        self._known.pop(name, None)
+
+    async def _delete(self, queue: Queue) -> None:
+        keys = queue.keys
+        used = [keys.registry, keys.config, *queue.streams, *map(keys.of, METADATA)]
+        retries, kept = keys.retry("", "").removesuffix("/"), _EPOCH_KEPT * self.link.topology.sharded
+        await self.link.write(script(scripts.DELETE, used, keys.queue, retries, len(queue.streams), kept))
+
+    # ---- groups ----------------------------------------------------------------------------------------------------
+
+    async def groups(self, stream: str) -> dict[str, dict[bytes, Any]]:
+        """The XINFO of a stream's groups, by their names in Redis."""
+        command = ("XINFO", "GROUPS", stream)
+        (found,) = await self.link.replies(command)
+        groups = [] if is_missing(found) else [as_dict(each) for each in checked([command], [found])[0]]
+        return {group[b"name"].decode(errors="backslashreplace"): group for group in groups}
+
+    async def group_name(self, queue: Queue, group: str) -> str:
+        """A group's name in Redis."""
+
+        async def exists(native: str) -> bool:
+            return native in await self.groups(queue.streams[0])
+
+        return await in_use(names.NAMING.group_spellings(group), exists)
+
+    async def join(self, queue: Queue, group: str, config: GroupConfig, start: str, update: bool) -> GroupConfig:
+        """Create a group (name in Redis) where it is missing, and return its effective settings."""
+        keys, partitions = queue.keys, len(queue.streams)
+        arguments = (group, msgspec.json.encode(config), int(update), keys.queue, partitions)
+        places = (names.consumer("join", config.invisible_time), *[names.start_of(start)] * partitions)
+        command = script(scripts.JOIN, [keys.groups, keys.registry, *queue.streams], *arguments, *places)
+        (settings,), _ = await self.link.write(command)
+        return msgspec.json.decode(settings, type=GroupConfig)
+
+    async def group_state(self, queue: Queue, group: str) -> tuple[GroupConfig, bool, float | None]:
+        """A group's settings, whether it is paused, and its rate limit."""
+        ((text, paused, rate, _),) = await self.link.execute(
+            ("HMGET", queue.keys.groups, group, *names.throttle(group))
+        )
+        try:
+            config = msgspec.json.decode(text or b"{}", type=GroupConfig)
+        except msgspec.DecodeError as cause:
+            raise error(1501, f"settings of group {group}: {cause}") from cause
+        return config, paused is not None, None if rate is None else float(rate)
+
+    async def seek(self, queue: Queue, stream: str, group: str, after: str) -> None:
+        """Move a group to just after an entry, and end its leases."""
+        await self.link.write(script(scripts.SEEK, [stream, queue.keys.retry(stream, group)], group, after))
+
+    async def delete_group(self, queue: Queue, group: str) -> None:
+        """Delete a group with its metadata."""
+        await self.link.write(
+            *[("XGROUP", "DESTROY", stream, group) for stream in queue.streams],
+            *[("DEL", queue.keys.retry(stream, group)) for stream in queue.streams],
+            ("HDEL", queue.keys.groups, group, *names.throttle(group), names.sweep(group)),
+        )
+
+
+def trimming(settings: Mapping[str, Any]) -> str | None:
+    """The name of a setting that deletes entries, if there is one."""
+    if settings["retention"] == "consumed":
+        return 'retention="consumed"'
+    if settings.get("retention_age") is not None:
+        return "retention_age"
+    if settings.get("compact"):
+        return "compact"
+    return "maxlen" if "maxlen" in settings.get("redis", {}) else None

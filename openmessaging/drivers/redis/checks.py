@@ -1,0 +1,142 @@
+"""Finding what a program lacks on this Redis, before it sends or receives. Nothing is changed."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
+
+from redis.exceptions import NoPermissionError, ResponseError
+
+from openmessaging.drivers.redis import names, scripts
+from openmessaging.drivers.redis.catalog import Catalog, Queue, trimming
+from openmessaging.drivers.redis.failures import RIGHTS
+from openmessaging.drivers.redis.link import Link, script
+from openmessaging.drivers.redis.node import Command, as_dict
+from openmessaging.drivers.redis.plain import MORE_RIGHTS, PlainCatalog
+from openmessaging.model import dead_letter
+from openmessaging.model.checking import Problem, Use
+from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
+
+TIME_LIMIT = 10.0
+"""Seconds after which the check returns what it has found."""
+_IN_SCRIPTS = (
+    *("DEL ?", "EXISTS ?", "EXPIRE ? 1", "HDEL ? f", "HGETALL ?", "HINCRBY ? f 1", "HMGET ? f", "HSET ? f v"),
+    *("HSETNX ? f v", "TIME", "ZADD ? 1 m", "ZRANGE ? 0 0", "ZREM ? m", "ZSCORE ? m"),
+)
+"""The commands for the metadata that opening a driver does not try."""
+
+
+async def check_uses(catalog: Catalog, uses: Sequence[Use], wait_replicas: int | None) -> list[Problem]:
+    """See `Driver.check_uses`."""
+    problems: list[Problem] = []
+    declared = {use.queue for use in uses if use.settings is not None}
+    with suppress(TimeoutError):
+        async with asyncio.timeout(TIME_LIMIT):
+            for found in (
+                *(_of_use(catalog, use, use.queue in declared) for use in uses),
+                _of_account(catalog),
+                _of_server(catalog.link, wait_replicas) if any(use.sends for use in uses) else None,
+            ):
+                with suppress(OMSRuntimeException):
+                    if found is not None:
+                        async for problem in found:
+                            problems.append(problem)  # noqa: PERF401 - those before a failure count
+    return list(dict.fromkeys(problems))
+
+
+async def _of_use(catalog: Catalog, use: Use, declared: bool) -> AsyncIterator[Problem]:
+    needed = use.sends or use.group is not None or use.settings is not None
+    try:
+        queue = await catalog.find(use.queue)
+    except OMSRuntimeException as failure:
+        if failure.code in (1403, 1418):
+            yield _problem(use, failure, needed)
+        return
+    if use.settings is not None:
+        try:
+            settings = catalog.accepted(use.settings, use.partitions, queue)
+        except OMSRuntimeException as failure:
+            yield _problem(use, failure, isinstance(failure, OMSUnsupportException) or failure.code in (1403, 1418))
+        else:
+            if queue is not None and queue.retention is None and (setting := trimming(settings)):
+                text = f"{use.queue} has no settings of this library yet, and {setting} will delete its entries"
+                yield Problem(text, "Leave it out if other programs read the stream", fatal=False)
+    if queue is None and not declared and catalog.default_partitions is None:
+        yield Problem(f"there is no queue {use.queue}", "Create it, or turn auto_create on", use.group is not None)
+    stream = catalog.spellings(use.queue)[-1].native if queue is None else queue.streams[0]
+    commands: list[Command] = [_adding(stream)] if use.sends else []
+    if use.group is not None:
+        commands += await _receiving(catalog, queue, stream, use.group)
+    if refused := await _refused(catalog.link, commands):
+        yield Problem(f"the account may not run {refused} on {stream}, for {use.queue}", RIGHTS)
+    if use.group is not None:
+        buried = catalog.spellings(dead_letter.queue_of(use.queue, use.group))[-1].native
+        if await _refused(catalog.link, [_adding(buried)]):
+            text = f"the account may not run XADD on {buried}, where the group {use.group} puts its dead letters"
+            yield Problem(text, RIGHTS, fatal=False)
+
+
+def _problem(use: Use, failure: OMSRuntimeException, fatal: bool) -> Problem:
+    return Problem(f"{use.queue}: {failure.reason}", failure.next_step or RIGHTS, fatal)
+
+
+# Redis checks rights before arguments, so a command with an invalid id shows the first and does nothing.
+
+
+def _adding(stream: str) -> Command:
+    return ("XADD", stream, "NOMKSTREAM", "0-0", "f", "v")
+
+
+async def _receiving(catalog: Catalog, queue: Queue | None, stream: str, group: str) -> list[Command]:
+    commands: list[Command] = [
+        ("XINFO", "GROUPS", stream),
+        ("XREADGROUP", "GROUP", group, "c", "STREAMS", stream, "none"),
+        ("XACK", stream, group, "none"),
+        ("XPENDING", stream, group),
+        ("XCLAIM", stream, group, "c", "none", "0-1"),
+    ]
+    with suppress(OMSRuntimeException):
+        if queue is None or await catalog.group_name(queue, group) not in await catalog.groups(stream):
+            commands.append(("XGROUP", "CREATE", stream, group, "none"))
+    return commands
+
+
+async def _refused(link: Link, commands: Sequence[Command]) -> str:
+    answers = await link.replies(*commands) if commands else []
+    return ", ".join(
+        each[0] for each, answer in zip(commands, answers, strict=True) if isinstance(answer, NoPermissionError)
+    )
+
+
+async def _of_account(catalog: Catalog) -> AsyncIterator[Problem]:
+    if isinstance(catalog, PlainCatalog):
+        text = (
+            "the account has no scripts or no keys __oms:*: a repeated send may be stored twice, and nothing is trimmed"
+        )
+        yield Problem(text, MORE_RIGHTS, fatal=False)
+        return
+    (refused,) = await catalog.link.execute(script(scripts.REFUSED, [], f"{names.PREFIX}sent/", *_IN_SCRIPTS))
+    if refused:
+        text = f"the account may not run {b', '.join(refused).decode()} on the keys __oms:*"
+        yield Problem(text, RIGHTS, fatal=False)
+
+
+async def _of_server(link: Link, wait_replicas: int | None) -> AsyncIterator[Problem]:
+    settings = ("appendonly", "appendfsync", "maxmemory", "maxmemory-policy")
+    found, role = await link.replies(("CONFIG", "GET", *settings), ("ROLE",))
+    config = {} if isinstance(found, ResponseError) else as_dict(found)
+    step = "Set appendonly yes and appendfsync always on the server"
+    if config.get(b"appendonly") == b"no":
+        yield Problem("Redis writes no log, so a restart loses all since its last snapshot", step, fatal=False)
+    elif config.get(b"appendfsync", b"always") != b"always":
+        yield Problem("Redis answers before it syncs, so a power failure loses the last sends", step, fatal=False)
+    if config.get(b"maxmemory-policy", b"").startswith(b"allkeys") and config.get(b"maxmemory") != b"0":
+        text = "Redis evicts keys when its memory is full, and so deletes whole queues"
+        yield Problem(text, "Set maxmemory-policy noeviction", fatal=False)
+    if isinstance(role, NoPermissionError) and wait_replicas is None:
+        text = "the account may not run ROLE, so sends wait for no replica and a failover can lose them"
+        yield Problem(text, "Allow +role, or set the attribute wait_replicas (0 if there is no replica)", fatal=False)
+    elif isinstance(role, list) and role[0] == b"master" and len(role[2]) < (wait_replicas or 0):
+        text = f"wait_replicas is {wait_replicas}, but the master has {len(role[2])}, so sends fail"
+        yield Problem(text, "Bring the replicas back, or lower it", fatal=False)

@@ -1,0 +1,53 @@
+"""Translation of Redis' error replies."""
+
+from __future__ import annotations
+
+from redis.exceptions import ClusterDownError, NoPermissionError, OutOfMemoryError, ReadOnlyError, TryAgainError
+
+from openmessaging.model.errors import OMSRuntimeException, error
+
+RIGHTS = "Let the account use it (ACL SETUSER); the page on Redis lists the rights"
+_CODES: dict[str, tuple[int, str]] = {
+    "OMSCHANGED": (1503, "The queue was deleted or changed meanwhile: try again"),
+    "OMSTHERE": (1406, "Use another name"),
+    "NOGROUP": (1404, "The group was deleted: subscribe again"),
+    "WRONGTYPE": (1418, "A key of this name is not a stream: use another name"),
+    "MISCONF": (1501, "Check the server's log: it cannot write to its disk"),
+    "The user executing the script": (1403, RIGHTS),
+    "ACL failure in script": (1403, RIGHTS),
+}
+_PASSING = ("UNBLOCKED", "LOADING", "BUSY ", "NOREPLICAS", "MASTERDOWN", "NOAUTH")
+
+
+def is_passing(answer: Exception) -> bool:
+    """Whether an error reply says that the command had no effect, and may work later or on another server."""
+    return isinstance(answer, ReadOnlyError | TryAgainError | ClusterDownError) or str(answer).startswith(_PASSING)
+
+
+def is_missing(answer: object) -> bool:
+    """Whether a reply to XINFO says that there is no such stream."""
+    return isinstance(answer, Exception) and str(answer) == "no such key"
+
+
+def translate_error(answer: Exception | str, what: str = "") -> OMSRuntimeException:
+    """Translate an error reply or its text. `what` names the command or the queue."""
+    text = f"{what}: {answer}" if what else str(answer)
+    if isinstance(answer, NoPermissionError):
+        return error(1403, text, next_step=RIGHTS)
+    if isinstance(answer, OutOfMemoryError):
+        return error(1502, text, next_step="Raise maxmemory, or let consumers catch up")
+    for words, (code, step) in _CODES.items():
+        if words in str(answer):
+            return error(code, text, next_step=step)
+    return error(1500, text, next_step="Check the server's log")
+
+
+def no_queue(queue: str) -> OMSRuntimeException:
+    """The error for a missing queue."""
+    return error(1404, f"there is no queue {queue}", next_step="Create it, or let queues be created by their first use")
+
+
+def fenced(producer: str | None) -> OMSRuntimeException:
+    """The error for a named producer that has a successor."""
+    text = f"another producer has opened the name {producer!r} since"
+    return error(1409, text, next_step="One producer per name: stop this one", field="name")

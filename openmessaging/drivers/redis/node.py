@@ -1,0 +1,164 @@
+"""One connection to one server.
+
+redis-py's client takes a pooled connection per call. A batching driver needs ordered commands in one packet, so it uses
+the client's connections directly.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from ssl import SSLContext
+from typing import Any
+
+import msgspec
+from hiredis import pack_command
+from redis.asyncio.connection import AbstractConnection, Connection, SSLConnection
+from redis.asyncio.retry import Retry
+from redis.backoff import NoBackoff
+from redis.exceptions import AuthenticationError, AuthorizationError, BusyLoadingError, RedisError, ResponseError
+
+from openmessaging.drivers.connecting import Servers
+from openmessaging.model.errors import error
+
+CONNECT_TIMEOUT = 5.0
+"""The connect timeout per host, in seconds."""
+REPLY_TIMEOUT = 10.0
+"""The reply timeout in seconds, on top of a command's blocking time. The connection then counts as broken."""
+Address = tuple[str, int]
+Command = Sequence[Any]
+
+
+class ConnectionLost(Exception):
+    """A server is unreachable, or cannot serve for the moment. `sent`: whether the commands may have run."""
+
+    def __init__(self, text: str, sent: bool = False, next_step: str = "Start it: redis-server") -> None:
+        super().__init__(text)
+        self.sent = sent
+        self.next_step = next_step
+
+
+class Node:
+    """An open connection, for one task at a time."""
+
+    def __init__(self, address: Address, connection: AbstractConnection) -> None:
+        self.address = address
+        self._connection = connection
+        self.facts: dict[bytes, Any] = {}
+        """The reply to HELLO, which needs no right; empty if the server does not know the command."""
+
+    @property
+    def mode(self) -> bytes:
+        """`standalone`, `sentinel` or `cluster`."""
+        return bytes(self.facts.get(b"mode", b"standalone"))
+
+    def check_master(self) -> None:
+        """Raise ConnectionLost if the server is a replica. In a cluster a replica redirects instead."""
+        if self.mode != b"cluster" and self.facts.get(b"role", b"master") != b"master":
+            raise ConnectionLost(f"{shown(self.address)} is a replica", next_step="Name the master or the Sentinels")
+
+    async def ask(self, *commands: Command, wait: float = 0.0) -> list[Any]:
+        """Run a pipeline that may block for `wait` seconds, and return its replies, including error replies.
+
+        Raises ConnectionLost. After any exception the node must be closed.
+        """
+        connection = self._connection
+        answers: list[Any] = []
+        # Packed in C; the client's own packing for asyncio is in Python, and takes longer than the server does.
+        packed = [pack_command(tuple(each)) for each in commands]
+        try:
+            async with asyncio.timeout(REPLY_TIMEOUT + wait):
+                await connection.send_packed_command(packed, check_health=False)
+                for _ in commands:
+                    try:
+                        answers.append(await connection.read_response(disable_decoding=True, disconnect_on_error=False))
+                    except ResponseError as refused:
+                        answers.append(refused)
+                    except (BusyLoadingError, AuthenticationError) as refused:  # replies too, though not to redis-py
+                        code = "LOADING" if isinstance(refused, BusyLoadingError) else "NOAUTH"
+                        answers.append(ResponseError(f"{code} {refused}"))
+        except (RedisError, OSError) as cause:
+            raise ConnectionLost(str(cause) or f"{shown(self.address)} did not answer in time", sent=True) from cause
+        return answers
+
+    async def close(self) -> None:
+        """Disconnect."""
+        await self._connection.disconnect(nowait=True)
+
+
+class Dialer(msgspec.Struct, frozen=True):
+    """Opens connections with one account."""
+
+    servers: Servers
+    check_host: Callable[[str], None]
+    """Raises if the key may not go to a host. Sentinels and clusters name hosts that the URL does not."""
+    database: int = 0
+
+    async def dial(self, address: Address) -> Node:
+        """Connect and log in. Raises ConnectionLost; OMSSecurityException 1401; 1418 for a wrong database."""
+        self.check_host(address[0])
+        connection = self._connection(*address)
+        node = Node(address, connection)
+        try:
+            await self._greet(node, connection)
+        except BaseException:
+            await node.close()
+            raise
+        return node
+
+    async def _greet(self, node: Node, connection: AbstractConnection) -> None:
+        try:
+            async with asyncio.timeout(CONNECT_TIMEOUT + REPLY_TIMEOUT):
+                await connection.connect()  # type: ignore[no-untyped-call]
+            hello, *selected = await node.ask(("HELLO", 2), *([("SELECT", self.database)] if self.database else ()))
+            if isinstance(hello, ResponseError) and str(hello).startswith("NOAUTH"):
+                raise hello
+        except (AuthenticationError, AuthorizationError, ResponseError) as cause:
+            step = "Check the account of the URL and the attribute ACCOUNT_KEY; for Sentinels, SENTINEL_PASSWORD"
+            raise error(1401, f"{shown(node.address)}: {cause}", next_step=step) from cause
+        except (RedisError, OSError, ConnectionLost) as cause:
+            raise ConnectionLost(str(cause) or f"{shown(node.address)} did not answer in time") from cause
+        if not isinstance(hello, ResponseError):
+            node.facts = as_dict(hello)
+        if selected and isinstance(selected[0], ResponseError) and node.mode != b"sentinel":
+            step = (
+                "Name a database that the server has, and allow SELECT. A cluster has only 0, unless it is configured"
+            )
+            raise error(1418, f"database {self.database}: {selected[0]}", next_step=step, field="database")
+
+    def _connection(self, host: str, port: int) -> AbstractConnection:
+        facts: dict[str, Any] = {
+            "host": host,
+            "port": port,
+            "username": self.servers.user or None,
+            "password": self.servers.key() or None,  # read each time: it may have been rotated
+            "socket_connect_timeout": CONNECT_TIMEOUT,
+            "socket_timeout": None,
+            "protocol": 2,
+            "retry": Retry(NoBackoff(), 0),
+        }
+        if self.servers.tls is None:
+            return Connection(**facts)
+        secure = SSLConnection(**facts)
+        secure.ssl_context = _TlsContext(self.servers.tls)  # type: ignore[assignment] # only `get` is used
+        return secure
+
+
+class _TlsContext:
+    """Supplies an existing TLS context to redis-py."""
+
+    def __init__(self, context: SSLContext) -> None:
+        self._context = context
+
+    def get(self) -> SSLContext:
+        return self._context
+
+
+def shown(address: Address) -> str:
+    """An address for a message."""
+    return f"{address[0]}:{address[1]}"
+
+
+def as_dict(flat: Sequence[Any]) -> dict[bytes, Any]:
+    """Convert a flat list of names and values to a dict."""
+    return dict(zip(flat[::2], flat[1::2], strict=True))

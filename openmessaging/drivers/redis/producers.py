@@ -1,0 +1,61 @@
+"""Named producers.
+
+A producer's key has its id, its epoch and the queues that it has sent to. Each queue has its own copy of the epoch,
+beside the numbers that it has stored, because a send can read no other slot of a cluster. A producer enlists in a queue
+before its first send there, and its successor fences every queue on the list, so no send escapes both.
+"""
+
+from __future__ import annotations
+
+import secrets
+
+from openmessaging.drivers.redis import names, scripts
+from openmessaging.drivers.redis.catalog import Catalog
+from openmessaging.drivers.redis.failures import fenced
+from openmessaging.drivers.redis.link import script
+from openmessaging.drivers.redis.node import as_dict
+from openmessaging.model.batch import PRODUCER_BITS
+from openmessaging.model.spi import ProducerEpoch
+
+
+class Producers:
+    """The named producers that one driver has opened."""
+
+    def __init__(self, catalog: Catalog) -> None:
+        self._catalog = catalog
+        self._link = catalog.link
+        self._ids: dict[tuple[str, int], str] = {}
+        """By name and epoch."""
+        self._enlisted: dict[tuple[str, int, str], str] = {}
+        """Ids by name, epoch and queue."""
+
+    async def open(self, name: str) -> ProducerEpoch:
+        """Open a named producer. Earlier producers of that name get error 1409 from now on."""
+        command = script(scripts.OPEN_PRODUCER, [_key(name)], secrets.randbits(PRODUCER_BITS), secrets.token_hex(8))
+        (found,), _ = await self._link.write(command)
+        fields = as_dict(found)
+        producer, epoch = fields[b"id"].decode(), int(fields[b"epoch"])
+        sequences: dict[str, int] = {}
+        for destination in [field.decode() for field in fields if b"://" in field]:
+            if (queue := await self._catalog.look_up(destination)) is not None:
+                keys = [queue.keys.of("producers"), queue.keys.of("batches")]
+                (last,), _ = await self._link.write(script(scripts.FENCE, keys, producer, epoch))
+                if last is not None:
+                    sequences[destination] = int(last)
+        self._ids[name, epoch] = producer
+        return ProducerEpoch(name, int(producer), epoch, sequences)
+
+    async def enlist(self, name: str, epoch: int, queue: str) -> str:
+        """Return the id of a producer that is about to send to a queue. Raises 1409 if it has a successor."""
+        producer = self._enlisted.get((name, epoch, queue))
+        if producer is None:
+            command = script(scripts.ENLIST, [_key(name)], self._ids.get((name, epoch), ""), epoch, queue)
+            (found,), _ = await self._link.write(command)
+            if found is None:
+                raise fenced(name)
+            producer = self._enlisted[name, epoch, queue] = found.decode()
+        return producer
+
+
+def _key(name: str) -> str:
+    return f"{names.PREFIX}producer/{name}"

@@ -1,0 +1,96 @@
+"""Waiting for replicas, so that a failover keeps what was confirmed.
+
+Redis answers a write before any replica has it. So each write is followed by WAIT, by default for the replicas that are
+in sync. One that does not answer in time stops counting, but only if this server is still the master: a replica also
+falls silent because it was promoted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from redis.exceptions import ResponseError
+
+from openmessaging.drivers.redis.failures import is_passing, translate_error
+from openmessaging.drivers.redis.node import ConnectionLost, Node, as_dict, shown
+from openmessaging.drivers.redis.topology import Topology
+from openmessaging.model.errors import error
+from openmessaging.model.spi import Durability
+
+WAIT_SECONDS = 1.0
+"""The time in which a replica must have a write to count as in sync."""
+_COUNT_INTERVAL = 1.0
+"""Seconds between looks for new replicas."""
+_SYNCS = {b"appendonly": b"yes", b"appendfsync": b"always", b"no-appendfsync-on-rewrite": b"no"}
+"""The settings with which the server fsyncs every write before it replies."""
+
+
+class Replicas:
+    """The replicas of a master, as one connection sees them. `required`: how many must have a write; None: those in
+    sync."""
+
+    def __init__(self, node: Node, topology: Topology, required: int | None) -> None:
+        self._node = node
+        self._topology = topology
+        self._required = required
+        self._loop = asyncio.get_running_loop()
+        self._syncs = False
+        self._in_sync = 0
+        self._most = 0
+        """The most replicas that it has had. One that is gone may still be promoted."""
+        self._behind = 0
+        """The replication offset that a replica which fell out of sync must reach."""
+        self._count_at = 0.0
+
+    async def begin(self) -> None:
+        """Read the server's settings and count its replicas. Raises ConnectionLost."""
+        (found,) = await self._node.ask(("CONFIG", "GET", *_SYNCS))
+        self._syncs = not isinstance(found, ResponseError) and as_dict(found) == _SYNCS
+        await self._count()
+
+    async def confirm(self) -> Durability:
+        """Wait until the replicas have this connection's writes, and return how safe those are.
+
+        Raises ConnectionLost if the server is no longer the master; 1410 if required replicas stay away.
+        """
+        if self._loop.time() >= self._count_at:
+            await self._count()
+        wanted = self._in_sync if self._required is None else self._required
+        copies = await self._wait(wanted) if wanted else 0
+        return Durability.FSYNC if self._syncs and copies >= self._most else Durability.MEMORY
+
+    async def _wait(self, wanted: int) -> int:
+        deadline = self._loop.time() + self._topology.patience
+        address = self._node.address
+        while True:
+            (copies,) = await self._node.ask(("WAIT", wanted, int(WAIT_SECONDS * 1000)), wait=WAIT_SECONDS)
+            if isinstance(copies, ResponseError):
+                if is_passing(copies) or "replica instances" in str(copies):
+                    raise ConnectionLost(f"{shown(address)}: {copies}")
+                if self._required is not None:
+                    raise translate_error(copies, "WAIT, for wait_replicas")
+                self._required = 0  # the account may not wait
+                return 0
+            if copies >= wanted:
+                return int(copies)
+            if not await self._topology.is_master(address):
+                raise ConnectionLost(f"{shown(address)} is no longer the master")
+            if self._required is None:
+                await self._count(lagging=True)
+                self._in_sync = copies
+                return int(copies)
+            if self._loop.time() > deadline:
+                text = f"{copies} of {wanted} replicas of {shown(address)} have it, so a failover may lose it"
+                raise error(1410, text, next_step="Bring the replicas back, or lower the attribute wait_replicas")
+
+    async def _count(self, lagging: bool = False) -> None:
+        """Add the replicas that have joined or caught up. With `lagging`, note what the others must catch up to."""
+        (role,) = await self._node.ask(("ROLE",))
+        self._count_at = self._loop.time() + _COUNT_INTERVAL
+        if isinstance(role, ResponseError):
+            self._count_at = self._count_at if is_passing(role) else float("inf")
+        elif role[0] == b"master":
+            _, offset, replicas = role
+            self._behind = offset if lagging else self._behind
+            self._in_sync = max(self._in_sync, sum(int(reached) >= self._behind for _, _, reached in replicas))
+            self._most = max(self._most, len(replicas))

@@ -1,0 +1,94 @@
+"""The settings of a queue that Redis can keep."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Annotated, Any
+
+import msgspec
+
+from openmessaging.model.errors import error, unsupported
+from openmessaging.model.settings import QueueConfig
+
+FOREIGN = {"retention": "keep"}
+"""The settings of a stream that another program made."""
+_LONGEST_WINDOW = 1e9
+
+
+class _Native(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
+    """The setting `redis`."""
+
+    maxlen: Annotated[int, msgspec.Meta(ge=1, le=1 << 40)] | None = None
+    """The most entries of a partition. A send deletes the oldest ones beyond it, consumed or not."""
+    fields: bool = False
+    """Whether a body is stored as a field map."""
+
+
+class Options(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The settings that a send needs."""
+
+    deduplication_window: float | None = None
+    maxlen: int | None = None
+    fields: bool = False
+    compact: bool = False
+
+    @classmethod
+    def of(cls, settings: Mapping[str, Any]) -> Options:
+        """Pick them from checked settings."""
+        return cls(
+            settings.get("deduplication_window"), compact=settings.get("compact", False), **settings.get("redis", {})
+        )
+
+    @classmethod
+    def read(cls, text: str) -> Options:
+        """Parse their stored form."""
+        return msgspec.json.decode(text or "{}", type=cls)
+
+    @property
+    def text(self) -> str:
+        """Their stored form, which is empty if none is set."""
+        return "" if self == Options() else msgspec.json.encode(self).decode()
+
+    @property
+    def settings(self) -> dict[str, Any]:
+        """Those that are set, as `create_queue` takes them."""
+        native: dict[str, Any] = msgspec.to_builtins(self)
+        common = {name: native.pop(name) for name in ("deduplication_window", "compact") if name in native}
+        return common | ({"redis": native} if native else {})
+
+
+def retention_of(settings: Mapping[str, Any]) -> bytes:
+    """The stored form of the other settings, which all releases read."""
+    return msgspec.json.encode({name: settings.get(name) for name in ("retention", "retention_age")})
+
+
+def checked_config(config: Mapping[str, Any], before: Mapping[str, Any]) -> dict[str, Any]:
+    """Merge and validate queue settings. Raises OMSRuntimeException 1418 for an invalid one, OMSUnsupportException for
+    an unsupported one."""
+    merged = {**before, **config}
+    merged.pop("redis", None)
+    try:
+        whole = msgspec.convert(merged, QueueConfig)
+    except msgspec.ValidationError as cause:
+        raise error(1418, f"settings: {cause}", next_step="See QueueConfig", field="config") from cause
+    try:
+        native = msgspec.convert({**before.get("redis", {}), **(config.get("redis") or {})}, _Native, strict=False)
+    except msgspec.ValidationError as cause:
+        raise error(1418, f"redis: {cause}", next_step="There are maxlen and fields", field="redis") from cause
+    window = whole.deduplication_window
+    if window is not None and not 0 <= window <= _LONGEST_WINDOW:
+        raise error(1418, f"deduplication_window: {window}", next_step="Give seconds", field="deduplication_window")
+    if whole.retention_bytes is not None:
+        raise unsupported("retention_bytes", next_step='Limit the number of messages instead: redis={"maxlen": N}')
+    plain = QueueConfig()
+    for name in ("expired_queue", "filter"):
+        if getattr(whole, name) != getattr(plain, name):
+            raise unsupported(name, next_step='Leave it out, or allow an emulation: connect(…, emulate="all")')
+    if whole.compact and native.fields:
+        raise error(1418, "a compacted queue cannot hold field maps", next_step="Leave one out", field="compact")
+    options = Options(window, native.maxlen, native.fields, whole.compact)
+    return {
+        "retention": "keep" if whole.compact else whole.retention,
+        "retention_age": whole.retention_age,
+        **options.settings,
+    }
