@@ -2,44 +2,50 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 from urllib.parse import quote
+from weakref import WeakSet
 
 import msgspec
-import pulsar
 
 from openmessaging.drivers.partial import Outcome, PartialDriver, check_partition, check_spec, closed, dead_letter
+from openmessaging.drivers.pulsar import policies
+from openmessaging.drivers.pulsar.checks import Checks
 from openmessaging.drivers.pulsar.groups import Groups
-from openmessaging.drivers.pulsar.link import Address, Link
+from openmessaging.drivers.pulsar.link import FAILOVER_TIMEOUT, Address, Link
+from openmessaging.drivers.pulsar.offsets import ends_of
+from openmessaging.drivers.pulsar.placing import Placing
 from openmessaging.drivers.pulsar.reader import Reader
-from openmessaging.drivers.pulsar.records import offset_at
 from openmessaging.drivers.pulsar.sender import Sender
-from openmessaging.drivers.pulsar.source import AckTracker, PulsarSource, PulsarSubscription
-from openmessaging.drivers.pulsar.topics import NAMING, Topics
+from openmessaging.drivers.pulsar.settings import Settings
+from openmessaging.drivers.pulsar.source import PulsarSource, PulsarSubscription
+from openmessaging.drivers.pulsar.topics import Topic, Topics
+from openmessaging.model.checking import Problem, Use
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import (
     Capability,
     Delivery,
-    Durability,
     GroupInfo,
     OutgoingBatch,
     QueueInfo,
     Subscription,
     SubscriptionSpec,
 )
+from openmessaging.system.threads import in_thread
 
 _LARGEST = 5 << 20
 """The brokers' default `maxMessageSize`."""
+_LARGEST_IN_CHUNKS = 128 << 20
 _FIELD_BYTES = 64 << 10
 """The bytes of a message reserved for its fields."""
-_PREFETCH = 200
-"""The receiver queue size. Prefetched messages are not available to other consumers."""
 
 
 class PulsarDriver(PartialDriver):
-    """A driver for one Pulsar cluster."""
+    """A driver for one Pulsar cluster, whose `maxMessageSize` is `largest`."""
 
     capabilities = frozenset(
         {
@@ -57,22 +63,31 @@ class PulsarDriver(PartialDriver):
         }
     )
 
-    def __init__(
-        self,
-        link: Link,
-        default_partitions: int | None,
-        durability: Durability,
-        ack_timeout: float,
-        largest: int = _LARGEST,
-    ) -> None:
+    def __init__(self, link: Link, settings: Settings, largest: int = _LARGEST) -> None:
         super().__init__()
-        self.max_body_bytes = largest - _FIELD_BYTES
-        self._ack_timeout = ack_timeout
+        self.max_body_bytes = _LARGEST_IN_CHUNKS if settings.chunks else largest - _FIELD_BYTES
         self._link = link
-        self._topics = Topics(link, default_partitions)
-        self._sender = Sender(link, self._topics, durability)
-        self._groups = Groups(link, self._topics)
-        self._reader = Reader(link)
+        self._settings = settings
+        self._topics = Topics(link, settings)
+        self._sender = Sender(link, self._topics, settings)
+        self._groups = Groups(link, self._topics, settings.native_dead_letters)
+        self._reader = Reader(link, self._topics, settings)
+        self._placing = Placing(link, self._topics, self._groups, self._reader, settings.partitioner)
+        self._sources: WeakSet[PulsarSource] = WeakSet()
+
+    async def check_uses(self, uses: Sequence[Use]) -> list[Problem]:
+        """Return the missing rights, the refused settings and the weaker guarantees of these uses."""
+        return await Checks(self._link, self._settings, self._topics, self._groups, self._sender, self._placing).all(
+            uses
+        )
+
+    async def disconnect(self) -> None:
+        """Disconnect."""
+        self._topics.close()
+        try:
+            await asyncio.gather(*[source.close() for source in self._sources], return_exceptions=True)
+        finally:
+            await self._link.close()
 
     # ---- sending ---------------------------------------------------------------------------------------------------
 
@@ -81,12 +96,8 @@ class PulsarDriver(PartialDriver):
         return await self._sender.put(batches)
 
     async def partition_count(self, destination: str) -> int:
-        """Number of partitions."""
-        return await self._topics.partitions(destination)
-
-    async def disconnect(self) -> None:
-        """Disconnect."""
-        await self._link.close()
+        """The number of partitions, with the topic's partitioner."""
+        return await self._placing.partitions(await self._topics.get(destination))
 
     # ---- receiving -------------------------------------------------------------------------------------------------
 
@@ -95,64 +106,49 @@ class PulsarDriver(PartialDriver):
         check_spec(spec, order=True, broadcast=True)
         if self._closed:
             raise closed()
-        topics = await self._topics.names(spec.destination)
-        config = await self._groups.join(spec)
-        by_key = config.order == "key"
-        consumer = await self._link.call(
-            self._link.client.subscribe,
-            topics if len(topics) > 1 else topics[0],
-            NAMING.group(spec.group),
-            consumer_type=pulsar.ConsumerType.KeyShared if by_key else pulsar.ConsumerType.Shared,
-            receiver_queue_size=_PREFETCH,
-            negative_ack_redelivery_delay_ms=1,
-            batch_index_ack_enabled=True,
-            initial_position=pulsar.InitialPosition.Earliest,
-        )
-
-        async def leave() -> None:
-            await self._link.call(consumer.close)
-            await self._groups.delete(spec.destination, spec.group)
-
-        ask = partial(self._link.call, self._link.client.get_topic_partitions, topics[0])
-        acks = AckTracker(consumer, ask, self._ack_timeout)
-        source = PulsarSource(consumer, len(topics), by_key, acks, leave if spec.broadcast else None)
-        found = msgspec.structs.replace(spec, config=config)
-        return PulsarSubscription(source, found, partial(dead_letter, self._sender.put))
+        queue = spec.destination
+        with suppress(OMSRuntimeException):  # a cached topic may be gone or have grown; `get` raises what remains
+            await self._topics.look_up(queue)
+        topic = await self._topics.get(queue)
+        group, config = await self._groups.join(topic, spec)
+        spec = msgspec.structs.replace(spec, config=config)
+        leave = partial(self._groups.delete, topic, spec.group) if spec.broadcast else None
+        source = PulsarSource(self._link, self._settings, spec, group.native, group.type_for(config.order), leave)
+        self._sources.add(source)
+        await source.open(self._topics, topic)
+        letters = self._groups.dead_letter_queue(queue, spec.group)
+        return PulsarSubscription(source, spec, partial(dead_letter, self._sender.put), letters)
 
     # ---- reading ---------------------------------------------------------------------------------------------------
 
     async def read(
         self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0
     ) -> list[Delivery]:
-        """Read messages from an offset."""
-        topic = await self._topic(destination, partition)
-        return await self._reader.read(destination, topic, partition, offset, max_messages, wait)
+        """Read messages from an offset. Raises 1404."""
+        return await self._reader.read(await self._with(destination, partition), partition, offset, max_messages, wait)
 
     async def read_before(self, destination: str, partition: int, offset: int) -> Delivery | None:
-        """The message before an offset."""
-        topic = await self._topic(destination, partition)
-        internal_stats = await self._link.admin("GET", f"{self._topics.admin(destination, partition)}/internalStats")
-        return await self._reader.read_before(destination, topic, partition, offset, _entries(internal_stats))
+        """The message before an offset. Raises 1404."""
+        return await self._reader.read_before(await self._with(destination, partition), partition, offset)
 
     async def find_time(self, destination: str, partition: int, timestamp_ms: int) -> int:
-        """The first offset stored at or after a time."""
-        topic = await self._topic(destination, partition)
-        found = await self._reader.find_time(topic, timestamp_ms)
-        if found is not None:
-            return found
-        return _ends(await self._link.admin("GET", f"{self._topics.admin(destination, partition)}/internalStats"))[1]
+        """The first offset stored at or after a time. Raises 1404."""
+        return await self._reader.find_time(await self._with(destination, partition), partition, timestamp_ms)
 
-    async def _topic(self, queue: str, partition: int) -> str:
-        topics = await self._topics.names(queue)
-        check_partition(queue, partition, len(topics))
-        return topics[partition]
+    async def _with(self, queue: str, partition: int) -> Topic:
+        """The topic of a queue that has this partition. Raises 1404, 1418."""
+        topic = await self._topics.get(queue, create=False)
+        if partition >= len(topic.names):
+            topic = await self._topics.look_up(queue)
+        check_partition(queue, partition, len(topic.names))
+        return topic
 
     # ---- queues ----------------------------------------------------------------------------------------------------
 
     async def create_namespace(self, name: str) -> None:
         """Raises 1407 if it exists."""
         try:
-            await self._link.admin("PUT", f"namespaces/{quote(self._topics.space(name))}", {})
+            await self._link.admin("PUT", f"namespaces/{quote(await self._topics.space(name))}", {})
         except OMSRuntimeException as failure:
             if failure.code != Code.DESTINATION_ALREADY_EXISTS:
                 raise
@@ -164,7 +160,7 @@ class PulsarDriver(PartialDriver):
         if queues:
             step = "Delete them first"
             raise error(1400, f"the namespace {name} has {len(queues)} queues", next_step=step)
-        await self._link.admin("DELETE", f"namespaces/{quote(self._topics.space(name))}")
+        await self._link.admin("DELETE", f"namespaces/{quote(await self._topics.space(name))}")
 
     async def list_namespaces(self) -> list[str]:
         """List the namespaces, sorted."""
@@ -175,24 +171,27 @@ class PulsarDriver(PartialDriver):
         await self._topics.create(name, partitions, config)
 
     async def update_queue(self, name: str, config: dict[str, Any]) -> None:
-        """Change a queue's retention. Raises 1404."""
-        await self._topics.partitions(name, create=False)
-        await self._topics.configure(name, config)
+        """Change a topic's policies. Raises 1404, and 1418 if others made it and `pulsar` does not name the change."""
+        topic = await self._topics.look_up(name)
+        await policies.update(self._link, topic.path, topic.properties, config)
+        await self._topics.look_up(name)
 
     async def purge_queue(self, name: str) -> int:
         """Drop all messages; returns how many entries they were. Raises 1404."""
         before = (await self.describe_queue(name)).messages
+        topic = await self._topics.get(name, create=False)
         # Truncation skips the open ledger, so unload the topic to start a new one.
-        await self._link.admin("PUT", f"{self._topics.admin(name)}/unload")
-        await self._link.admin("DELETE", f"{self._topics.admin(name)}/truncate")
+        await self._link.admin("PUT", f"{topic.admin()}/unload")
+        await self._link.admin("DELETE", f"{topic.admin()}/truncate")
+        await self._reader.drop(topic.names)
         return before
 
     async def delete_queue(self, name: str) -> None:
         """Delete a topic with its subscriptions. Raises 1404."""
-        topics = await self._topics.names(name, create=False)
-        await self._sender.drop(topics)
-        await self._reader.drop(topics)
-        await self._topics.delete(name)
+        topic = await self._topics.look_up(name)
+        await self._sender.drop(topic.names)
+        await self._reader.drop(topic.names)
+        await self._topics.delete(topic)
 
     async def list_queues(self, namespace: str) -> list[str]:
         """List the queues' full names, sorted. Raises 1405."""
@@ -200,18 +199,15 @@ class PulsarDriver(PartialDriver):
 
     async def describe_queue(self, name: str) -> QueueInfo:
         """Describe a queue. `messages` counts entries, which hold one or more messages each. Raises 1404."""
-        partitions = await self._topics.partitions(name, create=False)
-        internal_stats = [
-            await self._link.admin("GET", f"{self._topics.admin(name, number)}/internalStats")
-            for number in range(partitions)
-        ]
+        topic = await self._topics.look_up(name)
+        stats = await asyncio.gather(*[self._topics.internal_stats(topic, each) for each in range(len(topic.names))])
         return QueueInfo(
             name=name,
-            partitions=partitions,
-            messages=sum(each["numberOfEntries"] for each in internal_stats),
-            offsets=[_ends(each) for each in internal_stats],
-            groups=[group.name for group in await self._groups.list(name)],
-            config=await self._topics.config(name),
+            partitions=len(stats),
+            messages=sum(each["numberOfEntries"] for each in stats),
+            offsets=[ends_of(each, topic.layouts[number]) for number, each in enumerate(stats)],
+            groups=[group.name for group in await self._groups.list(topic)],
+            config=await policies.describe(self._link, topic.path, topic.properties),
         )
 
     # ---- groups ----------------------------------------------------------------------------------------------------
@@ -222,55 +218,50 @@ class PulsarDriver(PartialDriver):
         if queue is None:
             for namespace in await self._topics.namespaces():
                 queues += await self._topics.queues(namespace)
-        return [info for name in queues for info in await self._groups.list(name)]
+        return [info for name in queues for info in await self._groups.list(await self._topics.look_up(name))]
 
     async def describe_group(self, queue: str, group: str) -> GroupInfo:
         """Raises 1404 when missing."""
-        return await self._groups.describe(queue, group)
+        return await self._groups.describe(await self._topics.look_up(queue), group)
 
     async def seek_group(self, queue: str, group: str, to: str | Sequence[int | None]) -> None:
         """Seek a group; its consumers reconnect. Raises 1404, 1418."""
-        await self._topics.partitions(queue, create=False)
-        await self._groups.seek(queue, group, to)
+        await self._groups.seek(await self._topics.look_up(queue), group, to)
 
     async def delete_group(self, queue: str, group: str) -> None:
         """Raises 1404 when missing."""
-        await self._groups.delete(queue, group)
+        await self._groups.delete(await self._topics.look_up(queue), group)
 
 
-def _entries(internal_stats: dict[str, Any]) -> list[tuple[int, int]]:
-    """A topic's non-empty ledgers with their entry counts."""
-    ledger, _, entry = internal_stats["lastConfirmedEntry"].partition(":")
-    held = {each["ledgerId"]: each["entries"] for each in internal_stats["ledgers"]}
-    held[int(ledger)] = max(held.get(int(ledger), 0), int(entry) + 1)  # the open ledger reports 0
-    return sorted((number, entries) for number, entries in held.items() if entries)
-
-
-def _ends(internal_stats: dict[str, Any]) -> tuple[int, int]:
-    """First and next offset of a topic."""
-    ledger, _, entry = internal_stats["lastConfirmedEntry"].partition(":")
-    following = offset_at(int(ledger), int(entry) + 1) or 0
-    ledgers = internal_stats["ledgers"]
-    first = offset_at(ledgers[0]["ledgerId"], 0) if ledgers else following
-    return (min(first or 0, following), following)
-
-
-async def open_driver(
-    address: Address, default_partitions: int | None, durability: Durability, ack_timeout: float
-) -> PulsarDriver:
-    """Connect and check that the cluster responds. `ack_timeout`: how long acks are retried, in seconds. Raises
-    OMSRuntimeException 10000, 1401."""
-    link = Link(address)
+async def open_driver(address: Address, settings: Settings) -> PulsarDriver:
+    """Connect and check that the cluster responds. Raises OMSRuntimeException 10000, 1401, 1418."""
+    link = await in_thread(Link, address, settings.client)  # fetching a token may block
     try:
-        await _answered(link.admin("GET", f"namespaces/{quote(address.tenant)}"))
-        await _answered(link.call(link.client.get_topic_partitions, f"persistent://{address.tenant}/default/__oms"))
+        await _answered(link.admin("GET", f"namespaces/{quote(address.tenant)}"), Code.FORBIDDEN)
+        await _reach_a_broker(link)
     except OMSRuntimeException as failure:
         await link.close()
-        if failure.code == Code.UNAUTHORIZED:
+        if failure.code in (Code.UNAUTHORIZED, Code.BAD_PARAMETER):
             raise
-        step = "Check the URL and the attribute admin, and that the brokers run"
+        missing = failure.code == Code.DESTINATION_NOT_FOUND
+        step = f"Check the URL and the attribute{'s tenant and' if missing else ''} admin, and that the brokers run"
         raise error(10000, f"pulsar://{address.brokers}: {failure.reason}", next_step=step) from failure
-    return PulsarDriver(link, default_partitions, durability, ack_timeout, await _largest(link))
+    largest = await _largest(link)
+    link.patience = FAILOVER_TIMEOUT
+    return PulsarDriver(link, settings, largest)
+
+
+async def _reach_a_broker(link: Link) -> None:
+    """Ask the brokers in turn about a topic that none would create, because its namespace is missing."""
+    nowhere = f"persistent://{link.address.tenant}/__oms/__oms"
+    for left in reversed(range(link.address.brokers.count(",") + 1)):
+        try:
+            asking = link.call(link.client.get_topic_partitions, nowhere)
+            await _answered(asking, Code.FORBIDDEN, Code.DESTINATION_NOT_FOUND)
+            return
+        except OMSRuntimeException as failure:
+            if not left or failure.code == Code.UNAUTHORIZED:
+                raise
 
 
 async def _largest(link: Link) -> int:
@@ -281,10 +272,10 @@ async def _largest(link: Link) -> int:
         return _LARGEST
 
 
-async def _answered(asking: Awaitable[object]) -> None:
-    """Await a probe, accepting "permission denied" as a response: most accounts may only produce and consume."""
+async def _answered(asking: Awaitable[object], *refusals: Code) -> None:
+    """Await a probe, accepting some refusals as a response: most accounts may only produce and consume."""
     try:
         await asking
     except OMSRuntimeException as failure:
-        if failure.code != Code.FORBIDDEN:
+        if failure.code not in refusals:
             raise

@@ -4,43 +4,62 @@ from __future__ import annotations
 
 from typing import Any
 
-from openmessaging.drivers.connecting import Servers, default_partitions, requires
+from openmessaging.drivers.connecting import Servers, requires
 from openmessaging.model.access_point import AccessPoint
-from openmessaging.model.spi import Driver, Durability, FactoryDefaults
+from openmessaging.model.errors import error
+from openmessaging.model.spi import Driver, FactoryDefaults
+from openmessaging.transport.credentials import check_cleartext
 
 _ADMIN_PORT_OFFSET = 8080 - 6650
 """The default distance between the broker port and the admin port."""
-_ACK_TIMEOUT = 30.0
-"""How long acks are retried, in seconds, unless OPERATION_TIMEOUT is longer."""
 
 
 class PulsarFactory(FactoryDefaults):
     """Opens drivers on Pulsar clusters."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> Driver:
-        """Connect. Attributes: `admin`, the admin API's URL (default: the broker port plus 1,430, so 8080 for 6650);
-        `tenant` (`public`); `auto_create` (True: create a queue on first use); `partitions` (1, for auto-created
-        queues); `durability` (`memory`; `fsync` or `quorum` if your bookies guarantee it); and those of
-        `openmessaging/transport/credentials.py`, with TLS by files only.
+        """Connect. `docs/how-to/pulsar.md` lists the attributes.
 
         Raises OMSRuntimeException 10000 if pulsar-client is missing or the cluster is unreachable, 1401 if the login
-        fails.
+        fails, 1418 for a wrong attribute.
         """
         with requires(access_point, "pulsar-client", "pulsar"):
             from openmessaging.drivers.pulsar.driver import open_driver
             from openmessaging.drivers.pulsar.link import Address
+            from openmessaging.drivers.pulsar.oauth import Tokens
+            from openmessaging.drivers.pulsar.settings import Settings
         servers = Servers.of(access_point, attributes)
-        host, port = access_point.addresses[0]
+        names = ("TLS_AUTHORITY", "TLS_CERTIFICATE", "TLS_KEY")
+        authority, certificate, private_key = (str(attributes.get(name) or "") or None for name in names)
+        key = servers.key
+        if oauth := attributes.get("OAUTH2"):
+            key = Tokens(oauth, authority)
+            hosts = [host for host, _ in access_point.hosts]
+            check_cleartext(
+                hosts, servers.tls, {"ACCOUNT_KEY": key, "ALLOW_CLEARTEXT": attributes.get("ALLOW_CLEARTEXT")}
+            )
+        addresses = [(f"[{host}]" if ":" in host else host, port) for host, port in access_point.addresses]
         scheme = "https" if servers.tls else "http"
+        guessed = [f"{scheme}://{host}:{port + _ADMIN_PORT_OFFSET}" for host, port in addresses]
         address = Address(
-            brokers=",".join(f"{host}:{port}" for host, port in access_point.addresses),
-            admin=str(attributes.get("admin") or f"{scheme}://{host}:{port + _ADMIN_PORT_OFFSET}").rstrip("/"),
+            brokers=",".join(f"{host}:{port}" for host, port in addresses),
+            admin=",".join(_admin_urls(attributes.get("admin")) or guessed),
             tenant=str(attributes.get("tenant") or "public"),
-            key=servers.key,
+            key=key,
             tls=servers.tls,
-            authority=attributes.get("TLS_AUTHORITY"),
+            authority=authority,
+            certificate=certificate,
+            private_key=private_key or certificate,
         )
-        partitions = default_partitions(attributes)
-        durability = Durability(attributes.get("durability", "memory"))
-        ack_timeout = max(float(attributes.get("OPERATION_TIMEOUT", 0)) / 1000, _ACK_TIMEOUT)
-        return await open_driver(address, partitions, durability, ack_timeout)
+        return await open_driver(address, Settings.of(attributes))
+
+
+def _admin_urls(given: object) -> list[str]:
+    """The URLs in the attribute `admin`. As in Pulsar's `http://a:8080,b:8080`, only the first needs its scheme."""
+    if not given:
+        return []
+    urls = [url.strip().rstrip("/") for url in str(given).split(",")]
+    scheme = urls[0].partition("://")[0]
+    if scheme not in ("http", "https"):
+        raise error(1418, f"admin: {given!r}", next_step="Give a URL such as http://HOST:8080", field="admin")
+    return [url if "://" in url else f"{scheme}://{url}" for url in urls]

@@ -1,143 +1,230 @@
-"""Consumer groups as subscriptions; a group's settings are a property of its subscription."""
+"""Consumer groups as subscriptions. The settings of a group that this library made are a property of its subscription.
+
+A subscription that others made is never written to: each consumer uses its own settings there.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from collections.abc import Sequence
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, unquote_plus
 
 import msgspec
 
+from openmessaging.drivers.naming import in_use
+from openmessaging.drivers.partial import check_partition
 from openmessaging.drivers.pulsar.link import Link
-from openmessaging.drivers.pulsar.records import offset_at, position_of
-from openmessaging.drivers.pulsar.topics import NAMING, Topics
+from openmessaging.drivers.pulsar.offsets import following, position_of
+from openmessaging.drivers.pulsar.topics import NAMING, Topic, Topics
 from openmessaging.model import dead_letter
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import GroupConfig, GroupInfo, SubscriptionSpec
 
+logger = logging.getLogger("openmessaging")
+
 _CONFIG, _NAME = "oms-config", "oms-group"
+_FORMAT = "oms-format"
+"""The property that groups of releases up to 0.2 lack."""
 _LAST = (1 << 63) - 1
 _MADE_WITHIN, _PAUSE = 2.0, 0.05
 """How long to wait for another client to finish creating a group, and the polling interval, in seconds."""
 _EARLIEST, _LATEST = {"ledgerId": -1, "entryId": -1}, {"ledgerId": _LAST, "entryId": _LAST}
+SHARED, KEY_SHARED, FAILOVER = "Shared", "Key_Shared", "Failover"
+
+
+class Group(msgspec.Struct, frozen=True):
+    """A group's subscription, as its topic's first partition shows it."""
+
+    native: str
+    exists: bool = False
+    properties: dict[str, str] = {}
+    type: str | None = None
+    """The type of its last consumers, unless the topic has changed its broker since."""
+    connected: bool = False
+
+    @property
+    def config(self) -> GroupConfig | None:
+        """Its settings, if this library has made it."""
+        return config_of(self.properties) if _CONFIG in self.properties else None
+
+    @property
+    def unfinished(self) -> bool:
+        """Whether this library has begun to create it, and not yet placed it."""
+        return _NAME in self.properties and _CONFIG not in self.properties
+
+    def type_for(self, order: str) -> str:
+        """The type with which to join: that of the other consumers, if it gives the order. Raises 1418."""
+        if self.type in (KEY_SHARED, FAILOVER) and (self.connected or self.config is None):
+            return str(self.type)
+        wanted = KEY_SHARED if order == "key" else SHARED
+        if self.connected and self.type != wanted:
+            step = 'Close them first, or leave out order="key"' if self.type == SHARED else "Close it first"
+            reason = f"the subscription {self.native} has {self.type} consumers, so a {wanted} one cannot join"
+            raise error(1418, reason, next_step=step, field="order")
+        return wanted
 
 
 class Groups:
-    """The subscriptions of all topics."""
+    """The subscriptions of all topics. `native_dead_letters`: whether dead letters go to Pulsar's DLQ topics."""
 
-    def __init__(self, link: Link, topics: Topics) -> None:
+    def __init__(self, link: Link, topics: Topics, native_dead_letters: bool) -> None:
         self._link = link
         self._topics = topics
+        self._native_dead_letters = native_dead_letters
 
-    def path(self, queue: str, group: str, partition: int | None = None) -> str:
-        """The admin API path of a group, on the whole queue or on one partition."""
-        return f"{self._topics.admin(queue, partition)}/subscription/{quote(NAMING.group(group))}"
+    def dead_letter_queue(self, queue: str, group: str) -> str:
+        """The full name of a group's dead-letter queue."""
+        return f"{queue}-{group}-DLQ" if self._native_dead_letters else dead_letter.queue_of(queue, group)
 
-    async def join(self, spec: SubscriptionSpec) -> GroupConfig:
-        """Create the group if needed and return its effective settings. Raises 1418."""
+    async def _subscriptions(self, topic: Topic, partition: int, precise: bool = False) -> dict[str, Any]:
+        stats = await self._link.find(f"{topic.admin(partition)}/stats?getPreciseBacklog={str(precise).lower()}")
+        found = stats["subscriptions"] if stats else {}
+        # Readers have subscriptions too, for as long as they are connected.
+        return {name: each for name, each in found.items() if each.get("durable", True) and name != "__compaction"}
+
+    async def find(self, topic: Topic, group: str) -> Group:
+        """Look up a group, which need not exist."""
+        found = await self._subscriptions(topic, 0)
+
+        async def exists(name: str) -> bool:
+            return name in found
+
+        native = await in_use(NAMING.group_spellings(group), exists)
+        if native not in found:
+            return Group(native)
+        stats = found[native]
+        return Group(
+            native, True, stats.get("subscriptionProperties") or {}, stats.get("type"), bool(stats["consumers"])
+        )
+
+    async def any_released(self, topic: Topic) -> bool:
+        """Whether a release up to 0.2 has a group on a topic."""
+        kept = [each.get("subscriptionProperties") or {} for each in (await self._subscriptions(topic, 0)).values()]
+        return any(_CONFIG in each and _FORMAT not in each for each in kept)
+
+    async def join(self, topic: Topic, spec: SubscriptionSpec) -> tuple[Group, GroupConfig]:
+        """Create the group if needed, and return it with its effective settings. Raises 1418."""
         config = msgspec.structs.replace(spec.config, broadcast=spec.broadcast)
-        found = await self._settings(spec.destination, spec.group)
-        if found is None:
-            return await self._create(spec, config)
-        if not spec.update:
-            return found
-        if found.order != config.order:
-            step = "Delete the group first"
-            raise error(1418, f"the order of {spec.group} cannot be changed", next_step=step, field="order")
-        await self._keep(spec, config)
-        return config
+        group = await self._finished(topic, spec.group)
+        if not group.exists:
+            if await self._create(topic, spec, group.native, config):
+                return group, config
+            group = await self._finished(topic, spec.group)
+        if group.unfinished:
+            await self._seek(topic, group.native, config.start)
+        elif (found := group.config) is None:
+            if group.type == SHARED and group.type_for(config.order) != SHARED:
+                logger.warning("%s of %s was Shared; such consumers cannot join this one", group.native, topic.path)
+            return group, config
+        elif not spec.update or found == config:
+            return group, found
+        elif found.order != config.order:
+            raise order_differs(spec.group, found)
+        await self._keep(topic, group.native, group.properties, config)
+        return group, config
 
-    async def _keep(self, spec: SubscriptionSpec, config: GroupConfig) -> None:
-        kept = {_NAME: spec.group, _CONFIG: msgspec.json.encode(config).decode()}
-        await self._link.admin("PUT", f"{self.path(spec.destination, spec.group)}/properties", kept)
-
-    async def _settings(self, queue: str, group: str) -> GroupConfig | None:
-        """A group's settings, or None if it does not exist or its creation never finished."""
+    async def _finished(self, topic: Topic, name: str) -> Group:
+        """Look up a group, and give another client that is creating it the time to finish."""
         deadline = time.monotonic() + _MADE_WITHIN
-        while time.monotonic() < deadline:
-            try:
-                kept = await self._link.admin("GET", f"{self.path(queue, group)}/properties") or {}
-            except OMSRuntimeException as missing:
-                if missing.code != Code.DESTINATION_NOT_FOUND:
-                    raise
-                return None
-            if _CONFIG in kept or _NAME not in kept:
-                return config_of(kept)
+        while True:
+            group = await self.find(topic, name)
+            if not group.unfinished or time.monotonic() >= deadline:
+                return group
             await asyncio.sleep(_PAUSE)
-        return None
 
-    async def _create(self, spec: SubscriptionSpec, config: GroupConfig) -> GroupConfig:
-        """Create a group, storing its settings last to mark it complete. Pulsar creates a subscription at the end of
-        the topic and then moves it, so a crash in between would skip the backlog."""
-        start = config.start
-        place = _LATEST if start == "latest" else _EARLIEST
-        body = {**place, "partitionIndex": -1, "properties": {_NAME: spec.group}}
+    async def _create(self, topic: Topic, spec: SubscriptionSpec, native: str, config: GroupConfig) -> bool:
+        """Create a group; False if another client was faster. Its settings are stored last, to mark it complete: Pulsar
+        creates a subscription at the end of the topic and then moves it, so a crash in between skips the backlog."""
+        start, marks = config.start, {_NAME: spec.group, _FORMAT: "2"}
+        if start not in ("earliest", "latest"):
+            _parsed(start)
+        body = {**(_LATEST if start == "latest" else _EARLIEST), "partitionIndex": -1, "properties": marks}
         try:
-            await self._link.admin("PUT", self.path(spec.destination, spec.group), body)
-            placed = start in ("earliest", "latest")
+            await self._link.admin("PUT", path_of(topic, native), body)
         except OMSRuntimeException as failure:
             if failure.code != Code.DESTINATION_ALREADY_EXISTS:
                 raise
-            found = await self._settings(spec.destination, spec.group)
-            if found is not None:  # created concurrently
-                return found
-            placed = False
-        if not placed:
-            await self.seek(spec.destination, spec.group, start)
-        await self._keep(spec, config)
-        return config
+            return False
+        if start not in ("earliest", "latest"):
+            await self._seek(topic, native, start)
+        await self._keep(topic, native, marks, config)
+        return True
 
-    async def seek(self, queue: str, group: str, to: str | Sequence[int | None]) -> None:
+    async def _keep(self, topic: Topic, native: str, others: dict[str, str], config: GroupConfig) -> None:
+        kept = {**others, _CONFIG: msgspec.json.encode(config).decode()}
+        await self._link.admin("PUT", f"{path_of(topic, native)}/properties", kept)
+
+    async def _existing(self, topic: Topic, name: str) -> str:
+        group = await self.find(topic, name)
+        if not group.exists:
+            raise _missing(topic, name)
+        return group.native
+
+    async def seek(self, topic: Topic, group: str, to: str | Sequence[int | None]) -> None:
         """Seek a group. Raises 1404, 1418 for an invalid position."""
-        if isinstance(to, str):
-            verb, _, number = to.partition(":")
-            path = self.path(queue, group)
-            if to == "earliest":
-                await self._link.admin("POST", f"{path}/resetcursor/0")
-            elif to == "latest":
-                await self._link.admin("POST", f"{path}/skip_all")
-            elif verb == "ts" and number.isdecimal():
-                await self._link.admin("POST", f"{path}/resetcursor/{number}")
-            elif verb == "offset" and number.isdecimal():
-                await self.seek(queue, group, [int(number)] * await self._topics.partitions(queue))
-            else:
-                step = "Give earliest, latest, ts:MS, or offset:N"
-                raise error(1418, f"{to!r} is not a valid position", next_step=step, field="start")
+        await self._seek(topic, await self._existing(topic, group), to)
+
+    async def _seek(self, topic: Topic, native: str, to: str | Sequence[int | None]) -> None:
+        if to == "latest":
+            await self._link.admin("POST", f"{path_of(topic, native)}/skip_all")
             return
+        if isinstance(to, str):
+            verb, number = ("ts", 0) if to == "earliest" else _parsed(to)
+            if verb == "ts":
+                await self._link.admin("POST", f"{path_of(topic, native)}/resetcursor/{number}")
+                return
+            to = [number] * len(topic.names)
         for partition, offset in enumerate(to):
             if offset is not None:
-                ledger, entry, place = position_of(offset)
-                body = {"ledgerId": ledger, "entryId": entry, "partitionIndex": partition, "batchIndex": place}
-                await self._link.admin("POST", f"{self.path(queue, group, partition)}/resetcursor", body)
+                check_partition(topic.queue, partition, len(topic.names))
+                ledger, entry, index = position_of(max(offset, 0))
+                body = {"ledgerId": ledger, "entryId": entry, "partitionIndex": partition, "batchIndex": index}
+                await self._link.admin("POST", f"{path_of(topic, native, partition)}/resetcursor", body)
 
-    async def delete(self, queue: str, group: str) -> None:
+    async def delete(self, topic: Topic, group: str) -> None:
         """Raises 1404 when missing."""
-        await self._topics.partitions(queue, create=False)
-        await self._link.admin("DELETE", f"{self.path(queue, group)}?force=true")
+        await self._link.admin("DELETE", f"{path_of(topic, await self._existing(topic, group))}?force=true")
 
-    async def list(self, queue: str) -> list[GroupInfo]:
+    async def list(self, topic: Topic) -> list[GroupInfo]:
         """All groups of a queue."""
-        partitions = await self._topics.partitions(queue, create=False)
-        stats: list[Any] = []
-        internal_stats: list[Any] = []
-        for partition in range(partitions):
-            path = self._topics.admin(queue, partition)
-            found = (await self._link.admin("GET", f"{path}/stats?getPreciseBacklog=true"))["subscriptions"]
-            # Readers have subscriptions too, for as long as they are connected.
-            stats.append({name: each for name, each in found.items() if each.get("durable", True)})
-            internal_stats.append((await self._link.admin("GET", f"{path}/internalStats"))["cursors"])
-        return [
-            _info(queue, native, stats, internal_stats) for native in sorted({name for each in stats for name in each})
-        ]
+        numbers = range(len(topic.names))
+        stats = await asyncio.gather(*[self._subscriptions(topic, number, True) for number in numbers])
+        internal = await asyncio.gather(*[self._topics.internal_stats(topic, number) for number in numbers])
+        cursors = [{unquote_plus(name): cursor for name, cursor in each["cursors"].items()} for each in internal]
+        return [self._info(topic, native, stats, cursors) for native in sorted({n for each in stats for n in each})]
 
-    async def describe(self, queue: str, group: str) -> GroupInfo:
+    async def describe(self, topic: Topic, group: str) -> GroupInfo:
         """Raises 1404 when missing."""
-        for info in await self.list(queue):
+        for info in await self.list(topic):
             if info.name == group:
                 return info
-        raise error(1404, f"{queue} has no group {group}", next_step="A group is created by its first consumer")
+        raise _missing(topic, group)
+
+    def _info(self, topic: Topic, native: str, stats: Sequence[Any], cursors: Sequence[Any]) -> GroupInfo:
+        parts = [each[native] for each in stats if native in each]
+        kept = parts[0].get("subscriptionProperties") or {}
+        name = kept.get(_NAME, native)
+        done = [following(each.get(native, {}).get("markDeletePosition", "0:-1")) for each in cursors]
+        ordered = _CONFIG not in kept and parts[0].get("type") == KEY_SHARED
+        return GroupInfo(
+            name=name,
+            queue=topic.queue,
+            lag=sum(part["msgBacklog"] for part in parts),
+            in_flight=sum(part["unackedMessages"] for part in parts),
+            retrying=0,
+            floors=[topic.layouts[number].offset(*position) or 0 for number, position in enumerate(done)],
+            dead_letter_queue=self.dead_letter_queue(topic.queue, name),
+            oldest_ms=None,
+            config=GroupConfig(order="key") if ordered else config_of(kept),
+        )
+
+
+def path_of(topic: Topic, native: str, partition: int | None = None) -> str:
+    """The admin API path of a subscription, on the whole topic or on one partition. Brokers decode its name twice."""
+    return f"{topic.admin(partition)}/subscription/{quote(quote(native, safe=''))}"
 
 
 def config_of(kept: dict[str, str]) -> GroupConfig:
@@ -148,22 +235,19 @@ def config_of(kept: dict[str, str]) -> GroupConfig:
         raise error(1501, f"settings of a group: {cause}") from cause
 
 
-def _info(queue: str, native: str, stats: Sequence[Any], internal_stats: Sequence[Any]) -> GroupInfo:
-    parts = [each[native] for each in stats if native in each]
-    kept = parts[0].get("subscriptionProperties") or {}
-    name = kept.get(_NAME, native)
-    floors = []
-    for cursors in internal_stats:
-        ledger, _, entry = cursors.get(native, {}).get("markDeletePosition", "0:-1").partition(":")
-        floors.append(offset_at(int(ledger), int(entry) + 1) or 0)
-    return GroupInfo(
-        name=name,
-        queue=queue,
-        lag=sum(part["msgBacklog"] for part in parts),
-        in_flight=sum(part["unackedMessages"] for part in parts),
-        retrying=0,
-        floors=floors,
-        dead_letter_queue=dead_letter.queue_of(queue, name),
-        oldest_ms=None,
-        config=config_of(kept),
-    )
+def order_differs(group: str, found: GroupConfig) -> OMSRuntimeException:
+    """Build the error for a consumer that would change its group's order."""
+    step = f"Give order={found.order!r}, or start a new group at the committed offsets of this one"
+    return error(1418, f"the order of {group} cannot be changed", next_step=step, field="order")
+
+
+def _parsed(position: str) -> tuple[str, int]:
+    verb, _, number = position.partition(":")
+    if verb not in ("ts", "offset") or not number.isdecimal():
+        step = "Give earliest, latest, ts:MS, or offset:N"
+        raise error(1418, f"{position!r} is not a valid position", next_step=step, field="start")
+    return verb, int(number)
+
+
+def _missing(topic: Topic, group: str) -> OMSRuntimeException:
+    return error(1404, f"{topic.queue} has no group {group}", next_step="A group is created by its first consumer")

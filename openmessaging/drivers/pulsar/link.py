@@ -3,35 +3,52 @@
 from __future__ import annotations
 
 import asyncio
+import http.client
 import json
 import os
 import ssl
 import urllib.error
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any, TypeVar
+from urllib.parse import urljoin
 
 import msgspec
 import pulsar
 
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.system.threads import in_thread
 
 CONNECT_TIMEOUT = 5.0
 REPLY_TIMEOUT = 10.0
 """The timeout of admin requests and client operations, in seconds."""
+FAILOVER_TIMEOUT = 45.0
+"""Seconds for which a call waits for a topic's new owner. As shipped, a dead broker keeps its topics for 30."""
 _MAX_CONCURRENT = 8
-"""The limit of concurrent blocking calls."""
-_PAUSE = 0.05
+"""The limit of concurrent blocking calls of each kind."""
+_MAX_REDIRECTS = 10
+_FIRST_PAUSE, _LONGEST_PAUSE = 0.05, 0.5
 T = TypeVar("T")
+_LOG_IN = "Check the attribute ACCOUNT_KEY (a token), OAUTH2 or TLS_CERTIFICATE"
+_CHECK_SETTINGS = "Check the attributes PULSAR_CLIENT, PULSAR_PRODUCER and PULSAR_CONSUMER"
 _CODES = {
     "TopicNotFound": (1404, "Create it, or let the first use do so: attribute auto_create"),
     "SubscriptionNotFound": (1404, "A group is created by its first consumer"),
-    "MessageTooBig": (1413, "Send less, or let the servers take more: maxMessageSize"),
-    "AuthenticationError": (1401, "Check the attribute ACCOUNT_KEY: a token"),
-    "AuthorizationError": (1403, "Request permission for this topic"),
-    "Timeout": (1504, "Send it again; it may have been stored"),
-    "ConsumerBusy": (1418, "All consumers of a group have the same order: close the others first"),
+    "MessageTooBig": (1413, "Send less, raise the brokers' maxMessageSize, or set chunking_enabled in PULSAR_PRODUCER"),
+    "AuthenticationError": (1401, _LOG_IN),
+    "AuthorizationError": (
+        1403,
+        "Grant the role produce or consume on this topic: pulsar-admin topics grant-permission",
+    ),
+    "Timeout": (1504, "Check that the brokers run. A message may have been stored"),
+    "ConsumerBusy": (1418, "Consumers of another subscription type are connected: close them, or ask for their order"),
+    "ProducerBusy": (1418, "The topic has an exclusive producer, one of this name, or its most producers"),
+    "ProducerFenced": (1418, "The topic has an exclusive producer: close that first"),
+    "IncompatibleSchema": (1418, "Encode bodies as the topic's schema says, and set the attribute use_schemas"),
+    "NotAllowedError": (1418, "Check the policies of the topic and its namespace"),
+    "CryptoError": (1418, "Check encryption_key and crypto_key_reader"),
+    "InvalidConfiguration": (1418, _CHECK_SETTINGS),
     "ProducerQueueIsFull": (1502, "Send less at once"),
     "MemoryBufferIsFull": (1502, "Send less at once"),
     "ProducerBlockedQuotaExceededException": (1502, "Let consumers catch up, or allow a longer backlog"),
@@ -39,8 +56,10 @@ _CODES = {
     "TopicTerminated": (1418, "The topic was terminated: use another"),
     "InvalidTopicName": (1418, "Use another name"),
 }
-_TRANSIENT = ("non-faulty bookies", "unable to persist")
-"""Errors of a cluster that has just started and cannot write yet. The request had no effect."""
+_MOVING = ("ConnectError", "Timeout", "ServiceUnitNotReady", "NotConnected", "LookupError")
+"""The client's errors while a topic has no owner."""
+_TRANSIENT = ("non-faulty bookies", "unable to persist", "Connection refused", "Could not complete the operation")
+"""Errors of a broker whose bookies have just started, or that passed a request on to a dead broker."""
 _UNREACHABLE = (1503, "Check that the brokers run and can be reached")
 
 
@@ -50,79 +69,154 @@ class Address(msgspec.Struct, frozen=True):
     brokers: str
     """Hosts with ports, separated by commas."""
     admin: str
-    """URL without a slash at the end."""
+    """URLs without a slash at the end, separated by commas."""
     tenant: str
     key: Callable[[], str]
     tls: ssl.SSLContext | None = None
     authority: str | None = None
+    certificate: str | None = None
+    private_key: str | None = None
+
+
+class Typed(msgspec.Struct, frozen=True):
+    """The JSON body of a request, with a content type of its own."""
+
+    content_type: str
+    body: Any
+
+
+class _NotNow(Exception):
+    """A request failed in a way that mends itself. Its cause is the error to raise if it does not."""
 
 
 class Link:
-    """A Pulsar client whose blocking calls run in threads."""
+    """A Pulsar client whose blocking calls run in threads. `arguments` override those of `pulsar.Client`."""
 
-    def __init__(self, address: Address) -> None:
+    def __init__(self, address: Address, arguments: Mapping[str, Any] | None = None) -> None:
         self.address = address
-        self._room = asyncio.Semaphore(_MAX_CONCURRENT)
-        key = address.key()
-        self.client = pulsar.Client(
-            f"pulsar{'+ssl' if address.tls else ''}://{address.brokers}",
-            authentication=pulsar.AuthenticationToken(address.key) if key else None,
-            operation_timeout_seconds=int(REPLY_TIMEOUT),
-            connection_timeout_ms=int(CONNECT_TIMEOUT * 1000),
-            tls_trust_certs_file_path=address.authority,
-            tls_validate_hostname=True,
-            logger=pulsar.FileLogger(pulsar.LoggerLevel.Error, os.devnull),
-        )
+        self.patience = 0.0
+        """Seconds for which a call is repeated while a broker is away."""
+        self._calls, self._requests = asyncio.Semaphore(_MAX_CONCURRENT), asyncio.Semaphore(_MAX_CONCURRENT)
+        self._closed = False
+        authentication = None
+        if address.key():
+            authentication = pulsar.AuthenticationToken(address.key)
+        elif address.certificate:
+            authentication = pulsar.AuthenticationTLS(address.certificate, address.private_key)
+        own = {
+            "authentication": authentication,
+            "operation_timeout_seconds": int(REPLY_TIMEOUT),
+            "connection_timeout_ms": int(CONNECT_TIMEOUT * 1000),
+            "tls_trust_certs_file_path": address.authority,
+            "tls_certificate_file_path": address.certificate,
+            "tls_private_key_file_path": address.private_key,
+            "tls_validate_hostname": True,
+            "logger": pulsar.FileLogger(pulsar.LoggerLevel.Error, os.devnull),
+        }
+        try:
+            url = f"pulsar{'+ssl' if address.tls else ''}://{address.brokers}"
+            self.client = pulsar.Client(url, **{**own, **(arguments or {})})
+        except (TypeError, ValueError) as failure:
+            raise error(1418, f"pulsar-client: {failure}", next_step=_CHECK_SETTINGS) from failure
 
     async def call(self, function: Callable[..., T], *arguments: Any, **options: Any) -> T:
-        """Run an idempotent client call in a thread. It is retried, because after a seek the broker does not know the
-        consumer until it reconnects. Raises OMSRuntimeException."""
+        """Run an idempotent client call in a thread. It is repeated while its topic has no owner, and after a seek,
+        when the broker does not know the consumer until it reconnects. Raises OMSRuntimeException."""
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + REPLY_TIMEOUT
+        begun, pause = loop.time(), _FIRST_PAUSE
         while True:
             try:
-                async with self._room:
+                async with self._calls:
                     return await in_thread(function, *arguments, **options)
+            except (TypeError, ValueError) as failure:
+                raise error(1418, f"pulsar-client: {failure}", next_step=_CHECK_SETTINGS) from failure
             except pulsar.PulsarException as failure:
-                if not isinstance(failure, pulsar.BrokerMetadataError) or loop.time() >= deadline:
+                name = type(failure).__name__
+                within = REPLY_TIMEOUT if name == "BrokerMetadataError" else self.patience if name in _MOVING else 0
+                if self._closed or loop.time() - begun >= min(within, self.patience):
                     raise translate_error(failure) from failure
-            await asyncio.sleep(_PAUSE)
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, _LONGEST_PAUSE)
+
+    async def release(self, handle: Any) -> None:
+        """Close a producer, consumer or reader, whether or not its broker answers."""
+        with suppress(pulsar.PulsarException):
+            await in_thread(handle.close)
+        with suppress(ValueError):  # the client would keep it for ever
+            getattr(self.client, "_consumers", []).remove(handle)
 
     async def admin(self, method: str, path: str, body: Any = None) -> Any:
         """Call the admin API and return its JSON, or None for an empty response. Raises OMSRuntimeException: 1404 for
         "not found", 1406 for "already exists"."""
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + REPLY_TIMEOUT
+        deadline, pause, failed = loop.time() + self.patience, _FIRST_PAUSE, 0
         while True:
+            asked = self.address
             try:
-                async with self._room:
+                async with self._requests:
                     return await in_thread(self._admin, method, path, body)
+            except _NotNow as busy:
+                if self._closed or loop.time() >= deadline:
+                    raise busy.__cause__ or busy from None
             except OMSRuntimeException as failure:
-                if loop.time() >= deadline or not any(text in failure.reason for text in _TRANSIENT):
+                first, *others = asked.admin.split(",")
+                if failure.code != Code.SERVICE_NOT_AVAILABLE or failed >= len(others):
                     raise
-            await asyncio.sleep(_PAUSE)
+                failed += 1
+                if self.address is asked:
+                    self.address = msgspec.structs.replace(asked, admin=",".join([*others, first]))
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, _LONGEST_PAUSE)
+
+    async def find(self, path: str, *absent: Code) -> Any:
+        """GET a path of the admin API; None if it is not found, or the error has one of the codes `absent`."""
+        try:
+            return await self.admin("GET", path)
+        except OMSRuntimeException as failure:
+            if failure.code not in (Code.DESTINATION_NOT_FOUND, *absent):
+                raise
+            return None
 
     def _admin(self, method: str, path: str, body: Any) -> Any:
-        url = f"{self.address.admin}/admin/v2/{path}"
-        request = urllib.request.Request(url, method=method)  # noqa: S310 - the user's own URL
-        key = self.address.key()
-        if key:
-            request.add_header("Authorization", f"Bearer {key}")
+        """Send a request, and follow it to the topic's owner: `urllib` would do that for GET only."""
+        url = first = f"{self.address.admin.partition(',')[0]}/admin/v2/{path}"
+        headers = {"Authorization": f"Bearer {key}"} if (key := self.address.key()) else {}
+        data = None
         if body is not None:
-            request.data = json.dumps(body).encode()
-            request.add_header("Content-Type", "application/json")
-        try:
-            with urllib.request.urlopen(request, timeout=REPLY_TIMEOUT, context=self.address.tls) as answer:  # noqa: S310
-                text = answer.read()
-                return json.loads(text) if text else None
-        except urllib.error.HTTPError as failure:
-            raise refused(failure.code, failure.read().decode(errors="replace")) from failure
-        except OSError as failure:
-            step = "Check the attribute admin, and that the admin API can be reached"
-            raise error(1503, f"{self.address.admin}: {failure}", next_step=step) from failure
+            typed = body if isinstance(body, Typed) else Typed("application/json", body)
+            data, headers["Content-Type"] = json.dumps(typed.body).encode(), typed.content_type
+        opener = urllib.request.OpenerDirector()
+        opener.add_handler(urllib.request.ProxyHandler())
+        opener.add_handler(urllib.request.HTTPHandler())
+        for _ in range(_MAX_REDIRECTS):
+            if url.startswith("https:"):
+                opener.add_handler(urllib.request.HTTPSHandler(context=self.address.tls))
+            try:
+                request = urllib.request.Request(url, data, headers, method=method)  # noqa: S310 - the cluster's
+                with opener.open(request, timeout=REPLY_TIMEOUT) as answer:
+                    status, location, text = answer.status, answer.headers.get("Location"), answer.read()
+                if status < 300:
+                    return json.loads(text) if text else None
+            except (OSError, ValueError, http.client.HTTPException) as cause:
+                step = "Check the attribute admin, and that the admin API of every broker can be reached"
+                failure = error(1503, f"{url.partition('/admin/v2/')[0]}: {cause}", next_step=step)
+                if url is first:
+                    raise failure from cause
+                raise _NotNow from failure
+            if status not in (301, 302, 307, 308) or not location:
+                failure = refused(status, text.decode(errors="replace"))
+                if status in (502, 503, 504) or any(words in failure.reason for words in _TRANSIENT):
+                    raise _NotNow from failure
+                raise failure
+            url = urljoin(url, location)
+            if not url.startswith(("https:", first.partition(":")[0] + ":")):
+                step = "Give every broker a webServicePortTls, or name a Pulsar proxy in the attribute admin"
+                raise error(1418, f"the admin API redirects to {url}, which is without TLS", next_step=step)
+        raise _NotNow from error(1503, f"no broker owns {path}", next_step="Check the brokers' log")
 
     async def close(self) -> None:
         """Disconnect."""
+        self._closed = True
         await in_thread(self.client.shutdown)
 
 
@@ -132,14 +226,16 @@ def refused(status: int, text: str) -> OMSRuntimeException:
         reason = str(json.loads(text)["reason"])
     except (ValueError, KeyError, TypeError):
         reason = text[:200] if text and not text.startswith("<") else f"status {status}"
-    code = {401: 1401, 403: 1403, 404: 1404, 409: 1406, 412: 1418}.get(status, 1500)
-    if code == 1401 and "Unauthorized to" in reason:  # authenticated, but not authorized
-        code = 1403
+    codes = {400: 1418, 401: 1401, 403: 1403, 404: 1404, 405: 1418, 409: 1406, 412: 1418, 422: 1418, 503: 1503}
+    code = codes.get(status, 1500)
+    if code == 1401 and any(words in reason for words in ("Unauthorized to", "permission", "super-user")):
+        code = 1403  # logged in, but not authorized
     step = {
-        1401: "Check the attribute ACCOUNT_KEY: a token",
-        1403: "Request permission",
+        1401: _LOG_IN,
+        1403: "Grant the role produce and consume on the topic. Only a tenant's admins make and change topics",
         1404: "Create it first",
         1406: "Use another name",
+        1418: "Change the request, or the brokers' settings",
     }.get(code, "Check the brokers' log")
     return error(code, reason, next_step=step)
 

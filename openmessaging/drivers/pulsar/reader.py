@@ -5,14 +5,27 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Sequence
 from typing import Any
 
+import msgspec
 import pulsar
 
 from openmessaging.drivers.mapping import consecutive, packed
-from openmessaging.drivers.pulsar.link import Link
-from openmessaging.drivers.pulsar.records import BATCH_INDEX_BITS, from_message, offset_at, offset_of, position_of
+from openmessaging.drivers.pulsar.link import FAILOVER_TIMEOUT, Link, translate_error
+from openmessaging.drivers.pulsar.offsets import (
+    BATCH_INDEX_BITS,
+    WIDE,
+    Position,
+    ends_of,
+    entries_of,
+    is_compacted,
+    position_in,
+    position_of,
+)
+from openmessaging.drivers.pulsar.records import from_message
+from openmessaging.drivers.pulsar.settings import Settings
+from openmessaging.drivers.pulsar.topics import Topic, Topics
+from openmessaging.model.errors import error
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Delivery
 
@@ -21,119 +34,199 @@ _MAX_READERS = 16
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.001, 0.02
 """The range of the polling interval, in seconds."""
 _EXTRA_WAIT = 0.1
-"""Extra seconds to wait for a message that is known to exist."""
+"""Seconds between two questions whether a message is still to come."""
+_COMPACTED_AWAY = 3.0
+"""Seconds after which a message that is said to come counts as removed by compaction, or never completed."""
+_CHUNKS = 64
+"""With chunking, a reader starts this many entries early: a message has the position of its last chunk."""
+_FOR_READERS = ("crypto_key_reader", "crypto_failure_action")
+
+
+class _Open(msgspec.Struct):
+    """One of the client's readers on a partition."""
+
+    handle: Any
+    topic: Topic
+    partition: int
+    start: Position
+    """Messages before it are passed over."""
+    compacted: bool = False
 
 
 class Reader:
     """Reads topics by offsets."""
 
-    def __init__(self, link: Link) -> None:
+    def __init__(self, link: Link, topics: Topics, settings: Settings) -> None:
         self._link = link
-        self._readers: dict[tuple[str, int], Any] = {}
-        """By topic and next offset."""
+        self._topics = topics
+        self._early = _CHUNKS if settings.chunks else 0
+        self._arguments = {name: value for name, value in settings.consumer.items() if name in _FOR_READERS}
+        self._readers: dict[tuple[str, int], _Open] = {}
+        """By partition and next offset."""
 
-    async def read(
-        self, queue: str, topic: str, partition: int, offset: int, maximum: int, wait: float
-    ) -> list[Delivery]:
+    async def read(self, topic: Topic, partition: int, offset: int, maximum: int, wait: float) -> list[Delivery]:
         """Read messages from an offset; waits for one at the end."""
-        reader = self._readers.pop((topic, offset), None) or await self._open(topic, offset)
-        messages = await self._take(reader, offset, maximum, wait)
-        records = [from_message(each, each.message_id()) for each in messages]
-        following = offset if not messages else (offset_of(messages[-1].message_id()) or 0) + 1
-        await self._keep((topic, following), reader)
-        return _runs(queue, partition, records)
+        name = topic.names[partition]
+        reader = self._readers.pop((name, offset), None)
+        if reader is not None and reader.topic is not topic:  # of an earlier topic with this name
+            await self._link.release(reader.handle)
+            reader = None
+        if reader is None:
+            stats = await self._topics.internal_stats(topic, partition)
+            start = position_of(max(offset, 0))
+            if offset >= WIDE:  # offsets must go on rising, even if the long ledger is gone and was not recorded
+                topic.layouts[partition].widen(start[0])
+            # Further on, the log itself is read: the compacted copy lacks the tombstones of what was read before.
+            compacted = is_compacted(stats) and all(start[0] < each["ledgerId"] for each in stats["ledgers"])
+            reader = await self._open(topic, partition, start, compacted)
+        try:
+            records = await self._take(reader, maximum, wait)
+        except BaseException:
+            await asyncio.shield(self._link.release(reader.handle))
+            raise
+        await self._keep((name, _offset(records[-1]) + 1 if records else offset), reader)
+        return _runs(topic.queue, partition, records)
 
-    async def _take(self, reader: Any, offset: int, maximum: int, wait: float) -> list[Any]:
-        """Read from an offset. Polls, because a blocking read would occupy a thread per waiting caller."""
+    async def _take(self, reader: _Open, maximum: int, wait: float) -> list[Record]:
+        """Read on. Polls, because a blocking read would occupy a thread per waiting caller."""
         loop = asyncio.get_running_loop()
         deadline, pause = loop.time() + wait, _FIRST_PAUSE
-        while not (messages := _arrived(reader, offset, maximum)):
-            if loop.time() >= deadline:
-                if not await self._link.call(reader.has_message_available):
+        ask_at = deadline
+        while not (records := _arrived(reader, maximum)):
+            if loop.time() >= ask_at:
+                if not await self._link.call(reader.handle.has_message_available):
                     break
-                deadline += _EXTRA_WAIT
+                overdue = loop.time() - deadline
+                if (reader.compacted or self._early) and overdue > _COMPACTED_AWAY and await self._has_read_all(reader):
+                    return _arrived(reader, maximum)
+                if overdue > FAILOVER_TIMEOUT:
+                    step = "Check the brokers' log. Encrypted messages need a crypto_key_reader in PULSAR_CONSUMER"
+                    raise error(1504, f"{reader.topic.path} does not deliver its next message", next_step=step)
+                ask_at = loop.time() + _EXTRA_WAIT
             await asyncio.sleep(pause)
             pause = min(2 * pause, _LONGEST_PAUSE)
-        return messages
+        return records
 
-    async def _open(self, topic: str, offset: int) -> Any:
-        ledger, entry, _ = position_of(offset)
-        start = pulsar.MessageId(-1, ledger, entry, -1) if offset else pulsar.MessageId.earliest
-        return await self._link.call(
-            self._link.client.create_reader, topic, start, start_message_id_inclusive=True, receiver_queue_size=500
+    async def _has_read_all(self, reader: _Open) -> bool:
+        """Whether the broker has nothing more for the readers of a partition. The client says otherwise for ever if
+        compaction has removed the last message."""
+        stats = await self._topics.internal_stats(reader.topic, reader.partition)
+        cursors = [cursor for name, cursor in stats["cursors"].items() if name.startswith("reader-")]
+        return any(cursor["waitingReadOp"] for cursor in cursors)
+
+    async def _open(self, topic: Topic, partition: int, start: Position, compacted: bool = False) -> _Open:
+        ledger, entry, _ = start
+        first = (
+            pulsar.MessageId(-1, ledger, max(entry - self._early, 0), -1) if any(start) else pulsar.MessageId.earliest
         )
+        handle = await self._link.call(
+            self._link.client.create_reader,
+            topic.names[partition],
+            first,
+            start_message_id_inclusive=True,
+            receiver_queue_size=500,
+            is_read_compacted=compacted,
+            **self._arguments,
+        )
+        return _Open(handle, topic, partition, start, compacted)
 
-    async def _keep(self, place: tuple[str, int], reader: Any) -> None:
+    async def _keep(self, place: tuple[str, int], reader: _Open) -> None:
         old = self._readers.pop(place, None)
         self._readers[place] = reader
         if old is None and len(self._readers) > _MAX_READERS:
             old = self._readers.pop(next(iter(self._readers)))
         if old is not None:
-            await self._link.call(old.close)
+            await self._link.release(old.handle)
 
-    async def read_before(
-        self, queue: str, topic: str, partition: int, offset: int, entries: Sequence[tuple[int, int]]
-    ) -> Delivery | None:
-        """The message before an offset. `entries`: the ledgers with their entry counts."""
-        ledger, entry, place = position_of(offset)
-        before = (ledger, entry if place else entry - 1)
-        for number, held in reversed(entries):
-            last = min(held - 1, before[1]) if number == ledger else held - 1
+    async def read_before(self, topic: Topic, partition: int, offset: int) -> Delivery | None:
+        """The message before an offset."""
+        end = ledger, entry, index = position_of(max(offset, 0))
+        for number, held in reversed(entries_of(await self._topics.internal_stats(topic, partition))):
+            last = min(held - 1, entry if index else entry - 1) if number == ledger else held - 1
             if number > ledger or last < 0:
                 continue
-            start = offset_at(number, last) or 0
-            records = [from_message(each, each.message_id()) for each in await self._entry(topic, start)]
-            records = [record for record in records if (record.headers or {}).get("offset", 0) < offset]
-            if records:
-                return _runs(queue, partition, records)[-1]
+            # Entries without a message of their own are chunks, or markers of the broker.
+            for first in dict.fromkeys((last, max(last - _CHUNKS, 0))):
+                records = await self._between(topic, partition, (number, first, 0), min(end, (number, last + 1, 0)))
+                if records:
+                    return _runs(topic.queue, partition, records)[-1]
         return None
 
-    async def _entry(self, topic: str, start: int) -> list[Any]:
-        """The messages of an entry."""
-        reader = await self._open(topic, start)
+    async def newest(self, topic: Topic, partition: int, entries: int) -> list[Record]:
+        """The messages in a partition's last entries."""
+        for ledger, held in entries_of(await self._topics.internal_stats(topic, partition))[-1:]:
+            return await self._between(topic, partition, (ledger, max(held - entries, 0), 0), (ledger, held, 0))
+        return []
+
+    async def _between(self, topic: Topic, partition: int, start: Position, end: Position) -> list[Record]:
+        reader = await self._open(topic, partition, start)
+        found: list[Record] = []
         try:
-            messages = await self._take(reader, start, 1 << BATCH_INDEX_BITS, 0.0)
+            while records := await self._take(reader, 1 << BATCH_INDEX_BITS, 0.0):
+                found += [record for record in records if position_of(_offset(record)) < end]
+                if position_of(_offset(records[-1])) >= end:
+                    break
         finally:
-            await self._link.call(reader.close)
-        return [
-            each for each in messages if position_of(offset_of(each.message_id()) or 0)[:2] == position_of(start)[:2]
-        ]
+            await self._link.release(reader.handle)
+        return found
 
-    async def find_time(self, topic: str, timestamp_ms: int) -> int | None:
-        """The first offset stored at or after a time; None when there is none."""
-        reader = await self._open(topic, 0)
+    async def find_time(self, topic: Topic, partition: int, timestamp_ms: int) -> int:
+        """The first offset stored at or after a time, or the end."""
+        stats = await self._topics.internal_stats(topic, partition)
+        first, end = ends_of(stats, topic.layouts[partition])
+        if not entries_of(stats):
+            return first if timestamp_ms <= 0 else end
+        if timestamp_ms <= 0 and is_compacted(stats):
+            return first
+        reader = await self._open(topic, partition, (0, 0, 0))
         try:
-            await self._link.call(reader.seek, timestamp_ms)
-            while await self._link.call(reader.has_message_available):
-                message = await self._link.call(reader.read_next, 5_000)
-                if message.publish_timestamp() >= timestamp_ms:  # a seek stops at the start of an entry
-                    return offset_of(message.message_id())
-            return None
+            if timestamp_ms > 0:
+                await self._link.call(reader.handle.seek, timestamp_ms)
+            while records := await self._take(reader, 1, 0.0):  # a seek stops at the start of an entry
+                if (records[0].headers or {})["storeTimestamp"] >= timestamp_ms:
+                    return _offset(records[0])
+            return end
         finally:
-            await self._link.call(reader.close)
+            await self._link.release(reader.handle)
 
-    async def drop(self, topics: list[str]) -> None:
-        """Close the readers of deleted topics."""
-        for place in [place for place in self._readers if place[0] in topics]:
-            await self._link.call(self._readers.pop(place).close)
+    async def drop(self, names: list[str]) -> None:
+        """Close the readers of deleted partitions."""
+        for reader in [self._readers.pop(place) for place in list(self._readers) if place[0] in names]:
+            await self._link.release(reader.handle)
 
 
-def _arrived(reader: Any, offset: int, maximum: int) -> list[Any]:
-    """The messages in the client's receiver queue, from an offset on."""
-    messages: list[Any] = []
-    with contextlib.suppress(pulsar.Timeout):
-        while len(messages) < maximum:
-            message = reader.read_next(0)
-            if (offset_of(message.message_id()) or 0) >= offset:
-                messages.append(message)
-    return messages
+def _arrived(reader: _Open, maximum: int) -> list[Record]:
+    """The messages in the client's receiver queue. Raises 1418 for one that has no offset."""
+    records: list[Record] = []
+    layout = reader.topic.layouts[reader.partition]
+    read_next = getattr(reader.handle, "_reader", reader.handle).read_next
+    try:
+        with contextlib.suppress(pulsar.Timeout):
+            while len(records) < maximum:
+                message = read_next(0)
+                position = position_in(message.message_id())
+                if position < reader.start:
+                    continue
+                offset = layout.offset(*position)
+                if offset is None:
+                    reason = f"the message {position} of {reader.topic.names[reader.partition]} has no offset"
+                    step = "Read the queue in a group. Offsets hold 2,048 messages of a batch, 2^24 entries of a ledger"
+                    raise error(1418, reason, next_step=step, field="offset")
+                records.append(from_message(message, offset))
+    except pulsar.PulsarException as failure:
+        raise translate_error(failure) from failure
+    return records
+
+
+def _offset(record: Record) -> int:
+    return int((record.headers or {})["offset"])
 
 
 def _runs(queue: str, partition: int, records: list[Record]) -> list[Delivery]:
     """Deliveries: one for each run of offsets without a gap."""
     deliveries: list[Delivery] = []
     now_ms = time.time_ns() // 1_000_000
-    offsets = [int((record.headers or {}).get("offset", 0)) for record in records]
+    offsets = [_offset(record) for record in records]
     for run in consecutive(offsets):
         first = records[run.start].headers or {}
         fields = {"partition": partition, "base_offset": offsets[run.start], "store_ms": first["storeTimestamp"]}

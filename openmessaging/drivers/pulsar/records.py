@@ -1,19 +1,30 @@
-"""Conversion of Pulsar messages to and from records, and of message ids to offsets (`spec/mappings/pulsar.md`)."""
+"""Conversion of Pulsar messages to and from records (`spec/mappings/pulsar.md`)."""
 
 from __future__ import annotations
 
+import base64
+import re
+from contextlib import suppress
 from typing import Any
 
 from openmessaging.drivers.mapping import PREFIX, from_fields, to_fields
+from openmessaging.model.keys import bytes_of_key, key_of_bytes
 from openmessaging.model.message import Record
 from openmessaging.model.timing import due_ms
 
-ENTRY_BITS, BATCH_INDEX_BITS, LEDGER_BITS = 20, 11, 32
-_OFFSET_BITS = ENTRY_BITS + BATCH_INDEX_BITS
-
-
 _BORN, _ID, _HOST = f"{PREFIX}bornTimestamp", f"{PREFIX}messageId", f"{PREFIX}bornHost"
 """The fields that this driver always writes; most messages have no others."""
+_KEY = f"{PREFIX}key"
+"""`base64` if the key is encoded so. Pulsar has a flag for that, which its Python client can neither set nor read."""
+_BINARY = re.compile("[\x00\uf780-\uf7ff]")
+
+
+def native_key(key: str) -> tuple[str, bool]:
+    """A key as Pulsar's text, and whether that is Base64, as Java's `keyBytes` makes it of keys that are no text."""
+    if key.isprintable():
+        return key, False
+    data = bytes_of_key(key)
+    return (base64.b64encode(data).decode(), True) if _BINARY.search(key) else (data.decode(), False)
 
 
 def to_message(record: Record, delayed: bool = True) -> dict[str, Any]:
@@ -21,45 +32,57 @@ def to_message(record: Record, delayed: bool = True) -> dict[str, Any]:
     passed for a copy."""
     headers = record.headers or {}
     born = headers.get("bornTimestamp")
-    message = {"properties": dict(to_fields(record)), "partition_key": record.message_key, "event_timestamp": born}
+    fields, key = dict(to_fields(record)), record.message_key
+    if key is not None:
+        key, encoded = native_key(key)
+        if encoded:
+            fields[_KEY] = "base64"
+    message = {"properties": fields, "partition_key": key, "event_timestamp": born}
     if delayed and "delayTime" in headers:
         message["deliver_at"] = due_ms(born or 0, headers) or None
     return message
 
 
-def from_message(message: Any, message_id: Any) -> Record:
-    """Convert a received message to a record, with its offset in the headers."""
-    key = message.partition_key() or None
-    fields = message.properties()
-    offset = offset_of(message_id)
+def from_message(message: Any, offset: int | None) -> Record:
+    """Convert a message of the C++ client to a record. Never raises for what another client wrote."""
+    try:
+        key = message.partition_key() or None
+    except UnicodeDecodeError as failure:
+        key = key_of_bytes(failure.object)
+    else:
+        if key is not None and not key.isprintable():
+            key = key_of_bytes(key.encode())
+    try:
+        fields = message.properties()
+    except UnicodeDecodeError:  # the client gives all or none
+        fields = {"pulsar_properties_unreadable": "true"}
     headers: dict[str, Any] = {"storeTimestamp": message.publish_timestamp(), "offset": offset}
     if offset is None:
         del headers["offset"]
     if len(fields) == 3 and _ID in fields and _HOST in fields and (born := fields.get(_BORN, "")).isdecimal():
         headers["messageId"], headers["bornTimestamp"], headers["bornHost"] = fields[_ID], int(born), fields[_HOST]
         return Record(message.data(), key, None, headers)
+    if key is not None and fields.pop(_KEY, None) == "base64":
+        with suppress(ValueError):
+            key = key_of_bytes(base64.b64decode(key, validate=True))
     record = from_fields(message.data(), key, fields.items())
-    if record.headers is None:
-        born = message.event_timestamp()
-        if born:
-            headers["bornTimestamp"] = born
+    if _ID not in fields:
+        if written := message.event_timestamp():
+            headers["bornTimestamp"] = written
+        if own := _native_fields(message):
+            record.properties = {**(record.properties or {}), **own}
     record.headers = {**headers, **(record.headers or {})}
     return record
 
 
-def offset_of(message_id: Any) -> int | None:
-    """The offset of a message id, or None if it is out of range."""
-    return offset_at(message_id.ledger_id(), message_id.entry_id(), max(message_id.batch_index(), 0))
-
-
-def offset_at(ledger: int, entry: int, place: int = 0) -> int | None:
-    """The offset of a message in an entry of a ledger."""
-    if ledger >> LEDGER_BITS or entry >> ENTRY_BITS or place >> BATCH_INDEX_BITS:
-        return None
-    return ledger << _OFFSET_BITS | entry << BATCH_INDEX_BITS | place
-
-
-def position_of(offset: int) -> tuple[int, int, int]:
-    """Split an offset into ledger, entry and batch index."""
-    entry = offset >> BATCH_INDEX_BITS & (1 << ENTRY_BITS) - 1
-    return offset >> _OFFSET_BITS, entry, offset & (1 << BATCH_INDEX_BITS) - 1
+def _native_fields(message: Any) -> dict[str, Any]:
+    fields: dict[str, Any] = {}
+    try:
+        ordering_key = message.ordering_key()
+    except UnicodeDecodeError as failure:
+        ordering_key = bytes(failure.object)
+    if ordering_key:
+        fields["pulsar_ordering_key"] = ordering_key
+    if (version := message.int_schema_version()) >= 0:
+        fields["pulsar_schema_version"] = version
+    return fields

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
 from collections import defaultdict
 from collections.abc import Sequence
@@ -13,13 +12,15 @@ from typing import Any
 import pulsar
 
 from openmessaging.drivers.mapping import unpacked
-from openmessaging.drivers.partial import Outcome
+from openmessaging.drivers.partial import Outcome, check_partition
 from openmessaging.drivers.pulsar.link import Link, translate_error
-from openmessaging.drivers.pulsar.records import offset_of, to_message
-from openmessaging.drivers.pulsar.topics import Topics
-from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.drivers.pulsar.offsets import Layout, position_in
+from openmessaging.drivers.pulsar.records import to_message
+from openmessaging.drivers.pulsar.settings import Settings
+from openmessaging.drivers.pulsar.topics import Topic, Topics
+from openmessaging.model.errors import Code, OMSRuntimeException, error, unsupported
 from openmessaging.model.message import Record
-from openmessaging.model.spi import Durability, OutgoingBatch, Placement
+from openmessaging.model.spi import OutgoingBatch, Placement
 
 _BATCH_DELAY_MS = 1
 """The client's batching delay."""
@@ -28,6 +29,8 @@ _MAX_UNBATCHED = 20
 SEND_WITHIN = 120.0
 """The send timeout in seconds, within which the client resends over new connections."""
 _PENDING = 100_000
+_ALONE = ("chunking_enabled", "producer_name", "access_mode")
+"""Settings with which a partition has one producer, which does not batch."""
 
 
 class _Batch:
@@ -41,11 +44,10 @@ class _Batch:
         self._places: list[Any] = []
         self._numbers = count(1)
 
-    @property
-    def base_offset(self) -> int:
+    def base_offset(self, layout: Layout) -> int:
         """The first message's offset, or -1 unless the offsets are consecutive. They are within one entry, whose
         messages the client reports in order."""
-        first, last = offset_of(self._places[0]), offset_of(self._places[-1])
+        first, last = layout.offset(*position_in(self._places[0])), layout.offset(*position_in(self._places[-1]))
         return first if first is not None and last == first + self._messages - 1 else -1
 
     def on_sent(self, result: Any, message_id: Any) -> None:
@@ -70,47 +72,61 @@ class _Batch:
             self.done.set_result(None)
 
 
+class _Declared(pulsar.schema.BytesSchema):  # type: ignore[misc] # the client has no types
+    """A topic's schema, for bodies that are encoded already."""
+
+    def __init__(self, info: Any) -> None:
+        super().__init__()
+        self._schema_info = info
+
+
 class Sender:
     """Sends batches through cached producers."""
 
-    def __init__(self, link: Link, topics: Topics, durability: Durability) -> None:
+    def __init__(self, link: Link, topics: Topics, settings: Settings) -> None:
         self._link = link
         self._topics = topics
-        self._durability = durability
+        self._settings = settings
+        given = settings.producer
+        self._batches = given.get("batching_enabled", True) and not any(given.get(name) for name in _ALONE)
         self._loop = asyncio.get_running_loop()
-        self._producers: dict[tuple[str, bool], Any] = {}
-        """By topic and whether batching is enabled."""
+        self._producers: dict[tuple[str, bool], tuple[Topic, Any]] = {}
+        """By partition and whether batching is enabled."""
         self._opening: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._round_robin: dict[str, int] = {}
 
     async def put(self, batches: Sequence[OutgoingBatch]) -> list[Outcome]:
         """Store batches independently."""
-        many = sum(outgoing.batch.count for outgoing in batches) > _MAX_UNBATCHED
-        started = [await self._start(outgoing, many) for outgoing in batches]
+        many = self._batches and sum(outgoing.batch.count for outgoing in batches) > _MAX_UNBATCHED
+        refused: dict[tuple[str, int | None], OMSRuntimeException] = {}
+        started: list[OMSRuntimeException | tuple[Topic, int, _Batch]] = []
+        for outgoing in batches:
+            place = outgoing.destination, outgoing.partition
+            try:
+                started.append(refused.get(place) or await self._start(outgoing, many))
+            except OMSRuntimeException as failure:  # each of the others would wait as long for the same
+                started.append(refused.setdefault(place, failure))
         return [each if isinstance(each, OMSRuntimeException) else await self._finished(*each) for each in started]
 
-    async def _start(
-        self, outgoing: OutgoingBatch, many: bool
-    ) -> OMSRuntimeException | tuple[OutgoingBatch, str, int, _Batch]:
-        try:
-            names = await self._topics.names(outgoing.destination)
-            partition = outgoing.partition
-            if partition is None:
-                partition = self._round_robin[outgoing.destination] = (
-                    self._round_robin.get(outgoing.destination, -1) + 1
-                ) % len(names)
-            if not 0 <= partition < len(names):
-                return error(1418, f"{outgoing.destination} has no partition {partition}", field="partition")
-            delayed = outgoing.timing is not None and outgoing.timing.dues is not None
-            # The client sends a delayed message at once, overtaking its open batch. Deduplication relies on rising
-            # sequence ids, so the broker would drop the overtaken messages and still confirm them.
-            producer = await self._producer(names[partition], many and not delayed)
-        except OMSRuntimeException as failure:
-            return failure
+    async def _start(self, outgoing: OutgoingBatch, many: bool) -> OMSRuntimeException | tuple[Topic, int, _Batch]:
+        queue, partition = outgoing.destination, outgoing.partition
+        topic = await self._topics.get(queue)
+        if partition is None:
+            partition = self._round_robin[queue] = (self._round_robin.get(queue, -1) + 1) % len(topic.names)
+        elif not 0 <= partition < len(topic.names):
+            topic = await self._topics.look_up(queue)
+            check_partition(queue, partition, len(topic.names))
         records = unpacked(outgoing)
+        if topic.compact and not all(record.message_key for record in records):
+            reason = f"{queue} is compacted, so its messages need a key"
+            return error(1418, reason, next_step="Give each message a key", field="messageKey")
+        delayed = outgoing.timing is not None and outgoing.timing.dues is not None
+        # The client sends a delayed message at once, overtaking its open batch. Deduplication relies on rising sequence
+        # ids, so the broker would drop the overtaken messages and still confirm them.
+        producer = await self._producer(topic, topic.names[partition], many and not delayed)
         batch = _Batch(self._loop, len(records))
         self._produce(producer, records, batch, delayed)
-        return outgoing, names[partition], partition, batch
+        return topic, partition, batch
 
     def _produce(self, producer: Any, records: Sequence[Record], batch: _Batch, delayed: bool) -> None:
         for record in records:
@@ -119,39 +135,62 @@ class Sender:
             except pulsar.PulsarException as failure:
                 batch.failed(failure)
 
-    async def _finished(self, outgoing: OutgoingBatch, topic: str, partition: int, batch: _Batch) -> Outcome:
+    async def _finished(self, topic: Topic, partition: int, batch: _Batch) -> Outcome:
         await batch.done
         if batch.failure is not None:
             failure = translate_error(batch.failure)
-            if failure.code in (
-                Code.DESTINATION_NOT_FOUND,
-                Code.SERVICE_NOT_AVAILABLE,
-            ):  # the topic may have been deleted or recreated
-                self._topics.forget(outgoing.destination)
-                await self.drop([topic])
+            if failure.code in (Code.DESTINATION_NOT_FOUND, Code.SERVICE_NOT_AVAILABLE):  # deleted, or made again
+                self._topics.forget(topic.queue)
+                await self.drop(topic.names[partition : partition + 1])
             return failure
-        return Placement(partition, batch.base_offset, time.time_ns() // 1_000_000, self._durability)
+        offset = batch.base_offset(topic.layouts[partition])
+        return Placement(partition, offset, time.time_ns() // 1_000_000, self._settings.durability)
 
-    async def _producer(self, topic: str, many: bool) -> Any:
-        found = self._producers.get((topic, many))
-        if found is not None:
-            return found
-        async with self._opening[topic]:
-            if (topic, many) not in self._producers:
-                self._producers[topic, many] = await self._link.call(
-                    self._link.client.create_producer,
-                    topic,
-                    send_timeout_millis=int(SEND_WITHIN * 1000),
-                    max_pending_messages=_PENDING,
-                    batching_enabled=many,
-                    batching_max_publish_delay_ms=_BATCH_DELAY_MS,
-                    # An entry goes to one consumer of a group: with order per key, its messages must be of one key.
-                    batching_type=pulsar.BatchingType.KeyBased,
-                )
-        return self._producers[topic, many]
+    async def _producer(self, topic: Topic, name: str, many: bool) -> Any:
+        found = self._producers.get((name, many))
+        if found is None or found[0] is not topic:
+            async with self._opening[name]:
+                found = self._producers.get((name, many))
+                if found is None or found[0] is not topic:
+                    if found is not None:  # of an earlier topic with this name
+                        await self._link.release(self._producers.pop((name, many))[1])
+                    own = {
+                        "send_timeout_millis": int(SEND_WITHIN * 1000),
+                        "max_pending_messages": _PENDING,
+                        "batching_max_publish_delay_ms": _BATCH_DELAY_MS,
+                        # An entry goes to one consumer of a group: with order per key, it must have one key.
+                        "batching_type": pulsar.BatchingType.KeyBased,
+                    }
+                    arguments = {**own, **self._settings.producer, "batching_enabled": many}
+                    found = self._producers[name, many] = topic, await self._open(name, arguments)
+        return found[1]
 
-    async def drop(self, topics: Sequence[str]) -> None:
-        """Close the producers of deleted topics."""
-        for place in [place for place in self._producers if place[0] in topics]:
-            with contextlib.suppress(OMSRuntimeException):
-                await self._link.call(self._producers.pop(place).close)
+    async def _open(self, name: str, arguments: dict[str, Any]) -> Any:
+        try:
+            if self._settings.use_schemas and (schema := await self._schema(name)):
+                arguments = {**arguments, "schema": schema}
+            return await self._link.call(self._link.client.create_producer, name, **arguments)
+        except OMSRuntimeException as failure:
+            reason = f"sending to {name}: {failure.reason}"
+            raise error(failure.code, reason, next_step=failure.next_step) from failure
+
+    async def _schema(self, name: str) -> _Declared | None:
+        """The latest schema of a partition's topic, if it has one."""
+        try:
+            info = await self._link.call(getattr(self._link.client, "_client").get_schema_info, name, -1)  # noqa: B009
+        except OMSRuntimeException as failure:
+            if failure.code != Code.DESTINATION_NOT_FOUND:
+                raise
+            return None
+        if info.schema_type().name == "KEY_VALUE":
+            raise unsupported("a KeyValue schema", next_step="pulsar-client cannot send these; leave out use_schemas")
+        return _Declared(info)
+
+    async def probe(self, topic: Topic) -> None:
+        """Open a producer and close it again. Raises what keeps a send from being stored."""
+        await self._link.release(await self._open(topic.names[0], {}))
+
+    async def drop(self, names: Sequence[str]) -> None:
+        """Close the producers of deleted partitions."""
+        for _, producer in [self._producers.pop(place) for place in list(self._producers) if place[0] in names]:
+            await self._link.release(producer)

@@ -1,10 +1,13 @@
-"""Consuming from a Pulsar subscription, with one client consumer that is read in a thread.
+"""Consuming from a Pulsar subscription.
 
 Pulsar has one redelivery delay per consumer, so a failed message waits out its back-off here and is then nacked, for
 any consumer of the group. If this process ends, the brokers redeliver it at once.
 
+A nack is coarse, though. It always counts, brings back the message's whole entry, and only the last chunk of a chunked
+one. In these cases this consumer gets the message again itself, and it is nacked only if nobody here takes it.
+
 A reconnect loses the acks that the client had not sent, and the brokers redeliver all unacked messages. So duplicates
-are dropped, and `AckTracker` tracks acks until the brokers have them.
+of held messages are dropped.
 
 With per-key order, the brokers route a key to one consumer. One message per key is in flight; the others wait for it,
 even during its back-off, after which this consumer retries it.
@@ -13,90 +16,155 @@ even during its back-off, after which this consumer retries it.
 from __future__ import annotations
 
 import asyncio
-import contextlib
+import logging
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from itertools import groupby
+from operator import attrgetter
 from typing import Any
 
 import pulsar
 
-from openmessaging.drivers.consuming import DeadLetter, ForeignSubscription, KeyOrder, Received
-from openmessaging.drivers.pulsar.link import translate_error
+from openmessaging.drivers.consuming import RELEASE_AFTER, DeadLetter, ForeignSubscription, KeyOrder, Received
+from openmessaging.drivers.pulsar.groups import FAILOVER, KEY_SHARED, SHARED
+from openmessaging.drivers.pulsar.link import REPLY_TIMEOUT, Link, translate_error
+from openmessaging.drivers.pulsar.offsets import position_in
+from openmessaging.drivers.pulsar.partition import PartitionConsumer, Receipt
 from openmessaging.drivers.pulsar.records import from_message
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.drivers.pulsar.settings import Settings
+from openmessaging.drivers.pulsar.topics import Topic, Topics
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import SubscriptionSpec
 from openmessaging.model.timing import due_ms
-from openmessaging.system.threads import in_thread
 
-_SLICE_MS = 200
-"""The timeout of one blocking receive, and so the longest that `close` waits."""
+logger = logging.getLogger("openmessaging")
+
+_PREFETCH = 200
+"""The receiver queue size of a partition. Prefetched messages are not available to other consumers."""
 _MAX_DRAIN = 500
 """Messages taken from the client at once."""
 _MAX_QUEUED = 2_000
 """Receiving pauses when this many messages are queued behind their keys."""
-_PROBE_WINDOW = 0.02
-"""Acks within this many seconds share one probe."""
-_ACK_GROUPING = 0.11
-"""Seconds until the client has sent its grouped acks."""
-_CHECK_INTERVAL = 0.04
-"""Seconds between connection checks; a reconnect takes the client at least 0.1 s."""
-_STALE = 30.0
-"""How long redeliveries may stay in the client's receiver queue after a reconnect, in seconds."""
-Forget = Callable[[Sequence[Received]], object]
-
-
-Position = tuple[int, int | bytes]
-"""The partition, and the offset or, if that is out of range, the serialized message id."""
-
-
-def position_of(message: Received) -> Position:
-    """A key that identifies a message across redeliveries."""
-    offset = (message.record.headers or {}).get("offset")
-    return message.partition, message.receipt.serialize() if offset is None else offset
+_MAX_UNACKED = 50_000
+"""The brokers' default `maxUnackedMessagesPerConsumer`."""
+_LOOK_EVERY = 3.0
+"""Seconds between two looks for added partitions."""
+_TYPES = {
+    SHARED: pulsar.ConsumerType.Shared,
+    KEY_SHARED: pulsar.ConsumerType.KeyShared,
+    FAILOVER: pulsar.ConsumerType.Failover,
+}
+_PARTITION = attrgetter("partition")
 
 
 class PulsarSubscription(ForeignSubscription):
     """A subscription whose `flush` also waits for the client's background acks."""
 
-    def __init__(self, source: PulsarSource, spec: SubscriptionSpec, dead_letter: DeadLetter) -> None:
-        super().__init__(source, spec, dead_letter, redelivers=False)
+    def __init__(
+        self, source: PulsarSource, spec: SubscriptionSpec, dead_letter: DeadLetter, dead_letter_queue: str
+    ) -> None:
+        self._dead_letter_queue = dead_letter_queue
         self._acknowledging = source
+        super().__init__(source, spec, dead_letter, redelivers=False)
+
+    @property
+    def dead_letter_queue(self) -> str:
+        """Full name of the group's dead-letter queue."""
+        return self._dead_letter_queue
 
     async def flush(self) -> None:
         """Return when every settlement made so far is known to the brokers. Raises 1503 when they do not answer."""
         await super().flush()
-        await self._acknowledging.acks.all()
+        await self._acknowledging.confirmed()
 
 
 class PulsarSource:
-    """A `Source` on one Pulsar consumer."""
+    """A `Source` on the subscription `native`, joined with the type `kind`. `leave` is awaited after closing."""
 
     def __init__(
         self,
-        consumer: Any,
-        partitions: int,
-        by_key: bool,
-        acks: AckTracker,
+        link: Link,
+        settings: Settings,
+        spec: SubscriptionSpec,
+        native: str,
+        kind: str,
         leave: Callable[[], Awaitable[object]] | None,
     ) -> None:
-        self._consumer = consumer
-        # Python's wrapper of the client's own consumer costs a quarter of a receive.
-        self._receive = getattr(consumer, "_consumer", consumer).receive
-        self._single_partition = partitions == 1
-        self.acks = acks
-        self._key_order = KeyOrder() if by_key else None
+        self._link = link
+        self._ack_timeout = settings.ack_timeout
+        self._spec = spec
+        own = {"receiver_queue_size": _PREFETCH, "batch_index_ack_enabled": True}
+        self._subscribe = partial(
+            link.client.subscribe,
+            subscription_name=native,
+            consumer_type=_TYPES[kind],
+            negative_ack_redelivery_delay_ms=1,
+            initial_position=pulsar.InitialPosition.Earliest,
+            **{**own, **settings.consumer},
+        )
+        self._kind = kind
+        self._key_order = KeyOrder() if spec.config.order == "key" else None
         self._on_close = leave
-        """Deletes a broadcast consumer's group on close."""
         self._loop = asyncio.get_running_loop()
+        self._partitions: dict[int, PartitionConsumer] = {}
+        self._turns: deque[PartitionConsumer] = deque()
+        """The partitions in which no receive waits, the next to be drained first."""
         self._ready: deque[Received] = deque()
         self._sleeping: set[asyncio.TimerHandle] = set()
-        self._taking: asyncio.Future[Any] | None = None
+        self._offered: list[Received] = []
+        """Messages in `_ready` that go back to the brokers unless they are pulled soon."""
+        self._pulled_at = 0.0
+        self._watching: asyncio.Task[None] | None = None
         self._woken = asyncio.Event()
         self._failure: OMSRuntimeException | None = None
-        self._unacked: set[Position] = set()
-        """The messages that the brokers count as unacked by this consumer."""
+        self._warned = False
         self._closed = False
+
+    async def open(self, topics: Topics, topic: Topic) -> None:
+        """Join all partitions, also those that are added later. Raises OMSRuntimeException."""
+        try:
+            await self._join(topic)
+        except BaseException:
+            await asyncio.shield(self.close())
+            raise
+        self._watching = self._loop.create_task(self._watch(topics))
+
+    async def _join(self, topic: Topic) -> None:
+        numbers = [number for number in range(len(topic.names)) if number not in self._partitions]
+        joining = asyncio.gather(*[self._add(topic, number) for number in numbers], return_exceptions=True)
+        for failure in await asyncio.shield(joining):  # a consumer that nobody closes would keep messages for ever
+            if failure is not None:
+                raise failure
+
+    async def _add(self, topic: Topic, number: int) -> None:
+        handle = await self._link.call(self._subscribe, topic.names[number])
+        if self._closed:
+            await self._link.release(handle)
+            return
+        self._partitions[number] = PartitionConsumer(handle, number, topic.layouts[number], self._ack_timeout)
+        self._turns.append(self._partitions[number])
+        self._woken.set()
+
+    async def _watch(self, topics: Topics) -> None:
+        failing = False
+        while True:
+            await asyncio.sleep(_LOOK_EVERY)
+            try:
+                await self._join(await topics.look_up(self._spec.destination))
+                failing = False
+            except OMSRuntimeException as failure:
+                if failure.code == Code.DESTINATION_NOT_FOUND:
+                    reason = f"the queue {self._spec.destination} was deleted"
+                    self._fail(error(1404, reason, next_step="Create it, and start the consumer again"))
+                elif not failing:
+                    logger.warning("partitions added to %s are not read for now: %s", self._spec.destination, failure)
+                failing = True
+
+    def _fail(self, failure: OMSRuntimeException) -> None:
+        self._failure = failure
+        self._woken.set()
 
     async def pull(self, maximum: int, wait: float) -> Sequence[Received]:
         """Return messages as soon as one is available."""
@@ -105,75 +173,66 @@ class PulsarSource:
             if self._failure is not None:
                 failure, self._failure = self._failure, None
                 raise failure
-            if (
-                not self._ready
-                and self._taking is None
-                and (self._key_order is None or self._key_order.waiting < _MAX_QUEUED)
-            ):
-                self._drain()
-            if self._ready:
-                return [self._ready.popleft() for _ in range(min(maximum, len(self._ready)))]
-            if self._taking is None and (self._key_order is None or self._key_order.waiting < _MAX_QUEUED):
-                self._taking = self._loop.create_task(in_thread(self._take))
-                self._taking.add_done_callback(self._taken)
             self._woken.clear()
-            left = deadline - self._loop.time()
-            if left <= 0 and self._taking is None:
-                return []
+            for _ in range(len(self._turns)):
+                if len(self._ready) >= maximum or (self._key_order and self._key_order.waiting >= _MAX_QUEUED):
+                    break
+                self._drain(self._turns.popleft())
+            if self._ready:
+                self._pulled_at = self._loop.time()
+                return [self._ready.popleft() for _ in range(min(maximum, len(self._ready)))]
+            if self._woken.is_set():  # all that was drained waits for its key or its time, and there may be more
+                await asyncio.sleep(0)
+                continue
             try:
-                async with asyncio.timeout(max(left, 0.0) if wait < 1e8 else None):
+                async with asyncio.timeout_at(deadline if wait < 1e8 else None):
                     await self._woken.wait()
             except TimeoutError:
                 if not self._ready:
                     return []
         return []
 
-    def _take(self) -> Any:
-        """Wait for one message, in a thread. Only one, because the thread would contend with the loop for the GIL after
-        each."""
-        try:
-            return self._receive(_SLICE_MS)
-        except pulsar.Timeout:
-            return None
-
-    def _drain(self) -> None:
-        """Buffer the messages in the client's receiver queue."""
+    def _drain(self, partition: PartitionConsumer) -> None:
+        """Buffer the messages in a partition's receiver queue. If that has none, wait for the next."""
         now_ms = time.time_ns() // 1_000_000
-        receive, arrived = self._receive, self._arrived
+        receive, arrived, taken = partition.receive, self._arrived, 0
         try:
-            for _ in range(_MAX_DRAIN):
-                arrived(receive(0), now_ms)
+            while taken < _MAX_DRAIN:
+                arrived(partition, receive(0), now_ms)
+                taken += 1
         except pulsar.Timeout:
-            pass
+            if not self._ready:
+                partition.wait().add_done_callback(partial(self._taken, partition))
+                return
         except pulsar.PulsarException as failure:
-            self._failure = translate_error(failure)
-
-    def _taken(self, taking: asyncio.Future[Any]) -> None:
-        self._taking = None
+            self._fail(translate_error(failure))
+        self._turns.append(partition)
         self._woken.set()
-        if taking.cancelled() or self._closed:
-            taking.cancelled() or taking.exception()
-            return
-        failure = taking.exception()
-        if failure is not None:
-            self._failure = translate_error(failure)
-            return
-        message = taking.result()
-        if message is not None:
-            self._arrived(message, time.time_ns() // 1_000_000)
-            self._drain()
 
-    def _arrived(self, message: Any, now_ms: int) -> None:
+    def _taken(self, partition: PartitionConsumer, waiting: asyncio.Future[tuple[Any, Any]]) -> None:
+        result, message = waiting.result()
+        partition.waiting = None
+        self._turns.append(partition)
+        self._woken.set()
+        if result.value:
+            self._fail(translate_error(result))
+        elif not self._closed:
+            self._arrived(partition, message, time.time_ns() // 1_000_000)
+
+    def _arrived(self, partition: PartitionConsumer, message: Any, now_ms: int) -> None:
         message_id = message.message_id()
-        record = from_message(message, message_id)
-        partition = 0 if self._single_partition else message_id.partition()
-        received = Received(record, message_id, message.redelivery_count() + 1, partition)
-        place = position_of(received)
-        if place in self._unacked:
+        position = position_in(message_id)
+        if position in partition.held:
+            partition.again(partition.held[position], message_id)
             return
-        self._unacked.add(place)
+        receipt = partition.held[position] = Receipt(position, message_id)
+        record = from_message(message, partition.layout.offset(*position))
+        attempt = message.redelivery_count() + 1
+        if attempt > 1:  # the brokers also count what was given back unseen, so a listener has the last word
+            attempt = min(attempt, self._spec.config.backoff.max_delivery)
+        received = Received(record, receipt, attempt, partition.number)
         headers = record.headers or {}
-        early = due_ms(headers["bornTimestamp"], headers) - now_ms if "delayTime" in headers else 0
+        early = due_ms(headers.get("bornTimestamp", 0), headers) - now_ms if "delayTime" in headers else 0
         if early > 0:  # by up to the brokers' tick
             self._later(early / 1000, self._deliver_in_order, received)
         elif self._key_order is None:
@@ -186,35 +245,46 @@ class PulsarSource:
             self._deliver(received)
 
     async def acknowledge(self, messages: Sequence[Received]) -> None:
-        """Pass acks to the client; `AckTracker` checks that they reach the brokers."""
-        self.acks.acknowledge(messages, self._forget)
+        """Pass acks to the client; `confirmed` waits until they reach the brokers."""
+        for number, run in groupby(messages, _PARTITION):
+            self._partitions[number].acknowledge([each.receipt for each in run])
         if self._key_order is not None:
             for each in messages:
                 following = self._key_order.done(each)
                 if following is not None:
                     self._deliver(following)
+            self._woken.set()
 
-    def _forget(self, messages: Sequence[Received]) -> None:
-        self._unacked.difference_update(map(position_of, messages))
+    async def confirmed(self) -> None:
+        """Wait until the brokers have all acks so far. Raises OMSRuntimeException 1503 on a timeout."""
+        await asyncio.gather(*[partition.confirmed() for partition in self._partitions.values()])
 
     async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
-        """Nack messages after `delay`; the brokers count every delivery. With per-key order, retry them locally."""
+        """Deliver messages again after `delay`."""
         for each in messages:
-            if self._key_order is None or each.record.message_key is None:
-                self._later(delay, self._return, each)
-                continue
+            message_id = each.receipt.message_id
+            ordered = self._key_order is not None and each.record.message_key is not None
             each.attempt += counted
-            self._later(delay, self._deliver, each)
+            if ordered or self._kind == FAILOVER or _is_chunked(message_id):
+                self._later(delay, self._deliver, each)
+            elif not counted or message_id.batch_index() >= 0:
+                self._later(delay, self._offer, each)
+            else:
+                self._later(delay, self._give_back, each)
+        if not self._warned and any(len(each.held) >= _MAX_UNACKED for each in self._partitions.values()):
+            self._warned = True
+            text = "%s messages of %s wait for their retry; at maxUnackedMessagesPerConsumer the broker sends no others"
+            logger.warning(text, len(self._sleeping), self._spec.destination)
 
-    def _later(self, delay: float, act: Callable[[Received], None], received: Received) -> None:
+    def _later(self, delay: float, act: Callable[..., None], *arguments: Received) -> None:
         if delay <= 0:
-            act(received)
+            act(*arguments)
             return
         handle: asyncio.TimerHandle
 
         def due() -> None:
             self._sleeping.discard(handle)
-            act(received)
+            act(*arguments)
 
         handle = self._loop.call_later(delay, due)
         self._sleeping.add(handle)
@@ -224,111 +294,52 @@ class PulsarSource:
             self._ready.append(received)
             self._woken.set()
 
-    def _return(self, received: Received) -> None:
-        self._unacked.discard(position_of(received))
+    def _offer(self, received: Received) -> None:
+        if not self._offered:
+            self._later(RELEASE_AFTER, self._withdraw)
+        self._offered.append(received)
+        self._deliver(received)
+
+    def _withdraw(self) -> None:
+        """Give offered messages back to the brokers if this consumer has stopped pulling."""
+        offered = set(self._offered).intersection(self._ready)
+        self._offered = []
+        if self._pulled_at <= self._loop.time() - RELEASE_AFTER:
+            self._ready = deque(each for each in self._ready if each not in offered)
+            for each in offered:
+                self._give_back(each)
+        elif offered:
+            self._offered += offered
+            self._later(self._pulled_at + RELEASE_AFTER - self._loop.time(), self._withdraw)
+
+    def _give_back(self, received: Received) -> None:
         if not self._closed:
-            with contextlib.suppress(pulsar.PulsarException):  # a lost connection redelivers it too
-                self._consumer.negative_acknowledge(received.receipt)
+            self._partitions[received.partition].give_back(received.receipt)
 
     async def extend(self, messages: Sequence[Received], seconds: float) -> None:
         """Do nothing: unacked messages stay with their consumer while it is connected."""
 
     async def close(self) -> None:
-        """Close the consumer; the brokers redeliver its unacked messages."""
+        """Close the consumers; the brokers redeliver their unacked messages."""
+        if self._closed:
+            return
         self._closed = True
         self._woken.set()
-        self.acks.close()
+        if self._watching is not None:
+            self._watching.cancel()
         for handle in self._sleeping:
             handle.cancel()
-        if self._taking is not None:
-            await asyncio.wait([self._taking])
+        partitions = self._partitions.values()
+        for partition in partitions:
+            partition.stop()
+        await asyncio.gather(*[self._link.release(partition.handle) for partition in partitions])
+        # The client must be done with its callbacks before it is shut down, which holds the GIL.
+        if waiting := [partition.waiting for partition in partitions if partition.waiting is not None]:
+            await asyncio.wait(waiting, timeout=REPLY_TIMEOUT)
         if self._on_close is not None:
             await self._on_close()
-        else:
-            await in_thread(self._close_consumer)
-
-    def _close_consumer(self) -> None:
-        try:
-            self._consumer.close()
-        except pulsar.PulsarException:
-            return  # already disconnected
 
 
-class AckTracker:
-    """Confirms that a consumer's acks have reached the brokers.
-
-    The client groups acks for 0.1 s and sends them without a response. So a probe (`ask`) follows them on the same
-    connection, and its response proves that they arrived. If the connection changed meanwhile, the acks are repeated,
-    for up to `ack_timeout` seconds.
-    """
-
-    def __init__(self, consumer: Any, ask: Callable[[], Awaitable[object]], ack_timeout: float) -> None:
-        self._acknowledge = getattr(consumer, "_consumer", consumer).acknowledge
-        self._is_connected = consumer.is_connected
-        self._ask = ask
-        self._ack_timeout = ack_timeout
-        self._loop = asyncio.get_running_loop()
-        self._gathering: list[Received] | None = None
-        self._running: set[asyncio.Task[None]] = set()
-        self._failure: OMSRuntimeException | None = None
-
-    def acknowledge(self, messages: Sequence[Received], forget: Forget) -> None:
-        """Ack messages. `forget` is called once the acks are confirmed or abandoned."""
-        if self._gathering is None:
-            self._gathering = []
-            task = self._loop.create_task(self._confirm(self._gathering, forget))
-            self._running.add(task)
-            task.add_done_callback(self._running.discard)
-        self._gathering += messages
-        self._send_acks(messages)
-
-    def _send_acks(self, messages: Sequence[Received]) -> None:
-        acknowledge = self._acknowledge
-        with contextlib.suppress(pulsar.PulsarException):  # disconnected: the acks are repeated later
-            for each in messages:
-                acknowledge(each.receipt)
-
-    async def _confirm(self, messages: list[Received], forget: Forget) -> None:
-        await asyncio.sleep(_PROBE_WINDOW)
-        self._gathering = None
-        deadline, wait = self._loop.time() + self._ack_timeout, 0.0
-        try:
-            while not await self._acks_arrived():
-                wait = _STALE
-                if self._loop.time() > deadline:
-                    step = "They will be redelivered; check whether the brokers run"
-                    self._failure = error(1503, "brokers did not confirm acknowledgements", next_step=step)
-                    return
-                self._send_acks(messages)
-        finally:
-            self._loop.call_later(wait, forget, messages)
-
-    async def _acks_arrived(self) -> bool:
-        """Probe the broker after the acks; returns whether it responded on an unbroken connection."""
-        asking = self._loop.create_task(self._probe())
-        lasted = True
-        while not asking.done():
-            lasted = lasted and self._is_connected()
-            await asyncio.wait([asking], timeout=_CHECK_INTERVAL)
-        return asking.result() and lasted and self._is_connected()
-
-    async def _probe(self) -> bool:
-        await asyncio.sleep(_ACK_GROUPING)
-        try:
-            await self._ask()
-        except OMSRuntimeException:
-            return False
-        return True
-
-    async def all(self) -> None:
-        """Wait until all acks so far are confirmed. Raises OMSRuntimeException 1503 on a timeout."""
-        if self._running:
-            await asyncio.wait(list(self._running))
-        failure, self._failure = self._failure, None
-        if failure is not None:
-            raise failure
-
-    def close(self) -> None:
-        """Stop retrying."""
-        for task in self._running:
-            task.cancel()
+def _is_chunked(message_id: Any) -> bool:
+    """Whether an id is that of a chunked message, which the client tells only by printing those of two chunks."""
+    return ";" in str(message_id)

@@ -1,3 +1,4 @@
+import base64
 from typing import Any
 
 import pytest
@@ -7,24 +8,17 @@ from hypothesis import strategies as st
 pytest.importorskip("pulsar")
 
 from openmessaging.drivers.pulsar.link import refused, translate_error
-from openmessaging.drivers.pulsar.records import offset_at, position_of, to_message
+from openmessaging.drivers.pulsar.records import native_key, to_message
 from openmessaging.drivers.pulsar.topics import full_name
+from openmessaging.model.keys import key_of_bytes
 from openmessaging.model.message import Record
 
 
-@given(st.integers(0, (1 << 32) - 1), st.integers(0, (1 << 20) - 1), st.integers(0, (1 << 11) - 1))
-def test_places_are_offsets_and_back(ledger: int, entry: int, place: int) -> None:
-    offset = offset_at(ledger, entry, place)
-    assert offset is not None
-    assert offset < 1 << 63
-    assert position_of(offset) == (ledger, entry, place)
-
-
-def test_offsets_go_the_way_of_places() -> None:
-    places = [(1, 0, 0), (1, 0, 1), (1, 1, 0), (2, 0, 0)]
-    offsets = [offset_at(*place) or 0 for place in places]
-    assert offsets == sorted(offsets)
-    assert [offset_at(1 << 32, 0), offset_at(0, 1 << 20), offset_at(0, 0, 1 << 11)] == [None] * 3
+@given(st.binary(min_size=1))
+def test_a_key_is_text_or_base64_as_with_javas_key_bytes(data: bytes) -> None:
+    text, encoded = native_key(key_of_bytes(data))
+    assert (base64.b64decode(text) if encoded else text.encode()) == data
+    assert encoded or b"\0" not in data
 
 
 def test_a_delay_is_a_time_of_pulsar() -> None:
@@ -40,7 +34,8 @@ def test_topics_of_the_system_are_no_queues() -> None:
     assert full_name("default", "orders.eu") == "default://orders.eu"
     assert full_name("sales", "a__20b") == "sales://a b"
     assert full_name("default", "__change_events") is None
-    assert full_name("default", "q__p3") is None
+    assert full_name("default", "q__p3") == "default://q__p3"
+    assert full_name("default", "__c3__a9") == "default://é"
 
 
 def test_errors_are_the_standards() -> None:

@@ -1,0 +1,159 @@
+"""The answer to `check_uses`: what would fail on a cluster, or be weaker there, found without changing anything."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
+from typing import Any
+from urllib.parse import quote
+
+from openmessaging.drivers.pulsar import policies
+from openmessaging.drivers.pulsar.groups import Groups, order_differs, path_of
+from openmessaging.drivers.pulsar.link import REPLY_TIMEOUT, Link
+from openmessaging.drivers.pulsar.placing import Placing
+from openmessaging.drivers.pulsar.sender import Sender
+from openmessaging.drivers.pulsar.settings import Settings
+from openmessaging.drivers.pulsar.topics import Topic, Topics
+from openmessaging.model.checking import Problem, Use
+from openmessaging.model.destination import split_name
+from openmessaging.model.errors import Code, OMSRuntimeException, OMSUnsupportException
+from openmessaging.model.spi import Durability
+
+_GRANT = "Grant the role {} on it: pulsar-admin topics grant-permission"
+
+
+class Checks:
+    """The checks of one driver."""
+
+    def __init__(
+        self, link: Link, settings: Settings, topics: Topics, groups: Groups, sender: Sender, placing: Placing
+    ) -> None:
+        self._link = link
+        self._settings = settings
+        self._topics = topics
+        self._groups = groups
+        self._sender = sender
+        self._placing = placing
+
+    async def all(self, uses: Sequence[Use]) -> list[Problem]:
+        """The problems of these uses, as far as the cluster tells in time."""
+        declared = {use.queue for use in uses if use.settings is not None}
+
+        async def collect(use: Use) -> list[Problem]:
+            found: list[Problem] = []
+            with suppress(OMSRuntimeException, TimeoutError):
+                async with asyncio.timeout(REPLY_TIMEOUT):
+                    async for problem in self._of(use, declared):
+                        found.append(problem)  # noqa: PERF401 - those before a failure count
+            return found
+
+        return list(dict.fromkeys(problem for each in await asyncio.gather(*map(collect, uses)) for problem in each))
+
+    async def _of(self, use: Use, declared: set[str]) -> AsyncIterator[Problem]:
+        settings = use.settings
+        if settings:
+            try:
+                policies.checked(settings)
+            except OMSRuntimeException as failure:
+                lacking = isinstance(failure, OMSUnsupportException)
+                yield Problem(f"{use.queue}{' on Pulsar' if lacking else ''}: {failure.reason}", failure.next_step)
+                settings = None
+        topic = await self._topic(use.queue, use.queue in declared)
+        if isinstance(topic, Problem):
+            yield topic
+        elif topic is not None:
+            async for problem in self._of_existing(topic, use, settings):
+                yield problem
+        if use.group is not None and not use.config.broadcast:
+            name = self._groups.dead_letter_queue(use.queue, use.group)
+            letters = await self._topic(name, name in declared)
+            found = await self._of_sending(letters) if isinstance(letters, Topic) else letters
+            if found is not None:
+                yield Problem(f"dead letters of {use.group}: {found.reason}", found.next_step, fatal=False)
+
+    async def _topic(self, queue: str, declared: bool) -> Topic | Problem | None:
+        """A queue's topic; None if it is missing and will be created."""
+        try:
+            return await self._topics.look_up(queue)
+        except OMSRuntimeException as failure:
+            if failure.code == Code.FORBIDDEN:
+                return Problem(f"the account has no right on {queue}", _GRANT.format("produce and consume"))
+            if failure.code != Code.DESTINATION_NOT_FOUND:
+                raise
+        step = "Have an admin of the tenant create the topic, with a retention policy"
+        if not (declared or self._settings.default_partitions):
+            return Problem(f"there is no queue {queue}, and auto_create is off", step)
+        space = await self._topics.space(split_name(queue)[0])
+        try:
+            await self._link.admin("GET", f"namespaces/{quote(space)}/permissions")
+        except OMSRuntimeException as failure:
+            if failure.code == Code.FORBIDDEN:  # not certain: a cluster may have rules of its own
+                return Problem(f"there is no queue {queue}, and the account is no admin of its tenant", step, False)
+            if failure.code == Code.DESTINATION_NOT_FOUND:
+                return Problem(f"there is no namespace {space} for {queue}", "Create it first", fatal=False)
+        return None
+
+    async def _of_existing(self, topic: Topic, use: Use, settings: dict[str, Any] | None) -> AsyncIterator[Problem]:
+        if settings:
+            try:
+                change = await policies.plan(self._link, topic.path, topic.properties, settings)
+            except OMSRuntimeException as failure:
+                if failure.code in (Code.FORBIDDEN, Code.BAD_PARAMETER):
+                    yield Problem(failure.reason, failure.next_step)
+            else:
+                if change.warning:
+                    yield Problem(change.warning, "Agree on the settings with the topic's owners", fatal=False)
+        if use.sends:
+            if problem := await self._of_sending(topic):
+                yield problem
+            if not self._placing.stated(topic) and not await self._may_consume(topic, "oms"):
+                reason = f"the account may not read {topic.queue}, so it cannot see how other producers place keys"
+                yield Problem(reason, "Set the attribute partitioner", fatal=False)
+        if use.group is not None and (problem := await self._of_group(topic, use.group, use.config.order)):
+            yield problem
+        if seconds := await self._policy(topic, "messageTTL"):
+            reason = f"Pulsar drops messages of {topic.queue} that are not acknowledged within {seconds} s"
+            yield Problem(reason, "Accept that, or remove the message TTL", fatal=False)
+        wants_copies = "," in self._link.address.brokers or self._settings.durability == Durability.QUORUM
+        if wants_copies and (await self._policy(topic, "persistence") or {}).get("bookkeeperAckQuorum") == 1:
+            reason = "sends are confirmed when one bookie has them"
+            yield Problem(reason, "Raise the ack quorum: pulsar-admin namespaces set-persistence", fatal=False)
+
+    async def _of_sending(self, topic: Topic) -> Problem | None:
+        try:
+            await self._sender.probe(topic)
+        except OMSRuntimeException as failure:
+            if failure.code == Code.FORBIDDEN:
+                return Problem(f"the account may not send to {topic.queue}", _GRANT.format("produce"))
+            if failure.code == Code.BAD_PARAMETER:
+                return Problem(failure.reason, failure.next_step, fatal="IncompatibleSchema" in failure.reason)
+            raise
+        kept = await self._policy(topic, "retention")
+        if kept and not kept["retentionTimeInMinutes"] and not await self._link.find(f"{topic.admin()}/subscriptions"):
+            reason = f"{topic.queue} has neither retention nor a subscription, so Pulsar drops what is sent to it"
+            return Problem(reason, "Create a group first, or give the topic a retention policy", fatal=False)
+        return None
+
+    async def _of_group(self, topic: Topic, name: str, order: str) -> Problem | None:
+        group = await self._groups.find(topic, name)
+        if not await self._may_consume(topic, group.native):
+            return Problem(f"the account may not receive from {topic.queue} as {name}", _GRANT.format("consume"))
+        try:
+            if group.config is not None and group.config.order != order:
+                raise order_differs(name, group.config)
+            group.type_for(order)
+        except OMSRuntimeException as failure:  # not certain: the other consumers may be gone by then
+            return Problem(f"{topic.queue}: {failure.reason}", failure.next_step, fatal=False)
+        return None
+
+    async def _may_consume(self, topic: Topic, native: str) -> bool:
+        try:
+            await self._link.find(f"{path_of(topic, native, 0)}/properties")
+        except OMSRuntimeException as failure:
+            return failure.code != Code.FORBIDDEN
+        return True
+
+    async def _policy(self, topic: Topic, name: str) -> Any:
+        """The policy that applies to a topic; None if the account may not read it."""
+        return await self._link.find(f"{topic.admin()}/{name}?applied=true", Code.FORBIDDEN, Code.BAD_PARAMETER)

@@ -1,0 +1,259 @@
+"""A queue's settings as topic policies.
+
+The settings are also kept in a property of the topic. That marks the topics of this library, and shows them to accounts
+that may only produce and consume: reading a policy takes an admin of the tenant.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import math
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+from urllib.parse import quote
+
+import msgspec
+
+from openmessaging.drivers.pulsar.link import Link
+from openmessaging.drivers.pulsar.partitioners import partitioner
+from openmessaging.model.errors import Code, OMSRuntimeException, error, unsupported
+from openmessaging.model.settings import QueueConfig
+
+logger = logging.getLogger("openmessaging")
+
+PARTITIONER, _SETTINGS = "oms-partitioner", "oms-settings"
+"""Properties of a topic."""
+WEEK = 7 * 24 * 60
+"""The default retention of new queues, in minutes."""
+_COMPACT_AFTER = 16 << 20
+"""The bytes that are added to a partition of a compacted queue between two compactions."""
+_RETAINING = frozenset(("retention", "retention_age", "retention_bytes", "compact"))
+_EMULATED = {"deduplication_window": "unique", "expired_queue": "expiry", "filter": "filter"}
+_NATIVE = frozenset(
+    """autoSubscriptionCreation backlogQuota compactionThreshold deduplicationEnabled deduplicationSnapshotInterval
+    delayedDelivery dispatchRate inactiveTopicPolicies maxConsumers maxConsumersPerSubscription maxMessageSize
+    maxProducers maxSubscriptionsPerTopic maxUnackedMessagesOnConsumer maxUnackedMessagesOnSubscription messageTTL
+    offloadPolicies partitioner persistence publishRate replication retention schema schemaCompatibilityStrategy
+    schemaValidationEnforced subscribeRate subscriptionDispatchRate subscriptionTypesEnabled""".split()  # noqa: SIM905
+)
+"""The names in `pulsar={...}`: the policies as the admin API's paths spell them, `schema` and `partitioner`."""
+
+
+def checked(config: Mapping[str, Any]) -> dict[str, Any]:
+    """A queue's settings, with the JSON that a command line gives as text decoded. Raises 1418, and
+    OMSUnsupportException for a setting that Pulsar lacks."""
+    portable = {name: value for name, value in config.items() if name != "pulsar"}
+    for name in sorted(portable.keys() - _RETAINING - {"tombstone_age"}):
+        if name in _EMULATED and portable.pop(name) is None:
+            continue
+        step = f"Allow an emulation, emulate=[{_EMULATED[name]!r}]" if name in _EMULATED else "Use pulsar={...}"
+        raise unsupported(name, next_step=step)
+    try:
+        msgspec.convert(portable, QueueConfig)
+    except msgspec.ValidationError as failure:
+        raise error(1418, f"queue settings: {failure}", next_step="Correct the setting") from None
+    given = config.get("pulsar") or {}
+    if not isinstance(given, Mapping) or given.keys() - _NATIVE:
+        wrong = sorted(given.keys() - _NATIVE)[0] if isinstance(given, Mapping) else given
+        step = f"Give a dict with some of: {', '.join(sorted(_NATIVE))}"
+        raise error(1418, f"pulsar: {wrong!r} is no topic policy", next_step=step, field="pulsar")
+    native = {name: _decoded(name, value) for name, value in given.items()}
+    if "partitioner" in native:
+        partitioner(native["partitioner"])
+    return {**portable, "pulsar": native} if native else portable
+
+
+def _decoded(name: str, value: Any) -> Any:
+    try:
+        return json.loads(value if isinstance(value, str) else json.dumps(value))
+    except (TypeError, ValueError):
+        if isinstance(value, str):
+            return value
+        raise error(1418, f"pulsar: {name} is not JSON", next_step="Give plain values", field="pulsar") from None
+
+
+def recorded(found: Mapping[str, str]) -> dict[str, Any]:
+    """The settings in a topic's properties; none if it was made by another client or by a release up to 0.2."""
+    with suppress(ValueError):
+        if isinstance(settings := json.loads(found.get(_SETTINGS, "{}")), dict):
+            return settings
+    return {}
+
+
+def properties(config: Mapping[str, Any], hashing: str | None) -> dict[str, str]:
+    """The properties of a topic with these settings. `hashing` is its partitioner unless they name one."""
+    native = dict(config.get("pulsar", {}))
+    hashing = native.get("partitioner", hashing)
+    native.pop("offloadPolicies", None)  # it may hold credentials, and every user of the topic can read properties
+    shown = {name: value for name, value in {**config, "pulsar": native}.items() if value not in (None, {})}
+    return {_SETTINGS: json.dumps(shown), **({PARTITIONER: hashing} if hashing else {})}
+
+
+def of_new(config: Mapping[str, Any]) -> dict[str, Any]:
+    """The policies of a new topic: it keeps messages for groups that join later, and stores resends once."""
+    return {"retention": _retention(config), "deduplicationEnabled": True, **_policies(config, config)}
+
+
+def _policies(given: Mapping[str, Any], whole: Mapping[str, Any]) -> dict[str, Any]:
+    """The policies that the `given` settings touch, for a topic whose settings then are `whole`."""
+    wanted: dict[str, Any] = {}
+    if given.keys() & _RETAINING:
+        wanted["retention"] = _retention(whole)
+    if "compact" in given:
+        wanted["compactionThreshold"] = _COMPACT_AFTER if given["compact"] else 0
+    return wanted | {name: value for name, value in given.get("pulsar", {}).items() if name != "partitioner"}
+
+
+def _retention(config: Mapping[str, Any]) -> dict[str, int]:
+    age, size = config.get("retention_age"), config.get("retention_bytes")
+    # Groups cannot read the compacted copy, so a compacted queue needs its log to give a new group every key.
+    unlimited = -1 if config.get("retention") == "keep" or config.get("compact") else WEEK
+    return {
+        "retentionTimeInMinutes": unlimited if age is None else max(round(age / 60), 1),
+        "retentionSizeInMB": -1 if size is None else max(math.ceil(size / (1 << 20)), 1),
+    }
+
+
+async def _fitted(link: Link, path: str, retention: dict[str, int]) -> dict[str, int]:
+    """A retention that the brokers accept: its size must exceed the backlog quota, 10 GB in standalone as shipped."""
+    quotas = await link.find(f"persistent/{quote(path)}/backlogQuotaMap?applied=true") or {}
+    least = [(quota.get("limitSize", -1) >> 20) + 1 for quota in quotas.values()]
+    return {**retention, "retentionSizeInMB": max([retention["retentionSizeInMB"], *least])}
+
+
+def _is_limited(retention: Mapping[str, Any]) -> bool:
+    size = retention.get("retentionSizeInMB")
+    return isinstance(size, int) and size > 0
+
+
+def _satisfies(kept: Mapping[str, int], retention: Mapping[str, int]) -> bool:
+    """Whether a topic's retention is this one, or is what `_fitted` may have made of it."""
+    size, wanted = kept["retentionSizeInMB"], retention["retentionSizeInMB"]
+    same_time = kept["retentionTimeInMinutes"] == retention["retentionTimeInMinutes"]
+    return same_time and (size == wanted or size > wanted > 0)
+
+
+async def apply(link: Link, path: str, wanted: Mapping[str, Any]) -> None:
+    """Set policies of the topic `TENANT/NAMESPACE/TOPIC`. Raises 1403, and 1418 that names a refused one."""
+    for name, value in wanted.items():
+        method, target, body = "POST", f"persistent/{quote(path)}/{name}", value
+        if name == "retention" and isinstance(value, dict) and _is_limited(value):
+            body = await _fitted(link, path, value)
+        elif name == "messageTTL":
+            target, body = f"{target}?messageTTL={quote(str(value))}", None
+        elif name == "backlogQuota" and isinstance(value, dict) and value.get("limitTime", -1) > 0:
+            target += "?backlogQuotaType=message_age"
+        elif name == "schemaCompatibilityStrategy":
+            method = "PUT"
+        elif name == "schema" and isinstance(value, dict):
+            text = value.get("schema", "")
+            target = f"schemas/{quote(path)}/schema"
+            body = {"properties": {}, **value, "schema": text if isinstance(text, str) else json.dumps(text)}
+        try:
+            await link.admin(method, target, body)
+        except OMSRuntimeException as failure:
+            if failure.code in (Code.UNAUTHORIZED, Code.FORBIDDEN, Code.SERVICE_NOT_AVAILABLE):
+                raise
+            step = "Give the value as Pulsar's admin API takes it. The brokers need topicLevelPoliciesEnabled"
+            raise error(1418, f"{name} of {path}: {failure.reason}", next_step=step, field="pulsar") from failure
+
+
+async def is_released(link: Link, path: str) -> bool:
+    """Whether a topic has the two policies that releases up to 0.2 gave theirs. False if they may not be read."""
+    kept = await link.find(f"persistent/{quote(path)}/retention", Code.FORBIDDEN, Code.BAD_PARAMETER)
+    if not kept or kept["retentionSizeInMB"] != -1:
+        return False
+    return await link.find(f"persistent/{quote(path)}/deduplicationEnabled") is True
+
+
+async def describe(link: Link, path: str, found: Mapping[str, str]) -> dict[str, Any]:
+    """The settings of a topic with the properties `found`: by its policies, if the account may read them."""
+    config = recorded(found)
+    hidden = (Code.FORBIDDEN, Code.BAD_PARAMETER)
+    kept = await link.find(f"persistent/{quote(path)}/retention", *hidden)
+    if kept and not (config and _satisfies(kept, _retention(config))):
+        minutes, megabytes = kept["retentionTimeInMinutes"], kept["retentionSizeInMB"]
+        config = {name: value for name, value in config.items() if not name.startswith("retention")}
+        config |= {"retention": "keep"} if minutes < 0 else {"retention_age": minutes * 60.0}
+        config |= {"retention_bytes": megabytes << 20} if megabytes > 0 else {}
+    if _SETTINGS not in found and await link.find(f"persistent/{quote(path)}/compactionThreshold", *hidden):
+        config["compact"] = True
+    return config
+
+
+class Change(msgspec.Struct, frozen=True):
+    """The steps that give a topic new settings."""
+
+    policies: dict[str, Any] = {}
+    properties: dict[str, str] = {}
+    warning: str | None = None
+
+
+async def plan(link: Link, path: str, found: Mapping[str, str], config: Mapping[str, Any]) -> Change:
+    """Find what must change for a topic with the properties `found` to have these settings.
+
+    A topic that others made changes only by `pulsar={...}`. Raises 1418 if it lacks another setting, 1403 if the
+    account may not make the change, and as `checked`.
+    """
+    given, before = checked(config), await describe(link, path, found)
+    whole = {**before, **given, "pulsar": {**before.get("pulsar", {}), **given.get("pulsar", {})}}
+    if given.get("retention") == "keep" and "retention_age" not in given:
+        whole.pop("retention_age", None)
+    wanted = _policies(given, whole)
+    if _SETTINGS in found and wanted.get("retention") == _retention(before):
+        del wanted["retention"]
+    hashing = given.get("pulsar", {}).get("partitioner")
+    ours = _SETTINGS in found or await is_released(link, path)
+    marks = properties(whole, None) if ours else {PARTITIONER: hashing} if hashing else {}
+    marks = {name: value for name, value in marks.items() if found.get(name) != value}
+    try:
+        differing = {name: value for name, value in wanted.items() if not await _has(link, path, name, value)}
+    except OMSRuntimeException as failure:
+        if failure.code != Code.FORBIDDEN:
+            raise
+        if _SETTINGS not in found:
+            return Change(warning=f"the account may not read the policies of {path}, so its settings stay as they are")
+        if wanted.items() <= of_new(before).items() and PARTITIONER not in marks:
+            return Change()
+        step = "Have an admin of the tenant change them, or declare the queue as it is"
+        raise error(
+            1403, f"{path} has the settings {before}, which the account may not change", next_step=step
+        ) from None
+    if ours:
+        return Change(differing, marks)
+    if differing.get("compactionThreshold") and before.get("compact"):  # at a threshold of its own
+        differing = {name: value for name, value in differing.items() if name in given.get("pulsar", {})}
+    if implied := {name: value for name, value in differing.items() if name not in given.get("pulsar", {})}:
+        step = f"Declare the queue without them, or change the topic on purpose: pulsar={implied}"
+        reason = f"{path} was made by another client, and lacks these settings: {', '.join(given)}"
+        raise error(1418, reason, next_step=step, field=next(iter(given)))
+    changed = ", ".join([*differing, *marks])
+    return Change(differing, marks, f"{path}, which another client made, gets a new {changed}" if changed else None)
+
+
+async def _has(link: Link, path: str, name: str, value: Any) -> bool:
+    """Whether a topic has a policy, of its own or from its namespace."""
+    if name == "schema":  # the brokers make no new version for the same one
+        schema = await link.find(f"schemas/{quote(path)}/schema") or {}
+        return isinstance(value, dict) and _decoded(name, schema.get("data")) == _decoded(name, value.get("schema"))
+    if name == "backlogQuota":
+        quotas = await link.find(f"persistent/{quote(path)}/backlogQuotaMap") or {}
+        return isinstance(value, dict) and any(value.items() <= each.items() for each in quotas.values())
+    found = await link.find(f"persistent/{quote(path)}/{name}?applied=true")
+    if isinstance(value, dict) and isinstance(found, dict):
+        if name == "retention" and _is_limited(value):
+            value = await _fitted(link, path, value)
+        return value.items() <= found.items()
+    return bool(found == value)
+
+
+async def update(link: Link, path: str, found: Mapping[str, str], config: Mapping[str, Any]) -> None:
+    """Give a topic with the properties `found` these settings, and keep its others. Raises as `plan` and `apply`."""
+    change = await plan(link, path, found, config)
+    if change.warning:
+        logger.warning("%s", change.warning)
+    await apply(link, path, change.policies)
+    if change.properties:
+        await link.admin("PUT", f"persistent/{quote(path)}/properties", change.properties)
