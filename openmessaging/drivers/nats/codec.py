@@ -6,7 +6,7 @@ oms-messageKey: alice              the key: NATS has none
 service: hello                     a property, as `openmessaging.drivers.mapping` writes it
 ce-type: order.placed              the property `ce_type` of a CloudEvent, as its NATS binding writes it
 oms-x-two%20words: a%0Ab           a field whose name or text a header of NATS cannot hold, both percent-encoded
-Nats-…                             the server's own: never a property
+Nats-…                             the server's own: never a property under that name
 """
 
 from __future__ import annotations
@@ -27,6 +27,14 @@ from openmessaging.model.message import Record
 KEY = f"{PREFIX}messageKey"
 EVENT = "ce-"
 ESCAPED = f"{PREFIX}x-"
+SUBJECT = "nats_subject"
+"""The property with a message's subject, in a stream whose subjects its users choose."""
+OWN_ID = "nats_msg_id"
+"""The property that a sender sets to choose the `Nats-Msg-Id`. It is not stored."""
+STORED_ID = "nats_stored_msg_id"
+"""The property with the `Nats-Msg-Id` of another client's message. Under the name above, a copy of the message would be
+dropped as a duplicate."""
+MESSAGE_ID = "Nats-Msg-Id"
 _SERVERS = "nats-"
 _NAME = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
 _CLIENTS = frozenset(("status", "description"))
@@ -70,6 +78,10 @@ class Position(NamedTuple):
     sequence: int
     stored_ms: int
     partition: int
+    subject: str | None = None
+    """Given only for a stream whose subjects its users choose."""
+    implied: bool = False
+    """Whether the queue has no other subject."""
 
 
 def to_record(headers: Mapping[str, str] | None, body: bytes, place: Position) -> Record:
@@ -79,7 +91,18 @@ def to_record(headers: Mapping[str, str] | None, body: bytes, place: Position) -
     own = record.headers if record.headers is not None else {}
     record.headers = own
     own["offset"], own["storeTimestamp"] = place.sequence, place.stored_ms
+    is_foreign = "messageId" not in own
+    if place.subject is not None and (is_foreign or not place.implied):
+        record.properties = {**(record.properties or {}), SUBJECT: place.subject}
+    if is_foreign and MESSAGE_ID in given:
+        record.properties = {**(record.properties or {}), STORED_ID: given[MESSAGE_ID]}
     return record
+
+
+def parse_headers(block: bytes) -> dict[str, str]:
+    """Parse the header block of a stored message."""
+    lines = block.decode("utf-8", "replace").split("\r\n")[1:]
+    return {name: text.strip() for name, _, text in (line.partition(":") for line in lines if line)}
 
 
 def _key(headers: Mapping[str, str]) -> str | None:

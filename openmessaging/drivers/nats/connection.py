@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
@@ -23,31 +24,43 @@ if TYPE_CHECKING:
 API = "$JS.API."
 REPLY_TIMEOUT = 10.0
 """The reply timeout in seconds."""
+READ_TIMEOUT = 3.0
+"""The same for a request that changes nothing. A cluster leaves requests unanswered while it elects a leader."""
 RETRY_TIMEOUT = 30.0
 """How long requests are retried after a lost connection, in seconds."""
+PAUSE = 0.1
+"""Seconds between retries of a request that the server could not serve yet."""
 NO_STREAM, NO_CONSUMER, NO_MESSAGE = 10059, 10014, 10037
-_CODES = {
-    NO_STREAM: 1404,
-    NO_CONSUMER: 1404,
-    10058: 1406,  # a stream of that name with other settings
-    10065: 1406,  # another stream has the subjects
-    10054: 1413,
-    10053: 1413,
-    10023: 1502,
-    10028: 1502,
-    10047: 1502,
-    10073: 1502,
-    10077: 1502,
-    10076: 1503,
-    10008: 1503,
+PASSING = frozenset((10004, 10008, 10009, 10118, 10119, 10158, 10167))
+"""Error codes of a cluster that is electing, recovering or overloaded. The request had no effect."""
+_READS = ("STREAM.INFO.", "STREAM.MSG.GET.", "CONSUMER.INFO.")
+_ROOM = "Let space become free, or raise the limits of the stream or the account"
+_ONE_GROUP = "A work queue gives each subject to one group. Join that group, or receive from a subject that none has"
+_TRANSLATIONS = {
+    code: translation
+    for codes, translation in (
+        ((NO_STREAM, NO_CONSUMER), (1404, "Create it first")),
+        ((10058,), (1406, "Choose another name")),
+        ((10065,), (1418, "Use the stream that has them (`nats stream find`), or choose another name")),
+        ((10054,), (1413, "Send less in one message, or raise max_msg_size of the stream")),
+        ((10097,), (1411, "Send fewer or shorter properties")),
+        ((10002, 10023, 10026, 10027, 10028, 10047, 10053, 10077), (1502, _ROOM)),
+        ((10005, 10074, 10120), (1502, "Start the missing nodes, or ask for fewer `replicas`")),
+        ((10113, 10122), (1418, "Create the queue with a `retention_bytes` that the account allows")),
+        ((10025, 10034, 10052), (1418, "Change the queue's settings")),
+        ((10099, 10100), (1418, _ONE_GROUP)),
+        ((10101,), (1418, "A group of a work queue starts at `earliest`, and cannot broadcast")),
+        ((10109,), (1418, "Use a stream that is not sealed")),
+        ((10039, 10076), (1503, "Turn JetStream on for the server and the account")),
+        (PASSING, (1503, "Check that most nodes of the cluster run, then try again")),
+    )
+    for code in codes
 }
-_STEPS = {
-    1404: "Create it first",
-    1406: "Choose another name",
-    1413: "Send less in one message, or raise max_payload of the server",
-    1502: "Let space become free, or raise the limits of the stream or the account",
-}
+_VIOLATION = re.compile(r'permissions violation for (publish|subscription) to "(.*)"')
+_DOMAIN = re.compile(r"\A\$js\.[^.]+\.api\.")
 _PENDING_MESSAGES, _PENDING_BYTES = 1 << 20, 1 << 30
+_RESPONSE = msgspec.json.Decoder(dict)
+T = TypeVar("T")
 
 
 class ConnectionLost(Exception):
@@ -63,8 +76,7 @@ class ApiError(Exception):
 
     def translate_error(self, about: str) -> OMSRuntimeException:
         """Convert to an OMS error."""
-        code = _CODES.get(self.code, 1500)
-        step = _STEPS.get(code, "Check the server's log")
+        code, step = _TRANSLATIONS.get(self.code, (1500, "Check the server's log"))
         return error(code, f"{about}: {self.args[0]} ({self.code})", next_step=step)
 
 
@@ -73,18 +85,27 @@ class NoResponders(Exception):
 
 
 class Connection:
-    """A connected client that reconnects automatically."""
+    """A connected client that reconnects automatically. `domain` is that of JetStream; empty: the server's own."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, domain: str = "") -> None:
         self.client = client
+        self.prefix = f"$JS.{domain}.API." if domain else API
+        """The beginning of the subjects of JetStream's API."""
         self._loop = asyncio.get_running_loop()
         self._inbox = client.new_inbox()
         self._next = 0
-        self._waiting: dict[str, asyncio.Future[Msg]] = {}
+        self._waiting: dict[str, tuple[asyncio.Future[Msg], str]] = {}
+        """Pending requests with their subjects, by reply subject."""
         self.connected = asyncio.Event()
         self.connected.set()
         self.watchers: set[Callable[[], object]] = set()
         """Called on every disconnect and reconnect."""
+        self.refusal_watchers: set[Callable[[str], object]] = set()
+        """Called with the `comparable` subject of each publish that the user may not make."""
+        self.down_since: float | None = None
+        """Loop time at which the connection broke; None while it stands."""
+        self.ended: OMSRuntimeException | None = None
+        """The reason why no reply will ever come again."""
 
     async def open(self) -> None:
         """Subscribe to the reply inbox."""
@@ -109,8 +130,9 @@ class Connection:
     async def on_disconnect(self) -> None:
         """Fail pending requests and notify the watchers."""
         self.connected.clear()
+        self.down_since = self.down_since or self._loop.time()
         waiting, self._waiting = self._waiting, {}
-        for future in waiting.values():
+        for future, _ in waiting.values():
             if not future.done():
                 future.set_exception(ConnectionLost("the connection broke"))
         self._notify()
@@ -118,7 +140,30 @@ class Connection:
     async def on_reconnect(self) -> None:
         """Notify the watchers of a reconnect."""
         self.connected.set()
+        self.down_since = None
         self._notify()
+
+    async def on_close(self) -> None:
+        """Note that the client has stopped reconnecting, as it does when the server withdraws the user."""
+        reason = f"the connection to NATS is closed: {self.client.last_error or 'on request'}"
+        self.ended = self.ended or error(1503, reason, next_step="Connect again, with credentials that are valid")
+        await self.on_disconnect()
+
+    def on_error(self, failure: Exception) -> None:
+        """Fail the requests that the server refused for a missing right. It names only their subject."""
+        found = _VIOLATION.search(str(failure).lower())
+        if found is None:
+            return
+        refused = comparable(found[2].replace('\\"', '"'))
+        if found[1] == "subscription":
+            step = "Allow it, or set the attribute `inbox_prefix` to the prefix that the user may subscribe to"
+            inboxes = self._inbox.rpartition(".")[0]
+            self.ended = error(1403, f"the user may not subscribe to {inboxes}.>, where replies arrive", next_step=step)
+        for future, subject in self._waiting.values():
+            if not future.done() and (self.ended or comparable(subject) == refused):
+                future.set_exception(self.ended or forbidden(subject))
+        for watcher in list(self.refusal_watchers):
+            watcher(refused)
 
     def _notify(self) -> None:
         for watcher in list(self.watchers):
@@ -148,11 +193,11 @@ class Connection:
         headers: Mapping[str, str] | None = None,
         timeout: float = REPLY_TIMEOUT,
     ) -> Msg:
-        """Send a request and wait for the reply. Raises ConnectionLost, NoResponders."""
+        """Send a request and wait for the reply. Raises ConnectionLost, NoResponders, OMSRuntimeException 1403."""
         self._next += 1
         token = f"{self._inbox}.{self._next:x}"
         future: asyncio.Future[Msg] = self._loop.create_future()
-        self._waiting[token] = future
+        self._waiting[token] = future, subject
         try:
             await self.publish(subject, payload, headers, token)
             async with asyncio.timeout(timeout):
@@ -166,20 +211,37 @@ class Connection:
         return answer
 
     def _answered(self, message: Msg) -> None:
-        future = self._waiting.get(message.subject)
-        if future is not None and not future.done():
-            future.set_result(message)
+        waiting = self._waiting.get(message.subject)
+        if waiting is not None and not waiting[0].done():
+            waiting[0].set_result(message)
 
-    async def api(self, name: str, body: Any = None) -> dict[str, Any]:
-        """Call the JetStream API. Raises ApiError, ConnectionLost, NoResponders."""
-        answer = await self.ask(API + name, b"" if body is None else msgspec.json.encode(body))
+    async def api(self, name: str, body: Any = None, timeout: float | None = None) -> dict[str, Any]:
+        """Call the JetStream API once. Raises ApiError, and as `ask`."""
+        timeout = timeout or (READ_TIMEOUT if name.startswith(_READS) else REPLY_TIMEOUT)
+        answer = await self.ask(self.prefix + name, b"" if body is None else msgspec.json.encode(body), None, timeout)
         return parse_response(answer.data)
 
     async def manage(self, about: str, name: str, body: Any = None) -> dict[str, Any]:
         """Like `api`, with retries and translated errors. `about` is the prefix of error messages."""
         return await self.retry(about, lambda: self.api(name, body))
 
-    async def retry(self, about: str, act: Callable[[], Awaitable[dict[str, Any]]]) -> dict[str, Any]:
+    async def pages(self, about: str, name: str, field: str, **asked: Any) -> list[Any]:
+        """Collect a field of a paged listing. Raises 1503 if a node that holds part of it does not answer."""
+        found: list[Any] = []
+
+        async def next_page() -> dict[str, Any]:
+            page = await self.api(name, {"offset": len(found), **asked})
+            if page.get("missing"):
+                raise ApiError(10004, f"no answer about {', '.join(page['missing'])}")
+            return page
+
+        while True:
+            page = await self.retry(about, next_page)
+            found += page.get(field) or []
+            if not page.get(field) or len(found) >= page.get("total", 0):
+                return found
+
+    async def retry(self, about: str, act: Callable[[], Awaitable[T]]) -> T:
         """Retry an idempotent request until it gets a reply. Raises OMSRuntimeException, 1503 on a timeout."""
         deadline = self._loop.time() + RETRY_TIMEOUT
         while True:
@@ -187,16 +249,21 @@ class Connection:
             try:
                 return await act()
             except ApiError as refusal:
-                raise refusal.translate_error(about) from refusal
+                if refusal.code not in PASSING or self._loop.time() >= deadline:
+                    raise refusal.translate_error(about) from refusal
             except NoResponders as cause:
-                step = "Start the server with JetStream (-js), and see what the account may do"
-                raise error(1503, f"{about}: JetStream does not answer", next_step=step) from cause
+                if self._loop.time() >= deadline:
+                    step = "Check that the server runs with JetStream (-js), and most nodes of a cluster"
+                    raise error(1503, f"{about}: JetStream does not answer", next_step=step) from cause
             except ConnectionLost as cause:
                 if self._loop.time() >= deadline:
                     raise unreachable(str(cause)) from cause
+            await asyncio.sleep(PAUSE)
 
     async def ready(self, deadline: float) -> None:
         """Wait for a connection until `deadline` (loop time). Raises OMSRuntimeException 1503."""
+        if self.ended is not None:
+            raise self.ended.with_traceback(None)
         if self.connected.is_set():
             return
         try:
@@ -220,9 +287,17 @@ async def unsubscribe(subscription: Subscription) -> None:
         await subscription.unsubscribe()
 
 
+def code_of(failure: OMSRuntimeException) -> int | None:
+    """JetStream's error code behind a translated error."""
+    return failure.__cause__.code if isinstance(failure.__cause__, ApiError) else None
+
+
 def parse_response(data: bytes) -> dict[str, Any]:
     """Parse a JetStream response. Raises ApiError."""
-    found: dict[str, Any] = msgspec.json.decode(data)
+    try:
+        found: dict[str, Any] = _RESPONSE.decode(data)
+    except msgspec.DecodeError:
+        raise ApiError(0, f"a subscriber that is no stream answered {data[:40]!r}") from None
     refused = found.get("error")
     if refused:
         raise ApiError(int(refused.get("err_code", 0)), str(refused.get("description", "refused")))
@@ -234,6 +309,17 @@ def status_of(message: Msg) -> str:
     if message.data or not message.headers:
         return ""
     return message.headers.get("Status", "")
+
+
+def comparable(subject: str) -> str:
+    """A subject as a refusal names it: the client lowers its case, and the server may have removed the domain."""
+    return _DOMAIN.sub("$js.api.", subject.lower())
+
+
+def forbidden(subject: str) -> OMSRuntimeException:
+    """The error for a publish that the user may not make."""
+    step = "Allow that subject in the user's permissions; docs/how-to/nats.md lists the rights"
+    return error(1403, f"the user may not publish to {subject}", next_step=step)
 
 
 def unreachable(reason: str) -> OMSRuntimeException:

@@ -10,11 +10,11 @@ import base64
 import time
 from typing import Any
 
-from openmessaging.drivers.nats.codec import Position, to_record
+from openmessaging.drivers.nats.codec import Position, parse_headers, to_record
 from openmessaging.drivers.nats.connection import NO_MESSAGE, ApiError, Connection, parse_response
-from openmessaging.drivers.nats.reader import Reader, milliseconds
-from openmessaging.drivers.nats.sender import at_time
-from openmessaging.drivers.nats.streams import NAMES, Stream
+from openmessaging.drivers.nats.reader import Reader
+from openmessaging.drivers.nats.stream import NAMES, Stream
+from openmessaging.drivers.nats.times import at_time, milliseconds
 from openmessaging.model.errors import error
 from openmessaging.model.headers import shown
 from openmessaging.model.timing import DelayedInfo
@@ -88,12 +88,11 @@ class Delays:
 
     async def list(self, stream: Stream, maximum: int) -> list[DelayedInfo]:
         """List up to `maximum` delayed messages."""
-        wanted = {"seq": 1, "next_by_subj": stream.delayed, "batch": maximum}
         found = []
-        for message in await self._reader.get(stream, wanted):
-            headers = message.headers or {}
-            _, _, partition, name = headers["Nats-Subject"].rsplit(".", 3)
-            record = to_record(headers, message.data, Position(stream.native, int(headers["Nats-Sequence"]), 0, 0))
+        for message in await self._reader.following(stream, stream.delayed, 1, maximum) if stream.ours else ():
+            headers = message.headers
+            _, _, partition, name = message.subject.rsplit(".", 3)
+            record = to_record(headers, message.data, Position(stream.native, message.sequence, 0, 0))
             own = record.headers or {}
             found.append(
                 DelayedInfo(
@@ -114,6 +113,4 @@ def due_of(headers: dict[str, str]) -> int:
 
 
 def _headers(message: dict[str, Any]) -> dict[str, str]:
-    lines = base64.b64decode(message.get("hdrs") or "").decode("utf-8", "replace").split("\r\n")[1:]
-    pairs = (line.partition(":") for line in lines if line)
-    return {name: text.strip() for name, _, text in pairs}
+    return parse_headers(base64.b64decode(message.get("hdrs") or ""))

@@ -4,22 +4,29 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from openmessaging.drivers.consuming import ForeignSubscription
+from openmessaging.drivers.nats.attempts import Attempts
+from openmessaging.drivers.nats.checks import Check
 from openmessaging.drivers.nats.connection import Connection
 from openmessaging.drivers.nats.delays import Delays
 from openmessaging.drivers.nats.groups import MARGIN, Group, Groups
 from openmessaging.drivers.nats.puller import Puller
 from openmessaging.drivers.nats.reader import Reader
-from openmessaging.drivers.nats.sender import HEADER_ROOM, Sender
+from openmessaging.drivers.nats.sender import Sender, header_room
+from openmessaging.drivers.nats.settings import settings_of
 from openmessaging.drivers.nats.source import NatsSource
-from openmessaging.drivers.nats.streams import NAMES, Stream, Streams, limits_of, settings_of
+from openmessaging.drivers.nats.stream import Stream
+from openmessaging.drivers.nats.streams import Streams
+from openmessaging.drivers.nats.times import milliseconds
+from openmessaging.drivers.nats.trimmer import Trimmer
 from openmessaging.drivers.partial import Outcome, PartialDriver, check_partition, check_spec
+from openmessaging.drivers.partial import dead_letter as store_dead_letters
 from openmessaging.model import dead_letter
-from openmessaging.model.batch import encode_own
-from openmessaging.model.errors import OMSRuntimeException, error
-from openmessaging.model.message import Record
+from openmessaging.model.checking import Problem, Use
+from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException
 from openmessaging.model.spi import (
     Capability,
     Delivery,
@@ -51,17 +58,21 @@ _ALWAYS = frozenset(
 class NatsDriver(PartialDriver):
     """A driver on one NATS connection."""
 
+    deduplicates = True
+    """Whether a send honours the `unique.key` of a batch, within the queue's `deduplication_window`."""
+
     def __init__(
-        self, connection: Connection, auto_create: bool, partitions: int, replicas: int, sync_always: bool
+        self, connection: Connection, auto_create: bool, partitions: int, replicas: int | None, sync_always: bool
     ) -> None:
         super().__init__()
         self._connection = connection
         self._streams = Streams(connection, auto_create, partitions, replicas)
-        self._sender = Sender(connection, self._streams, sync_always)
-        self._groups = Groups(connection)
         self._reader = Reader(connection)
+        self._sender = Sender(connection, self._streams, self._reader, sync_always)
+        self._groups = Groups(connection)
         self._delays = Delays(connection, self._reader)
-        self.max_body_bytes = connection.client.max_payload - HEADER_ROOM
+        self._trimmer = Trimmer(connection)
+        self.max_body_bytes = connection.client.max_payload - header_room(connection.client.max_payload)
         version = connection.version
         newer = {
             Capability.EXPIRY: (2, 11),
@@ -79,11 +90,19 @@ class NatsDriver(PartialDriver):
 
     async def partition_count(self, destination: str) -> int:
         """Number of partitions."""
-        return (await self._streams.get(destination)).partitions
+        return (await self._streams.recent(destination)).partitions
 
     async def disconnect(self) -> None:
         """Disconnect."""
-        await self._connection.close()
+        try:
+            await self._trimmer.close()
+            await self._reader.close()
+        finally:
+            await self._connection.close()
+
+    async def check_uses(self, uses: Sequence[Use]) -> list[Problem]:
+        """Return the missing rights, refused settings and weaker streams and consumers."""
+        return await Check(self._connection, self._streams, self._groups).run(uses)
 
     # ---- receiving -------------------------------------------------------------------------------------------------
 
@@ -91,37 +110,30 @@ class NatsDriver(PartialDriver):
         """Join a consumer group: a durable consumer, see `groups.py`."""
         check_spec(spec, broadcast=True)
         stream = await self._streams.get(spec.destination)
-        group = await self._groups.join(stream, spec)
+        try:
+            group = await self._groups.join(stream, spec)
+        except OMSRuntimeException as failure:
+            if failure.code != Code.DESTINATION_NOT_FOUND:
+                raise
+            self._streams.forget(spec.destination)  # deleted since it was last used
+            stream = await self._streams.get(spec.destination)
+            group = await self._groups.join(stream, spec)
         about = f"group {spec.group} of {spec.destination}"
-        config = group.info["config"]
-        if config.get("deliver_subject"):
-            reason = f"{about} is a push consumer: NATS sends its messages to {config['deliver_subject']}"
-            raise error(1418, reason, next_step="Use another group, or make it a pull consumer", field="group")
-        puller = Puller(self._connection, stream.native, group.consumer, about, config)
+        puller = Puller(self._connection, stream.native, group.consumer, about, group.info["config"])
         await puller.open()
 
         async def leave() -> None:
-            await self._quietly_delete(stream, spec.group)
+            with contextlib.suppress(OMSRuntimeException):  # the server deletes it after a minute of inactivity
+                await self._groups.delete(stream, group)
 
+        path, max_delivery = f"{stream.native}.{group.consumer}", group.config.backoff.max_delivery
+        attempts = Attempts(self._connection, self._streams, path, max_delivery, group.max_deliver, not spec.broadcast)
+        ack_wait = group.config.invisible_time + MARGIN
         source = NatsSource(
-            self._connection, stream, puller, group.config.invisible_time + MARGIN, leave if spec.broadcast else None
+            self._connection, stream, puller, attempts, self._trimmer, ack_wait, leave if spec.broadcast else None
         )
         found = SubscriptionSpec(spec.destination, spec.group, group.config, spec.broadcast)
-        return ForeignSubscription(source, found, self._dead_letter, redelivers=True)
-
-    async def _quietly_delete(self, stream: Stream, group: str) -> None:
-        with contextlib.suppress(OMSRuntimeException):  # the server deletes it after a minute of inactivity
-            await self._groups.delete(stream, group)
-
-    async def _dead_letter(self, queue: str, records: list[Record]) -> None:
-        await self._streams.get(queue)
-        for record in records:
-            headers = record.headers or {}
-            record.headers = {name: value for name, value in headers.items() if name not in ("expireTime", "delayTime")}
-        now_ms = max((each.headers or {}).get("bornTimestamp", 0) for each in records)
-        (outcome,) = await self._sender.put([OutgoingBatch(queue, 0, encode_own(records, now_ms))])
-        if isinstance(outcome, OMSRuntimeException):
-            raise outcome
+        return ForeignSubscription(source, found, partial(store_dead_letters, self.put), redelivers=True)
 
     async def read(
         self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0
@@ -140,8 +152,8 @@ class NatsDriver(PartialDriver):
     async def find_time(self, destination: str, partition: int, timestamp_ms: int) -> int:
         """The first offset stored at or after a time."""
         stream, info = await self._streams.look_up(destination)
-        found = await self._reader.find_time(stream, partition, timestamp_ms)
-        return _ends(info)[1] if found is None else found
+        check_partition(stream.queue, partition, stream.partitions)
+        return await self._reader.find_time(stream, partition, timestamp_ms, _ends(info))
 
     # ---- queues ----------------------------------------------------------------------------------------------------
 
@@ -162,21 +174,18 @@ class NatsDriver(PartialDriver):
         await self._streams.create(name, partitions, config)
 
     async def update_queue(self, name: str, config: dict[str, Any]) -> None:
-        """Change a stream's limits."""
-        stream, info = await self._streams.look_up(name)
-        wanted = info["config"] | limits_of(config)
-        await self._connection.manage(name, f"STREAM.UPDATE.{stream.native}", wanted)
+        """Change the settings of a stream that this driver made."""
+        await self._streams.update(name, config)
 
     async def delete_queue(self, name: str) -> None:
         """Delete a stream, and with it its groups."""
-        self._streams.forget(name)
-        await self._connection.manage(name, f"STREAM.DELETE.{NAMES.native(name)}")
+        await self._streams.delete(name)
 
     async def purge_queue(self, name: str) -> int:
         """Drop all messages."""
         stream, _ = await self._streams.look_up(name)
-        purged = await self._connection.manage(name, f"STREAM.PURGE.{stream.native}")
-        return int(purged.get("purged", 0))
+        only = {"filter": stream.subject} if stream.subject else None
+        return int((await self._connection.manage(name, f"STREAM.PURGE.{stream.native}", only)).get("purged", 0))
 
     async def list_queues(self, namespace: str) -> list[str]:
         """List the queues' full names, sorted."""
@@ -184,12 +193,13 @@ class NatsDriver(PartialDriver):
 
     async def describe_queue(self, name: str) -> QueueInfo:
         """A stream as a queue."""
-        stream, info = await self._streams.look_up(name, subjects_filter=f"{NAMES.native(name)}.delayed.>")
-        delayed = sum((info["state"].get("subjects") or {}).values()) if stream.ours else 0
+        stream, info = await self._streams.look_up(name)
+        messages = await self._streams.count(stream, stream.subject) if stream.subject else info["state"]["messages"]
+        delayed = await self._streams.count(stream, stream.delayed) if stream.schedules and messages else 0
         return QueueInfo(
             name=name,
             partitions=stream.partitions,
-            messages=int(info["state"]["messages"]) - delayed,
+            messages=max(messages - delayed, 0),
             offsets=[_ends(info)] * stream.partitions,
             groups=[group.name for group in await self._groups.all(stream)],
             config=settings_of(info["config"]),
@@ -226,23 +236,27 @@ class NatsDriver(PartialDriver):
 
     async def describe_group(self, queue: str, group: str) -> GroupInfo:
         """A group as the server sees it."""
-        stream, _ = await self._streams.look_up(queue)
+        stream = await self._streams.refresh(queue)
         return await self._info(stream, await self._groups.find(stream, group))
 
     async def _info(self, stream: Stream, group: Group) -> GroupInfo:
         in_flight = int(group.info.get("num_ack_pending", 0))
         lag = int(group.info.get("num_pending", 0)) + in_flight
         oldest: int | None = None
-        if lag:
-            found = [await self._reader.read(stream, each, group.floor, 1, 0.0) for each in range(stream.partitions)]
-            oldest = min((each[0].store_ms for each in found if each), default=None)
+        floor, since = group.floor, group.info["config"].get("opt_start_time")
+        with contextlib.suppress(OMSSecurityException):  # the right to receive does not include reading
+            if since and floor == 1:  # a replicated consumer does not tell where it began
+                ends = _ends((await self._streams.look_up(stream.queue))[1])
+                floor = await self._reader.find_time(stream, None, milliseconds(since), ends)
+            found = [await self._reader.next(stream, each, floor) for each in group.subjects if lag]
+            oldest = min((each.stored_ms for each in found if each), default=None)
         return GroupInfo(
             name=group.name,
             queue=stream.queue,
             lag=lag,
             in_flight=in_flight,
             retrying=0,
-            floors=[group.floor] * stream.partitions,
+            floors=[floor] * stream.partitions,
             dead_letter_queue=dead_letter.queue_of(stream.queue, group.name),
             oldest_ms=oldest,
             config=group.config,
@@ -261,7 +275,8 @@ class NatsDriver(PartialDriver):
 
     async def delete_group(self, queue: str, group: str) -> None:
         """Delete a group's consumers."""
-        await self._groups.delete((await self._streams.look_up(queue))[0], group)
+        stream, _ = await self._streams.look_up(queue)
+        await self._groups.delete(stream, await self._groups.find(stream, group))
 
 
 def _ends(info: dict[str, Any]) -> tuple[int, int]:

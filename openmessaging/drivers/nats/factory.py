@@ -3,8 +3,11 @@
 | attribute | meaning |
 |---|---|
 | `CREDENTIALS` | a `.creds` file (JWT and key of a user) |
+| `NKEY_SEED` | a user's NKEY seed (`SU…`), or a file that holds it |
+| `inbox_prefix` | the beginning of the subjects on which replies arrive (`_INBOX`) |
+| `domain` | the JetStream domain, if it is not that of the server |
 | `auto_create`, `partitions` | whether the first use of a queue creates it (True), and its number of partitions (1) |
-| `replicas` | copies of each new stream, in a cluster (1) |
+| `replicas` | copies of each new stream (3 in a cluster) |
 | `sync_always` | True: the server runs with `sync_interval: always`. Clients cannot detect it; send results report it |
 
 The account's name and key, and TLS: `openmessaging/transport/credentials.py`.
@@ -13,22 +16,30 @@ The account's name and key, and TLS: `openmessaging/transport/credentials.py`.
 from __future__ import annotations
 
 import asyncio
+import re
+from pathlib import Path
 from typing import Any
 
 from openmessaging.drivers.connecting import Servers, requires
-from openmessaging.drivers.nats.connection import API, Connection, ConnectionLost, NoResponders
+from openmessaging.drivers.nats.connection import ApiError, Connection, ConnectionLost, NoResponders
 from openmessaging.drivers.nats.driver import NatsDriver
+from openmessaging.drivers.nats.stream import MAX_PARTITIONS
+from openmessaging.drivers.nats.subjects import is_literal
 from openmessaging.model.access_point import AccessPoint
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.headers import shown
 from openmessaging.model.spi import FactoryDefaults
+from openmessaging.model.url_options import typed
 from openmessaging.transport.credentials import key_of
 
 CONNECT_TIMEOUT = 5.0
-"""The connect timeout in seconds."""
+"""The connect timeout for each host, in seconds."""
 _RECONNECT_WAIT = 0.2
 _PING = 10
 """Seconds between pings; two without an answer, and the connection counts as broken."""
+_MAX_REPLICAS = 5
+_DISABLED = (10039, 10076)
+_SEED = re.compile(r"\bSU[A-Z2-7]{56}\b")
 
 
 class NatsFactory(FactoryDefaults):
@@ -36,41 +47,83 @@ class NatsFactory(FactoryDefaults):
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> NatsDriver:
         """Connect. Raises OMSRuntimeException 10000 when no host can be reached or JetStream is off there, 1401 when
-        the server does not know the user, 1418 for an attribute that cannot be used."""
+        the server does not know the user, 1403 when it may get no replies, 1418 for an attribute that cannot be
+        used."""
         with requires(access_point, "nats-py", "nats"):
             from nats.aio.client import Client
-        options = _options(attributes)
-        client = Client()
-        connection = await _connected(client, access_point, attributes)
+        auto_create, sync_always = _flag(attributes, "auto_create", True), _flag(attributes, "sync_always", False)
+        partitions = _count(attributes, "partitions", MAX_PARTITIONS) or 1
+        replicas = _count(attributes, "replicas", _MAX_REPLICAS)
+        connection = await _connected(Client(), access_point, attributes)
         try:
-            await connection.open()
-            await connection.ask(f"{API}INFO", timeout=CONNECT_TIMEOUT)
-        except (ConnectionLost, NoResponders) as cause:
-            await client.close()
-            step = "Start the server with JetStream: nats-server -js"
-            raise error(10000, f"{access_point.url}: JetStream does not answer there", next_step=step) from cause
-        return NatsDriver(connection, **options)
+            await _greet(connection, access_point.url)
+        except BaseException:
+            await connection.close()
+            raise
+        return NatsDriver(connection, auto_create, partitions, replicas, sync_always)
 
 
-def _options(attributes: dict[str, Any]) -> dict[str, Any]:
-    options: dict[str, Any] = {"auto_create": True, "partitions": 1, "replicas": 1, "sync_always": False}
-    for name, default in options.items():
-        value = attributes.get(name, default)
-        if type(value) is not type(default) or (type(value) is int and not 1 <= value <= 1_000):
-            step = "Give True or False" if type(default) is bool else "Give a number from 1 to 1,000"
-            raise error(1418, f"{name}: {shown(value)} cannot be used", next_step=step, field=name)
-        options[name] = value
-    return options
+async def _greet(connection: Connection, url: str) -> None:
+    """Check that JetStream answers, if the user may ask."""
+    step = "Start the server with JetStream (nats-server -js), allow it for the account, and check `domain`"
+    await connection.open()
+    try:
+        await connection.api("INFO", timeout=CONNECT_TIMEOUT)
+    except NoResponders as cause:
+        raise error(10000, f"{url}: JetStream does not answer there", next_step=step) from cause
+    except ConnectionLost:
+        pass  # a cluster is silent while it elects a leader, which later calls wait for
+    except ApiError as refusal:
+        if refusal.code in _DISABLED:
+            raise error(10000, f"{url}: {refusal}", next_step=step) from refusal
+    except OMSRuntimeException as failure:
+        if failure.code != Code.FORBIDDEN or connection.ended is not None:
+            raise
+
+
+def _given(attributes: dict[str, Any], name: str) -> Any:
+    value = attributes.get(name)
+    return typed(value) if isinstance(value, str) else value
+
+
+def _flag(attributes: dict[str, Any], name: str, default: bool) -> bool:
+    value = _given(attributes, name)
+    if value is not None and type(value) is not bool:
+        raise _unusable(name, value, "Give True or False")
+    return default if value is None else value
+
+
+def _count(attributes: dict[str, Any], name: str, most: int) -> int | None:
+    value = _given(attributes, name)
+    if value is not None and (type(value) is not int or not 1 <= value <= most):
+        raise _unusable(name, value, f"Give a number from 1 to {most}")
+    return value
+
+
+def _subject(attributes: dict[str, Any], name: str, dots: bool) -> str:
+    value = str(attributes.get(name) or "")
+    if value and (not is_literal(value) or ("." in value and not dots)):
+        raise _unusable(name, value, f"Give a name without blanks, wildcards or {'empty parts' if dots else 'dots'}")
+    return value
+
+
+def _unusable(name: str, value: object, step: str) -> OMSRuntimeException:
+    return error(1418, f"{name}: {shown(value)} cannot be used", next_step=step, field=name)
 
 
 async def _connected(client: Any, access_point: AccessPoint, attributes: dict[str, Any]) -> Connection:
     tls = Servers.of(access_point, attributes).tls
     addresses = access_point.addresses
+    domain, inbox_prefix = _subject(attributes, "domain", False), _subject(attributes, "inbox_prefix", True)
+    account = _account(access_point, attributes)
     failures: list[Exception] = []
     given_up = asyncio.Event()
     holder: list[Connection] = []
 
     async def failed(failure: Exception) -> None:
+        if holder:
+            holder[0].on_error(failure)
+            return
         failures.append(failure)
         if len(failures) >= len(addresses) or _is_refused(failure):
             given_up.set()
@@ -83,6 +136,10 @@ async def _connected(client: Any, access_point: AccessPoint, attributes: dict[st
         if holder:
             await holder[0].on_reconnect()
 
+    async def on_close() -> None:
+        if holder:
+            await holder[0].on_close()
+
     scheme = "tls" if tls else "nats"
     connecting = asyncio.ensure_future(
         client.connect(
@@ -90,7 +147,9 @@ async def _connected(client: Any, access_point: AccessPoint, attributes: dict[st
             error_cb=failed,
             disconnected_cb=on_disconnect,
             reconnected_cb=on_reconnect,
+            closed_cb=on_close,
             name="openmessaging",
+            inbox_prefix=inbox_prefix or "_INBOX",
             connect_timeout=CONNECT_TIMEOUT,
             reconnect_time_wait=_RECONNECT_WAIT,
             max_reconnect_attempts=-1,
@@ -98,14 +157,15 @@ async def _connected(client: Any, access_point: AccessPoint, attributes: dict[st
             dont_randomize=True,
             tls=tls,
             flush_timeout=CONNECT_TIMEOUT,
-            **_account(access_point, attributes),
+            **account,
         )
     )
     waiting = asyncio.ensure_future(given_up.wait())
-    await asyncio.wait({connecting, waiting}, timeout=CONNECT_TIMEOUT, return_when=asyncio.FIRST_COMPLETED)
+    timeout = CONNECT_TIMEOUT * len(addresses)
+    await asyncio.wait({connecting, waiting}, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
     waiting.cancel()
     if connecting.done() and connecting.exception() is None:
-        holder.append(Connection(client))
+        holder.append(Connection(client, domain))
         return holder[0]
     if connecting.done():
         failures.append(_as_exception(connecting.exception()))
@@ -117,11 +177,27 @@ async def _connected(client: Any, access_point: AccessPoint, attributes: dict[st
 
 def _account(access_point: AccessPoint, attributes: dict[str, Any]) -> dict[str, Any]:
     key = key_of(attributes)
-    if attributes.get("CREDENTIALS"):
-        return {"user_credentials": str(attributes["CREDENTIALS"])}
+    credentials, seed = str(attributes.get("CREDENTIALS") or ""), str(attributes.get("NKEY_SEED") or "").strip()
+    if credentials or seed:
+        found = _seed_in("CREDENTIALS", credentials) if credentials else _seed_in("NKEY_SEED", seed)
+        with requires(access_point, "nkeys", "nats"):
+            import nkeys  # type: ignore[import-not-found,import-untyped,unused-ignore]  # noqa: F401 - nats-py signs with it
+        return {"user_credentials": credentials} if credentials else {"nkeys_seed_str": found}
     if access_point.account_id:
         return {"user": access_point.account_id, "password": key}
     return {"token": key} if key() else {}
+
+
+def _seed_in(name: str, given: str) -> str:
+    """The seed that an attribute gives, or names the file of. The error does not show it: it may be a mistyped seed."""
+    try:
+        found = _SEED.search(given if _SEED.fullmatch(given) else Path(given).read_text(errors="replace"))
+    except OSError:
+        found = None
+    if found is None:
+        step = "Give the path of a readable file from `nsc` or `nk -gen user`"
+        raise error(1418, f"{name} leads to no seed of a user (SU…)", next_step=step, field=name)
+    return found[0]
 
 
 def _as_exception(failure: BaseException | None) -> Exception:
@@ -135,7 +211,7 @@ def _is_refused(failure: Exception) -> bool:
 def _not_connected(url: str, failures: list[Exception]) -> OMSRuntimeException:
     for failure in failures:
         if _is_refused(failure):
-            step = "Give the account in the URL and ACCOUNT_KEY, or CREDENTIALS"
+            step = "Give the account in the URL and ACCOUNT_KEY, or CREDENTIALS, or NKEY_SEED"
             return error(1401, f"{url}: {failure}", next_step=step)
     reason = failures[-1] if failures else "no answer"
     return error(10000, f"{url}: {reason}", next_step="Start it: nats-server -js")

@@ -1,31 +1,43 @@
-"""A consumer group as a durable consumer of a stream, over all its partitions."""
+"""A consumer group as a durable consumer of a stream, over all its partitions.
+
+A consumer that another program made is used as it is, or refused: its settings are never changed.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
+import secrets
 import time
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
-from openmessaging.drivers.nats.connection import ApiError, Connection, ConnectionLost, NoResponders
-from openmessaging.drivers.nats.sender import rfc3339
-from openmessaging.drivers.nats.streams import NAMES, Stream
+from openmessaging.drivers.naming import in_use
+from openmessaging.drivers.nats.attempts import forget_releases
+from openmessaging.drivers.nats.connection import PAUSE, Connection, code_of
+from openmessaging.drivers.nats.stream import MAX_NAME_BYTES, NAMES, Stream, check_length
+from openmessaging.drivers.nats.times import rfc3339
 from openmessaging.model.errors import Code, OMSRuntimeException, error
-from openmessaging.model.spi import GroupConfig, SubscriptionSpec
+from openmessaging.model.spi import Backoff, GroupConfig, SubscriptionSpec
+
+logger = logging.getLogger("openmessaging")
 
 _NAME, _CONFIG = "oms-group", "oms-config"
 """Metadata keys of the consumers that this driver creates."""
-_NOT_WRITTEN = 10012
-_TRIES, _PAUSE = 50, 0.1
+_NOT_WRITTEN, _EXISTS = 10012, (10013, 10148)
+_TRIES = 50
 MARGIN = 0.1
 """Seconds by which `ack_wait` exceeds the lease, so that the lease ends here before the server redelivers."""
 _PAUSED_MS = 100 * 365 * 86_400_000
 """NATS pauses a consumer until a time."""
-_BROADCAST_EXPIRY = 60.0
-"""Seconds of inactivity after which a broadcast consumer's group is deleted."""
+_TEMPORARY_NS = 60 * 10**9
+"""The inactivity after which the server deletes a temporary consumer, such as that of a broadcast."""
+_START = ("deliver_policy", "opt_start_seq", "opt_start_time")
+_FILTERS = ("filter_subject", "filter_subjects")
 
 
 class Group(msgspec.Struct):
@@ -41,6 +53,22 @@ class Group(msgspec.Struct):
         return str(self.info["name"])
 
     @property
+    def ours(self) -> bool:
+        """Whether this driver made it."""
+        return _CONFIG in (self.info["config"].get("metadata") or {})
+
+    @property
+    def subjects(self) -> list[str]:
+        """The subjects that it gets."""
+        config = self.info["config"]
+        return list(config.get("filter_subjects") or [config.get("filter_subject") or ">"])
+
+    @property
+    def max_deliver(self) -> int:
+        """The deliveries after which the server gives a message up; -1: no limit."""
+        return int(self.info["config"].get("max_deliver") or -1)
+
+    @property
     def paused(self) -> bool:
         """Whether the server delivers nothing to it."""
         return bool(self.info.get("paused"))
@@ -48,7 +76,29 @@ class Group(msgspec.Struct):
     @property
     def floor(self) -> int:
         """The sequence number below which all messages are acked."""
-        return int((self.info.get("ack_floor") or {}).get("stream_seq", 0)) + 1
+        # The server's floor stays behind what was skipped or deleted until the next ack.
+        last = self.info["ack_floor" if self.info.get("num_ack_pending") else "delivered"]["stream_seq"]
+        return max(int(last) + 1, int(self.info["config"].get("opt_start_seq", 0)))
+
+    def check(self, stream: Stream, backoff: Backoff) -> None:
+        """Raise OMSRuntimeException 1418 if a setting of the consumer would lose messages, or withhold them."""
+        config, step = self.info["config"], "Use another group"
+        if config.get("deliver_subject"):
+            why = f"is a push consumer: NATS sends its messages to {config['deliver_subject']}"
+        elif (policy := config.get("ack_policy", "none")) != "explicit":
+            why = f"has ack_policy {policy}, so a message that fails would count as acknowledged"
+        elif config.get("headers_only"):
+            why = "has headers_only, so its messages have no bodies"
+        elif config.get("priority_groups"):
+            why = "has priority groups, which this driver does not ask for"
+        elif 0 < self.max_deliver <= backoff.max_delivery:
+            why = f"has max_deliver {self.max_deliver}, so NATS could drop a message before it becomes a dead letter"
+            step = f"Lift the limit: nats consumer edit {stream.native} {self.consumer} --max-deliver=-1"
+            if self.max_deliver > 1:
+                step += f"; or give Backoff(max_delivery={self.max_deliver - 1})"
+        else:
+            return
+        raise error(1418, f"group {self.name} of {stream.queue} {why}", next_step=step, field="group")
 
 
 class Groups:
@@ -56,115 +106,201 @@ class Groups:
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
+        self._backoffs: dict[tuple[str, str], Backoff] = {}
+        """The back-offs with which other programs' consumers were joined, since those do not store one."""
 
     async def join(self, stream: Stream, spec: SubscriptionSpec) -> Group:
-        """Return a subscription's group, creating it if needed."""
+        """Return a subscription's group, creating it if needed. Raises 1403, 1418."""
+        group = await self._find_or_create(stream, spec)
+        backoff = spec.config.backoff if spec.update or not group.ours else group.config.backoff
+        group.check(stream, backoff)
+        if not group.ours:
+            self._backoffs[stream.native, group.consumer] = backoff
+            if spec.update and group.config.invisible_time + 2 * MARGIN < spec.config.invisible_time:
+                text = "the group %s of %s was made by another program, and keeps its invisible time of %g s"
+                logger.warning(text, spec.group, stream.queue, group.config.invisible_time + MARGIN)
+            return replace(group, config=replace(group.config, backoff=backoff))
+        config = group.info["config"] | _settings(spec.group, spec.config, group.info["config"]["metadata"])
+        if not spec.update or config == group.info["config"]:
+            return group
+        return self._group_of(spec.group, await self._write(stream, spec.group, config, "update"))
+
+    async def _find_or_create(self, stream: Stream, spec: SubscriptionSpec) -> Group:
         try:
-            found = await self.find(stream, spec.group)
+            return await self.find(stream, spec.group)
         except OMSRuntimeException as missing:
             if missing.code != Code.DESTINATION_NOT_FOUND:
                 raise
-            return await self._create(stream, spec.group, spec.config, spec.broadcast)
-        if not spec.update:
-            return found
-        config = found.info["config"] | _settings(spec.group, spec.config)
-        body = {"stream_name": stream.native, "config": config, "action": "update"}
-        call = f"CONSUMER.CREATE.{stream.native}.{found.consumer}"
-        return _group_of(spec.group, await self._manage(stream, spec.group, call, body))
+        if stream.unseen is not None:  # without the stream's subjects, a new consumer could get the wrong ones
+            reason = f"there is no group {spec.group} of {stream.queue}, and {stream.unseen}"
+            raise error(1403, reason, next_step="Allow that, or have the consumer created")
+        config = plan(stream, spec)
+        if spec.config.start == "latest" and stream.replicas > 1:  # a replicated consumer does not tell where it began
+            state = (await self._connection.manage(stream.queue, f"STREAM.INFO.{stream.native}"))["state"]
+            config |= start_of(f"offset:{state['last_seq'] + 1}")
+        try:
+            return self._group_of(spec.group, await self._write(stream, spec.group, config, "create"))
+        except OMSRuntimeException as failure:
+            if code_of(failure) not in _EXISTS:
+                raise
+            return await self.find(stream, spec.group)  # created concurrently
 
     async def find(self, stream: Stream, name: str) -> Group:
-        """A group. Raises 1404."""
-        call = f"CONSUMER.INFO.{stream.native}.{NAMES.group(name)}"
-        return _group_of(name, await self._manage(stream, name, call))
+        """A group. Raises 1403, 1404."""
+        found: dict[str, Group] = {}
+        failures: dict[str, OMSRuntimeException] = {}
+
+        async def exists(consumer: str) -> bool:
+            if consumer not in found and consumer not in failures and len(consumer.encode()) <= MAX_NAME_BYTES:
+                try:
+                    info = await self._manage(stream, name, f"CONSUMER.INFO.{stream.native}.{consumer}")
+                    found[consumer] = self._group_of(name, info)
+                except OMSRuntimeException as failure:
+                    if failure.code not in (Code.DESTINATION_NOT_FOUND, Code.FORBIDDEN):
+                        raise
+                    failures[consumer] = failure
+            return consumer in found
+
+        consumer = await in_use(NAMES.group_spellings(name), exists)
+        if await exists(consumer) and _serves(found[consumer], stream):
+            return found[consumer]
+        if await exists(consumer := consumer_of(stream, name)):
+            return found[consumer]
+        raise failures.get(consumer) or error(1404, f"{stream.queue} has no group {name}", next_step="Create it first")
 
     async def _manage(self, stream: Stream, group: str, name: str, body: Any = None) -> dict[str, Any]:
         return await self._connection.manage(f"group {group} of {stream.queue}", name, body)
 
-    async def _create(self, stream: Stream, name: str, config: GroupConfig, own: bool, paused: bool = False) -> Group:
-        consumer = NAMES.group(name)
-        wanted = {
-            "name": consumer,
-            "durable_name": consumer,
-            "ack_policy": "explicit",
-            "replay_policy": "instant",
-            "max_deliver": -1,
-            "max_ack_pending": -1,
-            "filter_subject": stream.filter(None),
-            **_settings(name, config),
-            **start_of(config.start),
-            **_pause(paused),
-        }
-        if own:
-            wanted["inactive_threshold"] = round(_BROADCAST_EXPIRY * 1e9)
-        body = {"stream_name": stream.native, "config": wanted, "action": "create"}
-        return _group_of(name, await self._make(stream, name, f"CONSUMER.CREATE.{stream.native}.{consumer}", body))
-
-    async def _make(self, stream: Stream, name: str, call: str, body: dict[str, Any]) -> dict[str, Any]:
-        """Create a consumer. Retries while the server is still removing the files of a deleted one with the same
-        name."""
-        for _ in range(_TRIES):
+    async def _write(self, stream: Stream, name: str, config: dict[str, Any], action: str) -> dict[str, Any]:
+        """Create or update a consumer. Retries while the server is still removing the files of a deleted one with the
+        same name."""
+        call = f"CONSUMER.CREATE.{stream.native}.{config.get('durable_name') or config['name']}"
+        body = {"stream_name": stream.native, "config": config, "action": action}
+        for _ in range(_TRIES if action == "create" else 0):
             try:
-                return await self._connection.api(call, body)
-            except ApiError as refusal:
-                if refusal.code != _NOT_WRITTEN:
-                    break
-                await asyncio.sleep(_PAUSE)
-            except (ConnectionLost, NoResponders):
-                break
+                return await self._manage(stream, name, call, body)
+            except OMSRuntimeException as failure:
+                if code_of(failure) != _NOT_WRITTEN:
+                    raise
+            await asyncio.sleep(PAUSE)
         return await self._manage(stream, name, call, body)
 
     async def all(self, stream: Stream) -> list[Group]:
-        """The groups of a stream."""
-        infos: list[dict[str, Any]] = []
-        while True:
-            page = await self._manage(stream, "*", f"CONSUMER.LIST.{stream.native}", {"offset": len(infos)})
-            some = page.get("consumers") or []
-            infos += some
-            if not some or len(infos) >= page.get("total", 0):
-                break
+        """The groups of a queue."""
         found = []
-        for info in infos:
-            if info["config"].get("durable_name"):
-                metadata = info["config"].get("metadata") or {}
-                found.append(_group_of(metadata.get(_NAME, info["name"]), info))
+        for info in await self._connection.pages(stream.queue, f"CONSUMER.LIST.{stream.native}", "consumers"):
+            name = (info["config"].get("metadata") or {}).get(_NAME, info["name"])
+            if info["name"] not in (*NAMES.group_spellings(name), consumer_of(stream, name)):
+                name = info["name"]  # the group of one subject, seen from the whole stream
+            group = self._group_of(name, info)
+            if info["config"].get("durable_name") and _serves(group, stream):
+                found.append(group)
         return found
 
     async def pause(self, stream: Stream, name: str, paused: bool) -> None:
         """Pause or resume a group. Needs server 2.11. Raises 1404 when missing."""
-        await self._manage(stream, name, f"CONSUMER.PAUSE.{stream.native}.{NAMES.group(name)}", _pause(paused))
+        group = await self.find(stream, name)
+        until = {"pause_until": rfc3339(time.time_ns() // 1_000_000 + _PAUSED_MS)} if paused else {}
+        await self._manage(stream, name, f"CONSUMER.PAUSE.{stream.native}.{group.consumer}", until)
 
-    async def delete(self, stream: Stream, name: str) -> None:
+    async def delete(self, stream: Stream, group: Group) -> None:
         """Raises 1404 when missing."""
-        await self._manage(stream, name, f"CONSUMER.DELETE.{stream.native}.{NAMES.group(name)}")
+        await self._manage(stream, group.name, f"CONSUMER.DELETE.{stream.native}.{group.consumer}")
+        if not group.config.broadcast:
+            await forget_releases(self._connection, f"{stream.native}.{group.consumer}")
 
     async def seek(self, stream: Stream, name: str, to: str | Sequence[int | None], ends: tuple[int, int]) -> None:
-        """Seek by recreating the consumer, because NATS cannot move one. `ends`: the stream's first and next offset."""
+        """Seek by recreating the consumer with its settings. `ends`: the stream's first and next offset."""
         group = await self.find(stream, name)
-        if isinstance(to, str):
-            position = to
-        else:
-            places = {group.floor if each is None else min(max(each, ends[0]), ends[1]) for each in to}
-            if len(to) != stream.partitions:
-                raise error(1418, f"{len(to)} offsets for {stream.partitions} partitions", field="to")
-            if len(places) > 1:
-                step = "Give one time or offset for all"
-                raise error(1418, "a group has one position in NATS, for all partitions", next_step=step, field="to")
-            position = f"offset:{places.pop()}"
-        start_of(position)  # raises 1418 before anything is done
-        await self.delete(stream, name)
-        await self._create(stream, name, msgspec.structs.replace(group.config, start=position), False, group.paused)
+        position = to if isinstance(to, str) else _one_offset(stream, group, to, ends)
+        start = start_of(f"offset:{ends[1]}" if position == "latest" else position)
+        if stream.retention == "workqueue" and to != "earliest":
+            reason = f"{stream.queue} is a work queue, whose groups can start only at `earliest`"
+            raise error(1418, reason, next_step="Purge the queue to skip its messages", field="to")
+        before = group.info["config"]
+        await self._write(stream, name, before, "update")  # fails before the deletion if the user may not create it
+        async with self._holding(stream, group):
+            await self.delete(stream, group)
+            config = {field: value for field, value in before.items() if field not in _START} | start
+            await self._write(stream, name, config, "create")
+
+    @contextlib.asynccontextmanager
+    async def _holding(self, stream: Stream, group: Group) -> AsyncIterator[None]:
+        """Keep a group's messages from being deleted as consumed, while its consumer does not exist."""
+        if not stream.trimmed and stream.retention != "interest":
+            yield
+            return
+        name = f"oms-seek-{secrets.token_hex(8)}"
+        filters = {field: value for field, value in group.info["config"].items() if field in _FILTERS}
+        config = {"name": name, "ack_policy": "explicit", "inactive_threshold": _TEMPORARY_NS, **filters}
+        await self._write(stream, group.name, config | {"num_replicas": stream.replicas}, "create")
+        yield
+        await self._manage(stream, group.name, f"CONSUMER.DELETE.{stream.native}.{name}")
+
+    def _group_of(self, name: str, info: dict[str, Any]) -> Group:
+        native = info["config"]
+        waits = min(native.get("backoff") or [native.get("ack_wait", 0)]) / 1e9
+        lease = max(waits - MARGIN, waits / 2) or GroupConfig().invisible_time
+        config = GroupConfig(backoff=self._backoffs.get((info["stream_name"], info["name"]), Backoff()))
+        with contextlib.suppress(msgspec.MsgspecError):  # another client may have created it
+            config = msgspec.json.decode((native.get("metadata") or {}).get(_CONFIG, ""), type=GroupConfig)
+            if abs(config.invisible_time + MARGIN - waits) < 1e-6:
+                return Group(name, config, info)
+        return Group(name, replace(config, invisible_time=lease), info)
 
 
-def _settings(name: str, config: GroupConfig) -> dict[str, Any]:
+def consumer_of(stream: Stream, group: str) -> str:
+    """The name of a group's new consumer. The subjects of a stream share its names, so each adds its own."""
+    name = NAMES.group_spellings(group)[-1]
+    if stream.subject is None or stream.unseen is not None:
+        return name
+    return f"{name}__-{NAMES.group_spellings(stream.subject)[-1]}"
+
+
+def plan(stream: Stream, spec: SubscriptionSpec) -> dict[str, Any]:
+    """The configuration of a group's new consumer. Raises OMSRuntimeException 1418."""
+    consumer = consumer_of(stream, spec.group)
+    check_length(consumer, "group")
+    config = {
+        "name": consumer,
+        "durable_name": consumer,
+        "ack_policy": "explicit",
+        "replay_policy": "instant",
+        "max_deliver": -1,
+        "max_ack_pending": -1,
+        **_settings(spec.group, spec.config, {}),
+        **start_of(spec.config.start),
+    }
+    if stream.filter(None) != ">":
+        config["filter_subject"] = stream.filter(None)
+    if spec.broadcast:
+        config["inactive_threshold"] = _TEMPORARY_NS
+    return config
+
+
+def _serves(group: Group, stream: Stream) -> bool:
+    """Whether a consumer is a group of this queue, and not of another subject of its stream."""
+    if stream.subject is None or stream.unseen is not None:
+        return True
+    return (stream.subjects if group.subjects == [">"] else group.subjects) == [stream.subject]
+
+
+def _settings(name: str, config: GroupConfig, metadata: dict[str, str]) -> dict[str, Any]:
     """The updatable part of a consumer's configuration."""
     return {
         "ack_wait": round((config.invisible_time + MARGIN) * 1e9),
-        "metadata": {_NAME: name, _CONFIG: msgspec.json.encode(config).decode()},
+        "metadata": metadata | {_NAME: name, _CONFIG: msgspec.json.encode(config).decode()},
     }
 
 
-def _pause(paused: bool) -> dict[str, Any]:
-    return {"pause_until": rfc3339(time.time_ns() // 1_000_000 + _PAUSED_MS)} if paused else {}
+def _one_offset(stream: Stream, group: Group, offsets: Sequence[int | None], ends: tuple[int, int]) -> str:
+    if len(offsets) != stream.partitions:
+        raise error(1418, f"{len(offsets)} offsets for {stream.partitions} partitions", field="to")
+    places = {group.floor if each is None else min(max(each, ends[0]), ends[1]) for each in offsets}
+    if len(places) > 1:
+        step = "Give one time or offset for all"
+        raise error(1418, "a group has one position in NATS, for all partitions", next_step=step, field="to")
+    return f"offset:{places.pop()}"
 
 
 def start_of(start: str) -> dict[str, Any]:
@@ -181,12 +317,3 @@ def start_of(start: str) -> dict[str, Any]:
             return {"deliver_policy": "by_start_time", "opt_start_time": rfc3339(int(number))}
     step = "Use earliest, latest, offset:<n> or ts:<ms>"
     raise error(1418, f"{start!r} is not a valid position", next_step=step, field="start")
-
-
-def _group_of(name: str, info: dict[str, Any]) -> Group:
-    waits = info["config"].get("ack_wait", 0) / 1e9
-    config = GroupConfig(invisible_time=max(waits - MARGIN, waits / 2) or GroupConfig().invisible_time)
-    with contextlib.suppress(msgspec.MsgspecError):  # another client may have created it
-        metadata = info["config"].get("metadata") or {}
-        config = msgspec.json.decode(metadata.get(_CONFIG, ""), type=GroupConfig)
-    return Group(name, config, info)

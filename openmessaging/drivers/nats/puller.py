@@ -15,18 +15,19 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from openmessaging.drivers.nats.connection import (
-    API,
     NO_CONSUMER,
     NO_STREAM,
+    PAUSE,
     ApiError,
     Connection,
     ConnectionLost,
     NoResponders,
-    parse_response,
+    comparable,
+    forbidden,
     status_of,
     unsubscribe,
 )
-from openmessaging.model.errors import error
+from openmessaging.model.errors import OMSRuntimeException, error
 
 if TYPE_CHECKING:
     from nats.aio.msg import Msg
@@ -36,13 +37,15 @@ EXPIRES = 5.0
 """Seconds after which the server ends a request at the latest."""
 _GRACE = 2.0
 """Seconds that the end of a request may be late."""
-PAUSE = 0.1
-"""Seconds between retries while a consumer has no responders, as when a seek recreates it."""
+_LINGER = 0.05
+"""Seconds that messages wait for the end of their request, which `max_ack_pending` or a dead node can hold up."""
 _MISSING_FOR = 2.0
 """Seconds without responders before checking that the consumer exists. A cluster that lost a node has no responders
 until it elects a new leader."""
 _ORDINARY = ("404", "408")
 """Statuses of a request that ended with too few messages."""
+_BATCH_LIMITS = ("max_batch", "max_ack_pending")
+GONE = -1
 MAX_BYTES = 8 << 20
 """The byte limit of one request."""
 
@@ -66,34 +69,63 @@ class Puller:
     ) -> None:
         self._connection = connection
         self._limits = config or {}
-        self._info = f"{API}CONSUMER.INFO.{stream}.{consumer}"
-        self._subject = f"{API}CONSUMER.MSG.NEXT.{stream}.{consumer}"
+        self._info = f"CONSUMER.INFO.{stream}.{consumer}"
+        self._subject = f"{connection.prefix}CONSUMER.MSG.NEXT.{stream}.{consumer}"
         self._about = about
         self._loop = asyncio.get_running_loop()
         self._inbox = connection.new_inbox()
         self._request: Request | None = None
         self._next = 0
-        self.arrived: deque[tuple[float, Msg]] = deque()
-        """Buffered messages with their arrival times (loop time)."""
+        self.arrived: deque[Msg] = deque()
+        """Messages that no pull has returned yet."""
+        self.arrived_at = 0.0
+        """Loop time at which the oldest of them came."""
         self._changed = asyncio.Event()
         self._missing_since: float | None = None
         self._refused = False
         """Whether the last request was refused."""
+        self._forbidden = False
+        """Whether the user may not make the last request."""
         self._subscription: Subscription | None = None
+        self._interruptions = 0
         self._closed = False
 
     async def open(self) -> None:
-        """Subscribe to the inbox."""
-        self._subscription = await self._connection.subscribe(f"{self._inbox}.*", self._take)
+        """Begin to watch the connection."""
         self._connection.watchers.add(self._broken)
+        self._connection.refusal_watchers.add(self._on_refusal)
+
+    async def interrupt(self) -> None:
+        """End a waiting pull without messages, and withdraw its request. What was on its way is in `arrived`."""
+        from nats.errors import Error
+
+        self._interruptions += 1
+        self._changed.set()
+        subscription = self._subscription
+        if self._request is None or subscription is None:
+            return
+        # The server drops a request when nobody listens to its inbox any more.
+        self._request, self._subscription, self._inbox = None, None, self._connection.new_inbox()
+        if self._connection.connected.is_set():
+            with contextlib.suppress(Error, OSError):
+                async with asyncio.timeout(_GRACE):
+                    await subscription.drain()
+                return
+        await unsubscribe(subscription)
 
     async def close(self) -> None:
         """Stop listening; ends a pull."""
         self._closed = True
         self._connection.watchers.discard(self._broken)
-        self._changed.set()
+        self._connection.refusal_watchers.discard(self._on_refusal)
+        await self.interrupt()
         if self._subscription is not None:
             await unsubscribe(self._subscription)
+
+    def _on_refusal(self, subject: str) -> None:
+        if subject == comparable(self._subject):
+            self._forbidden = True
+            self._broken()
 
     def _broken(self) -> None:
         self._request = None
@@ -102,7 +134,9 @@ class Puller:
     def _take(self, message: Msg) -> None:
         request = self._request
         if message.reply:
-            self.arrived.append((self._loop.time(), message))
+            if not self.arrived:
+                self.arrived_at = self._loop.time()
+            self.arrived.append(message)
             if request is not None:
                 request.left -= 1
                 if request.left <= 0:
@@ -119,36 +153,51 @@ class Puller:
         self._changed.set()
 
     async def pull(self, maximum: int, wait: float) -> list[Msg]:
-        """Messages, as soon as there are any; none after `wait` seconds or when closed.
+        """Messages, as soon as there are any; none after `wait` seconds, or when interrupted or closed.
 
-        Raises OMSRuntimeException 1404 when the consumer is gone.
+        Raises OMSRuntimeException 1404 when the consumer is gone, 1403, and 1503 when the connection has ended.
         """
-        deadline = self._loop.time() + wait
-        while not self._closed:
+        deadline, interruptions = self._loop.time() + wait, self._interruptions
+        asked = False
+        while not self._closed and interruptions == self._interruptions:
+            if self._forbidden:
+                self._forbidden = False
+                raise forbidden(self._subject)
+            if self._connection.ended is not None:
+                raise self._connection.ended.with_traceback(None)
             now = self._loop.time()
             if self._request is not None and self._request.over <= now:
                 self._request = None  # the server forgot to end it
-            if self.arrived and (self._request is None or len(self.arrived) >= maximum):
+            is_complete = self._request is None or len(self.arrived) >= maximum
+            if self.arrived and (is_complete or now >= self.arrived_at + _LINGER):
                 self._missing_since = None
-                return [self.arrived.popleft()[1] for _ in range(min(maximum, len(self.arrived)))]
-            if now >= deadline and self._request is None:
+                return [self.arrived.popleft() for _ in range(min(maximum, len(self.arrived)))]
+            # A request of this pull is waited out, however short the wait. An earlier pull's stays open.
+            if now >= deadline and (self._request is None if asked else self._request is not None):
                 return []
+            self._changed.clear()
             if self._request is None:
-                await self._ask(maximum, min(deadline - now, EXPIRES))
-            await self._wait(deadline)
+                asked = True
+                await self._ask(maximum, min(max(deadline - now, 0.0), EXPIRES))
+            await self._wait(self._request.over if asked and self._request is not None else deadline)
         return []
 
     async def _ask(self, maximum: int, expires: float) -> None:
         if not self._connection.connected.is_set():
             return
+        interruptions = self._interruptions
         if self._missing_since is not None and self._loop.time() - self._missing_since > _MISSING_FOR:
             self._missing_since = None
             if await self.is_gone():
                 raise error(1404, f"{self._about} is gone", next_step="Subscribe again")
         if self._refused:
             await asyncio.sleep(PAUSE)
+        if self._subscription is None:
+            self._subscription = await self._connection.subscribe(f"{self._inbox}.*", self._take)
+        if interruptions != self._interruptions:
+            return
         limits = self._limits
-        maximum = min(maximum, limits.get("max_batch") or maximum)
+        maximum = min(maximum, *(each for name in _BATCH_LIMITS if (each := limits.get(name, 0)) > 0), 1 << 30)
         nanoseconds = min(max(int(expires * 1e9), 1_000_000), limits.get("max_expires") or 1 << 62)
         self._next += 1
         token = f"{self._inbox}.{self._next:x}"
@@ -166,20 +215,21 @@ class Puller:
 
     async def is_gone(self) -> bool:
         """Whether the server says that there is no such consumer."""
-        try:
-            parse_response((await self._connection.ask(self._info, timeout=_MISSING_FOR)).data)
-        except ApiError as refusal:
-            return refusal.code in (NO_STREAM, NO_CONSUMER)
-        except (ConnectionLost, NoResponders):
-            pass
-        return False
+        return await self.last_delivered() == GONE
 
-    async def _wait(self, deadline: float) -> None:
+    async def last_delivered(self) -> int | None:
+        """The highest stream sequence that the consumer remembers delivering; GONE; None without an answer."""
+        try:
+            return int((await self._connection.api(self._info, timeout=_MISSING_FOR))["delivered"]["stream_seq"])
+        except ApiError as refusal:
+            return GONE if refusal.code in (NO_STREAM, NO_CONSUMER) else None
+        except (ConnectionLost, NoResponders, OMSRuntimeException):
+            return None
+
+    async def _wait(self, until: float) -> None:
         """Wait until something changes, or the request or the wait is over."""
-        until = deadline if self._request is None else self._request.over
-        self._changed.clear()
-        if self._closed or (self.arrived and self._request is None):
-            return
+        if self._request is not None:
+            until = min(until, self._request.over, self.arrived_at + _LINGER if self.arrived else until)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout_at(until):
                 await self._changed.wait()

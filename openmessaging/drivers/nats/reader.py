@@ -1,40 +1,53 @@
-"""Reading without a group. Stream sequence numbers serve as the offsets of all partitions."""
+"""Reading without a group. Stream sequence numbers serve as the offsets of all partitions.
+
+Direct gets are fast, but a stream may not allow them, and a replica that lags may answer. So the stream's leader has
+the last word, through the API.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import base64
 import contextlib
 import time
-from collections.abc import Sequence
-from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
 from openmessaging.drivers.mapping import consecutive, packed
-from openmessaging.drivers.nats.codec import Position, to_record
+from openmessaging.drivers.nats.codec import parse_headers, to_record
 from openmessaging.drivers.nats.connection import (
-    API,
-    REPLY_TIMEOUT,
+    NO_MESSAGE,
+    READ_TIMEOUT,
     Connection,
-    ConnectionLost,
+    code_of,
+    comparable,
     status_of,
     unsubscribe,
 )
-from openmessaging.drivers.nats.puller import Puller, fields_of
-from openmessaging.drivers.nats.sender import rfc3339
-from openmessaging.drivers.nats.streams import Stream
-from openmessaging.model.errors import error, unsupported
+from openmessaging.drivers.nats.stream import Stream
+from openmessaging.drivers.nats.tails import Tails
+from openmessaging.drivers.nats.times import milliseconds
+from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Delivery
 
 if TYPE_CHECKING:
     from nats.aio.msg import Msg
 
 _MAX_BYTES = 8 << 20
-_READER_EXPIRY = 30.0
-"""Seconds after which the server deletes the consumer of a read that was cut off."""
 _SINCE = (2, 11)
 """The first server version with batched direct get."""
+
+
+class Stored(NamedTuple):
+    """A message of a stream."""
+
+    sequence: int
+    stored_ms: int
+    subject: str
+    headers: dict[str, str]
+    data: bytes
 
 
 class Reader:
@@ -43,156 +56,142 @@ class Reader:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._loop = asyncio.get_running_loop()
+        self._tails = Tails(connection)
+        self._indirect: set[str] = set()
+        """Streams for whose direct gets the user has no right."""
 
-    async def get(self, stream: Stream, wanted: dict[str, Any]) -> list[Msg]:
-        """Read messages with one direct get. Raises OMSRuntimeException 1503, or 1500 if the stream does not allow
-        it."""
+    async def close(self) -> None:
+        """Delete the consumers that reads have waited on."""
+        await self._tails.close()
 
-        async def act() -> dict[str, Any]:
-            return {"messages": await self._get(stream, wanted)}
+    async def at(self, stream: Stream, sequence: int) -> Stored | None:
+        """The message with a sequence number, if it is still there."""
+        return await self._get(stream, {"seq": sequence})
 
-        found: list[Msg] = (await self._connection.retry(stream.queue, act))["messages"]
+    async def next(self, stream: Stream, subjects: str, sequence: int) -> Stored | None:
+        """The first message with certain subjects at or after a sequence number."""
+        return await self._get(stream, {"seq": max(sequence, 1), "next_by_subj": subjects})
+
+    async def _get(self, stream: Stream, wanted: dict[str, Any]) -> Stored | None:
+        try:
+            found = (await self._connection.manage(stream.queue, f"STREAM.MSG.GET.{stream.native}", wanted))["message"]
+        except OMSRuntimeException as failure:
+            if code_of(failure) == NO_MESSAGE:
+                return None
+            raise
+        headers, data = (base64.b64decode(found.get(name) or "") for name in ("hdrs", "data"))
+        return Stored(found["seq"], milliseconds(found["time"]), found["subject"], parse_headers(headers), data)
+
+    async def following(self, stream: Stream, subjects: str, sequence: int, maximum: int) -> list[Stored]:
+        """Up to `maximum` messages with certain subjects, from a sequence number on. Empty only at the end."""
+        if stream.direct and self._connection.version >= _SINCE and stream.native not in self._indirect:
+            wanted = {"seq": max(sequence, 1), "next_by_subj": subjects, "batch": maximum, "max_bytes": _MAX_BYTES}
+            found, status = await self._get_directly(stream, wanted)
+            if found or (status == "404" and stream.replicas == 1):
+                return found
+        found, size = [], 0
+        while len(found) < maximum and size < _MAX_BYTES and (one := await self.next(stream, subjects, sequence)):
+            found.append(one)
+            sequence, size = one.sequence + 1, size + len(one.data)
         return found
 
-    async def _get(self, stream: Stream, wanted: dict[str, Any]) -> list[Msg]:
-        found: list[Msg] = []
+    async def _get_directly(self, stream: Stream, wanted: dict[str, Any]) -> tuple[list[Stored], str]:
+        """Make one direct get; return the messages that came, and the status that ended it, if any."""
+        found: list[Stored] = []
         done: asyncio.Future[str] = self._loop.create_future()
-        many = "batch" in wanted or "multi_last" in wanted
+        subject = f"{self._connection.prefix}DIRECT.GET.{stream.native}"
+
+        def end(status: str = "") -> None:
+            if not done.done():
+                done.set_result(status)
 
         def take(message: Msg) -> None:
-            is_one = "Nats-Sequence" in (message.headers or {})
-            if is_one:
-                found.append(message)
-            if not (is_one and many) and not done.done():
-                done.set_result(status_of(message))
+            headers = message.headers or {}
+            if "Nats-Sequence" not in headers:
+                end(status_of(message))
+            elif not done.done():
+                sequence, stored_ms = int(headers["Nats-Sequence"]), milliseconds(headers["Nats-Time-Stamp"])
+                found.append(Stored(sequence, stored_ms, headers["Nats-Subject"], headers, message.data))
 
-        def on_disconnect() -> None:
-            if not done.done() and not self._connection.connected.is_set():
-                done.set_exception(ConnectionLost("the connection broke"))
+        def on_refusal(refused: str) -> None:
+            if refused == comparable(subject):
+                self._indirect.add(stream.native)
+                end()
 
-        inbox = self._connection.new_inbox()
-        subscription = await self._connection.subscribe(inbox, take)
-        self._connection.watchers.add(on_disconnect)
-        try:
-            subject = f"{API}DIRECT.GET.{stream.native}"
-            await self._connection.publish(subject, msgspec.json.encode(wanted), reply=inbox)
-            async with asyncio.timeout(REPLY_TIMEOUT):
-                status = await done
-        except TimeoutError:
-            raise ConnectionLost("no answer") from None
-        finally:
-            self._connection.watchers.discard(on_disconnect)
-            await unsubscribe(subscription)
-        if status == "503":
-            raise error(
-                1500,
-                f"the stream {stream.native} does not allow direct get",
-                next_step=f"Allow it: nats stream edit {stream.native} --allow-direct",
-            )
-        return found
+        async def ask() -> str:
+            inbox = self._connection.new_inbox()
+            subscription = await self._connection.subscribe(inbox, take)
+            self._connection.watchers.add(end)
+            self._connection.refusal_watchers.add(on_refusal)
+            try:
+                await self._connection.publish(subject, msgspec.json.encode(wanted), reply=inbox)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(READ_TIMEOUT):
+                        return await done
+                return ""
+            finally:
+                self._connection.watchers.discard(end)
+                self._connection.refusal_watchers.discard(on_refusal)
+                await unsubscribe(subscription)
+
+        return found, await self._connection.retry(stream.queue, ask)
 
     async def read(self, stream: Stream, partition: int, offset: int, maximum: int, wait: float) -> list[Delivery]:
         """Read messages from an offset on; waits for one at the end."""
-        wanted = {"seq": max(offset, 1), "next_by_subj": stream.filter(partition)}
-        if self._connection.version >= _SINCE:
-            messages = await self.get(stream, {**wanted, "batch": maximum, "max_bytes": _MAX_BYTES})
-        else:
-            messages = await self._one_by_one(stream, wanted, maximum)
-        if messages or wait <= 0:
-            return deliveries_of(stream, partition, [_stored(stream, each) for each in messages])
-        return deliveries_of(stream, partition, await self._await(stream, partition, offset, maximum, wait))
-
-    async def _one_by_one(self, stream: Stream, wanted: dict[str, Any], maximum: int) -> list[Msg]:
-        messages: list[Msg] = []
-        while len(messages) < maximum and (some := await self.get(stream, wanted)):
-            messages += some
-            wanted = {**wanted, "seq": _stored(stream, some[0])[0].sequence + 1}
-        return messages
-
-    def _need(self, what: str) -> None:
-        """Raise OMSUnsupportException if the server is too old."""
-        if self._connection.version < _SINCE:
-            raise unsupported(f"{what} of NATS before 2.11", next_step="Use a newer server")
-
-    async def _await(
-        self, stream: Stream, partition: int, offset: int, maximum: int, wait: float
-    ) -> list[tuple[Position, Msg]]:
-        """Wait for messages with a consumer that lasts as long as this call."""
-        name = self._connection.new_inbox().rpartition(".")[2]
-        config = {
-            "name": name,
-            "ack_policy": "none",
-            "deliver_policy": "by_start_sequence",
-            "opt_start_seq": max(offset, 1),
-            "filter_subject": stream.filter(partition),
-            "inactive_threshold": round(_READER_EXPIRY * 1e9),
-            "mem_storage": True,
-            "num_replicas": 1,
-        }
-        path = f"{stream.native}.{name}"
-        await self._connection.manage(
-            stream.queue, f"CONSUMER.CREATE.{path}", {"stream_name": stream.native, "config": config}
-        )
-        puller = Puller(self._connection, stream.native, name, f"a reader of {stream.queue}")
-        await puller.open()
-        try:
-            messages = await puller.pull(maximum, wait)
-        finally:
-            await puller.close()
-            with contextlib.suppress(ConnectionLost):  # it expires anyway
-                await self._connection.publish(f"{API}CONSUMER.DELETE.{path}", reply=self._connection.new_inbox())
-        return [(_position_of(stream, message), message) for message in messages]
+        subjects, deadline = stream.filter(partition), self._loop.time() + wait
+        while not (found := await self.following(stream, subjects, offset, maximum)):
+            if (left := deadline - self._loop.time()) <= 0:
+                break
+            await self._tails.wait(stream, subjects, offset, left)
+        return deliveries_of(stream, partition, found)
 
     async def read_before(self, stream: Stream, partition: int, offset: int) -> Delivery | None:
         """The message before an offset; None at the beginning."""
-        if offset <= 1:
-            return None
-        self._need("reading backwards in a stream")
-        wanted = {"multi_last": [stream.filter(partition)], "up_to_seq": offset - 1}
-        messages = await self.get(stream, wanted)
-        if not messages:
-            return None
-        places = sorted((_stored(stream, each) for each in messages), key=lambda each: each[0].sequence)
-        return deliveries_of(stream, partition, places[-1:])[0]
+        subjects, distance = stream.filter(partition), 1
+        while offset > 1:  # NATS reads only forwards, so step back further and further
+            begin = max(offset - distance, 1)
+            found = await self.next(stream, subjects, begin)
+            if found is not None and found.sequence < offset:
+                end = offset - distance // 2
+                last, _ = await self._bisect(stream, subjects, found.sequence + 1, end, lambda _: True)
+                return deliveries_of(stream, partition, [last or found])[0]
+            if begin == 1:
+                break
+            distance *= 2
+        return None
 
-    async def find_time(self, stream: Stream, partition: int, timestamp_ms: int) -> int | None:
-        """The first offset stored at or after a time; None when there is none."""
-        self._need("finding a time in a stream")
-        wanted = {"start_time": rfc3339(timestamp_ms), "next_by_subj": stream.filter(partition), "batch": 1}
-        messages = await self.get(stream, wanted)
-        return _stored(stream, messages[0])[0].sequence if messages else None
+    async def find_time(self, stream: Stream, partition: int | None, timestamp_ms: int, ends: tuple[int, int]) -> int:
+        """The first offset stored at or after a time. `ends`: the stream's first and next offset."""
+        subjects = stream.filter(partition)
+        _, offset = await self._bisect(stream, subjects, *ends, lambda each: each.stored_ms < timestamp_ms)
+        found = await self.next(stream, subjects, offset)
+        return ends[1] if found is None else found.sequence
+
+    async def _bisect(
+        self, stream: Stream, subjects: str, low: int, high: int, is_early: Callable[[Stored], bool]
+    ) -> tuple[Stored | None, int]:
+        """Find the last early message from `low` to before `high`; return it, and the sequence number after it."""
+        last = None
+        while low < high:
+            middle = (low + high) // 2
+            found = await self.next(stream, subjects, middle)
+            if found is not None and found.sequence < high and is_early(found):
+                last, low = found, found.sequence + 1
+            else:
+                high = middle
+        return last, low
 
 
-def _stored(stream: Stream, message: Msg) -> tuple[Position, Msg]:
-    headers = message.headers or {}
-    place = Position(
-        stream.native,
-        int(headers["Nats-Sequence"]),
-        milliseconds(headers["Nats-Time-Stamp"]),
-        stream.partition_of(headers["Nats-Subject"]),
-    )
-    return place, message
-
-
-def _position_of(stream: Stream, message: Msg) -> Position:
-    _, _, _, sequence, _, stored_ns, *_ = fields_of(message.reply)
-    return Position(stream.native, int(sequence), int(stored_ns) // 1_000_000, stream.partition_of(message.subject))
-
-
-def deliveries_of(stream: Stream, partition: int, found: Sequence[tuple[Position, Msg]]) -> list[Delivery]:
+def deliveries_of(stream: Stream, partition: int, found: Sequence[Stored]) -> list[Delivery]:
     """Messages as deliveries: one for each run of numbers without a gap."""
     deliveries: list[Delivery] = []
     now_ms = time.time_ns() // 1_000_000
-    for run in consecutive([place.sequence for place, _ in found]):
-        first = found[run.start][0]
-        records = [to_record(message.headers, message.data, place) for place, message in found[run]]
+    for run in consecutive([each.sequence for each in found]):
+        first = found[run.start]
+        records = [
+            to_record(each.headers, each.data, stream.position(each.subject, each.sequence, each.stored_ms))
+            for each in found[run]
+        ]
         fields = {"partition": partition, "base_offset": first.sequence, "store_ms": first.stored_ms}
         deliveries.append(packed(stream.queue, records, now_ms, **fields))
     return deliveries
-
-
-def milliseconds(text: str) -> int:
-    """Parse an RFC 3339 time into ms since the epoch."""
-    whole, _, fraction = text.removesuffix("Z").partition(".")
-    seconds = datetime.fromisoformat(f"{whole}+00:00").timestamp()
-    return int(seconds) * 1000 + int((fraction + "000")[:3])

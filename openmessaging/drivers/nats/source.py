@@ -1,7 +1,8 @@
 """Consuming from a durable pull consumer. Messages are settled through their reply subjects.
 
 A plain `+ACK` is not confirmed, so the last ack of a batch requests a reply; the server handles a connection's acks in
-order. Acks are idempotent and are repeated after a lost connection.
+order. Acks are idempotent and are repeated after a lost connection. A server that has forgotten a delivery, after a
+crash or a seek, never answers its ack.
 """
 
 from __future__ import annotations
@@ -16,15 +17,28 @@ import msgspec
 
 from openmessaging.drivers.consuming import Received
 from openmessaging.drivers.mapping import is_expired
-from openmessaging.drivers.nats.codec import Position, to_record
-from openmessaging.drivers.nats.connection import RETRY_TIMEOUT, Connection, ConnectionLost, NoResponders, unreachable
-from openmessaging.drivers.nats.puller import PAUSE, Puller, fields_of
-from openmessaging.drivers.nats.streams import Stream
+from openmessaging.drivers.nats.attempts import Attempts
+from openmessaging.drivers.nats.codec import to_record
+from openmessaging.drivers.nats.connection import (
+    PAUSE,
+    RETRY_TIMEOUT,
+    Connection,
+    ConnectionLost,
+    NoResponders,
+    unreachable,
+)
+from openmessaging.drivers.nats.groups import MARGIN
+from openmessaging.drivers.nats.puller import GONE, Puller, fields_of
+from openmessaging.drivers.nats.stream import Stream
+from openmessaging.drivers.nats.trimmer import Trimmer
+from openmessaging.model.errors import error
 
 if TYPE_CHECKING:
     from nats.aio.msg import Msg
 
 _ACK, _PROGRESS = b"+ACK", b"+WPI"
+_ACK_TIMEOUT = 1.0
+"""Seconds until an unanswered ack is first looked into. The time doubles with each try."""
 
 
 class NatsSource:
@@ -35,12 +49,16 @@ class NatsSource:
         connection: Connection,
         stream: Stream,
         puller: Puller,
+        attempts: Attempts,
+        trimmer: Trimmer,
         ack_wait: float,
         leave: Callable[[], Awaitable[object]] | None,
     ) -> None:
         self._connection = connection
         self._stream = stream
         self._puller = puller
+        self._attempts = attempts
+        self._trimmer = trimmer
         self._ack_wait = ack_wait
         self._on_close = leave
         """Deletes a broadcast consumer's group on close."""
@@ -53,63 +71,96 @@ class NatsSource:
     async def pull(self, maximum: int, wait: float) -> Sequence[Received]:
         """Return messages as soon as one is available. Expired ones are acked and dropped."""
         deadline = self._loop.time() + wait
+        if self._puller.arrived:
+            await self._renew_arrived()
         while True:
             messages = await self._puller.pull(maximum, max(deadline - self._loop.time(), 0.0))
             received = [self._received(message) for message in messages]
             now_ms = time.time_ns() // 1_000_000
             expired = [each for each in received if is_expired(each.record, now_ms)]
             if expired:
-                await self.acknowledge(expired)
+                await self._send_acks([each.receipt for each in expired], _ACK)
                 received = [each for each in received if each not in expired]
+            if again := [each for each in received if each.attempt > 1]:
+                await self._attempts.correct(again)
             if received or not messages:
                 return received
 
+    async def _renew_arrived(self) -> None:
+        """Begin the lease of messages that came after the last pull, or drop them if the server has taken them back."""
+        age, receipts = self._loop.time() - self._puller.arrived_at, [each.reply for each in self._puller.arrived]
+        if age >= self._ack_wait:
+            self._puller.arrived.clear()
+            await self._attempts.release(receipts)
+        elif age > MARGIN / 2:
+            self._puller.arrived_at = self._loop.time()
+            for receipt in receipts:
+                await self._try_ack(receipt, _PROGRESS)
+
     def _received(self, message: Msg) -> Received:
         _, _, attempt, sequence, _, stored_ns, *_ = fields_of(message.reply)
-        partition = self._stream.partition_of(message.subject)
-        place = Position(self._stream.native, int(sequence), int(stored_ns) // 1_000_000, partition)
+        place = self._stream.position(message.subject, int(sequence), int(stored_ns) // 1_000_000)
         record = to_record(message.headers, message.data, place)
-        return Received(record, message.reply, int(attempt), partition)
+        return Received(record, message.reply, int(attempt), place.partition)
 
     async def acknowledge(self, messages: Sequence[Received]) -> None:
-        """Ack messages. The server confirms from memory and persists the acks shortly after."""
-        await self._send_acks(messages, _ACK)
+        """Ack messages. The server confirms from memory and persists the acks shortly after.
 
-    async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:  # noqa: ARG002 - NATS counts all
-        """Nack messages. The attempt always counts."""
-        await self._send_acks(messages, _nak(delay))
+        Raises OMSRuntimeException 1418 if it has forgotten that it delivered some.
+        """
+        forgotten = await self._send_acks([each.receipt for each in messages], _ACK)
+        self._trimmer.consider(self._stream)
+        if forgotten:
+            reason = f"NATS has forgotten the delivery of {forgotten} acknowledged message(s) of {self._stream.queue}"
+            step = "They come again: the server was killed, or the group was moved"
+            raise error(1418, reason, next_step=step, field="receipt")
+
+    async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
+        """Nack messages."""
+        receipts = [each.receipt for each in messages]
+        if not counted:
+            await self._puller.interrupt()  # or a consumer that is closing would get them again
+            await self._attempts.release(receipts)
+        await self._send_acks(receipts, _nak(delay))
 
     async def extend(self, messages: Sequence[Received], seconds: float) -> None:
         """Restart the `ack_wait` timer, repeatedly if `seconds` is longer than it."""
-        await self._send_acks(messages, _PROGRESS, keep=True)
+        receipts = [each.receipt for each in messages]
+        await self._send_acks(receipts, _PROGRESS)
         if seconds > self._ack_wait:
-            until = self._loop.time() + seconds
-            self._extended |= dict.fromkeys((each.receipt for each in messages), until)
+            self._extended |= dict.fromkeys(receipts, self._loop.time() + seconds)
             self._schedule_renewal()
 
-    async def _send_acks(self, messages: Sequence[Received], what: bytes, keep: bool = False) -> None:
-        """Send acks of one type until they are confirmed. Raises OMSRuntimeException 1503 on a timeout."""
-        if not keep:
-            for each in messages:
-                self._extended.pop(each.receipt, None)
-        receipts = [each.receipt for each in messages]
-        deadline = self._loop.time() + RETRY_TIMEOUT
-        while True:
+    async def _send_acks(self, receipts: list[str], what: bytes) -> int:
+        """Send acks of one type until they are confirmed, and return how many the server has forgotten.
+
+        Raises OMSRuntimeException 1403, and 1503 on a timeout.
+        """
+        if self._extended and what != _PROGRESS:
+            for receipt in receipts:
+                self._extended.pop(receipt, None)
+        # All settlements that wait for one outage share its timeout.
+        deadline = (self._connection.down_since or self._loop.time()) + RETRY_TIMEOUT
+        count, timeout = len(receipts), _ACK_TIMEOUT
+        while receipts:
             await self._connection.ready(deadline)
             try:
                 for receipt in receipts[:-1]:
                     await self._connection.publish(receipt, what)
-                await self._connection.ask(receipts[-1], what)
-                return
-            except NoResponders as cause:
-                if await self._puller.is_gone():
-                    return  # a deleted consumer needs no acks
-                if self._loop.time() >= deadline:
-                    raise unreachable("the group has no responders") from cause
+                await self._connection.ask(receipts[-1], what, None, timeout)
+                break
+            except (NoResponders, ConnectionLost) as cause:
+                last = await self._puller.last_delivered()
+                if last == GONE:
+                    return 0  # a deleted consumer needs no acks
+                if last is not None:
+                    receipts = [each for each in receipts if int(fields_of(each)[3]) <= last]
+                if receipts and self._loop.time() >= deadline:
+                    raise unreachable(f"the group of {self._stream.queue} does not answer") from cause
+                if isinstance(cause, ConnectionLost):
+                    timeout = min(2 * timeout, 4 * _ACK_TIMEOUT)
                 await asyncio.sleep(PAUSE)
-            except ConnectionLost as cause:
-                if self._loop.time() >= deadline:
-                    raise unreachable(str(cause)) from cause
+        return count - len(receipts)
 
     def _schedule_renewal(self) -> None:
         if self._renewal_timer is None and self._extended:
@@ -135,8 +186,11 @@ class NatsSource:
         if self._renewal_timer is not None:
             self._renewal_timer.cancel()
         await self._puller.close()
-        while self._puller.arrived:
-            await self._try_ack(self._puller.arrived.popleft()[1].reply, _nak(0.0))
+        if receipts := [message.reply for message in self._puller.arrived]:
+            self._puller.arrived.clear()
+            await self._attempts.release(receipts)
+            for receipt in receipts:
+                await self._try_ack(receipt, _nak(0.0))
         if self._on_close is not None:
             await self._on_close()
 

@@ -1,164 +1,248 @@
-"""Queues as streams: one stream per queue, one subject per partition.
+"""Finding and creating the streams of queues.
 
-    stream orders: orders.0, orders.1 …        the partitions
-                   orders.delayed.>            messages that are not due yet, one subject each
-
-A stream that another program made is a queue of one partition: all its subjects together.
+A queue's name is that of a stream, or else a subject that another program's stream takes. A user that may not look
+streams up can still send to a subject, and receive from a consumer that exists.
 """
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+import logging
+import re
 import secrets
+from time import monotonic
 from typing import Any
 
-import msgspec
-
-from openmessaging.drivers.naming import Naming
-from openmessaging.drivers.nats.connection import Connection
+from openmessaging.drivers.naming import in_use
+from openmessaging.drivers.nats.connection import PAUSE, Connection, code_of
+from openmessaging.drivers.nats.settings import changed_config, new_config
+from openmessaging.drivers.nats.stream import MAX_NAME_BYTES, NAMES, Stream, check_length
+from openmessaging.drivers.nats.subjects import is_literal, is_subject
 from openmessaging.model.destination import DEFAULT_NAMESPACE, split_name
-from openmessaging.model.errors import Code, OMSRuntimeException, error, unsupported
-from openmessaging.model.headers import shown
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 
-PARTITIONS = "oms-partitions"
-"""The metadata key that marks a stream created by this driver."""
-WINDOW_NS = 120 * 10**9
-"""The stream's deduplication window."""
-MAX_PARTITIONS = 256
-NAMES = Naming()
+logger = logging.getLogger("openmessaging")
+
+MAX_AGE = 5.0
+"""Seconds after which the number of a queue's partitions is asked for again."""
+RELEASED = "OMS_RELEASED"
+"""The stream of `attempts.py`."""
 _MARKER = "__-"
 """The name suffix of the empty stream that represents a namespace."""
-_NOT_QUEUES = ("KV_", "OBJ_", "$")
-
-
-class Stream(msgspec.Struct, frozen=True):
-    """A queue's stream."""
-
-    native: str
-    queue: str
-    """Full name."""
-    partitions: int
-    subjects: list[str]
-    ours: bool
-    atomic: bool
-    """Whether it accepts atomic batches."""
-    ttl: bool
-    """Whether its messages may expire."""
-    schedules: bool
-    """Whether it supports delayed messages."""
-    replicas: int
-    on_disk: bool
-
-    def subject(self, partition: int) -> str:
-        """The subject of a partition. Raises OMSRuntimeException 1418 for another client's stream without a single
-        literal subject."""
-        if self.ours:
-            return f"{self.native}.{partition}"
-        if len(self.subjects) == 1 and "*" not in self.subjects[0] and ">" not in self.subjects[0]:
-            return self.subjects[0]
-        text = f"the stream {self.native} takes {', '.join(self.subjects)}: a message for it has no one subject"
-        raise error(1418, text, next_step="Send to it with a client of NATS, or create a queue of its own")
-
-    def filter(self, partition: int | None) -> str:
-        """The subjects of a partition, or of all."""
-        if not self.ours:
-            return ">"
-        return f"{self.native}.{'*' if partition is None else partition}"
-
-    @property
-    def delayed(self) -> str:
-        """The subjects of delayed messages."""
-        return f"{self.native}.delayed.>"
-
-    def partition_of(self, subject: str) -> int:
-        """The partition of a message."""
-        number = subject.rpartition(".")[2]
-        return int(number) if self.ours and number.isdecimal() else 0
+_NOT_QUEUES = ("KV_", "OBJ_", "$", RELEASED)
+_DERIVED = re.compile(
+    r"\.(dead-letter|job-states|job-cancellations|answers)\Z|\.rpc-service\.|\Arpc\.mailbox\.|[.-]oms-"
+)
+"""The names that this library derives from a queue's."""
+_NOT_CLUSTERED, _NO_PEERS = 10074, 10005
+_TOO_MANY_COPIES = frozenset((_NO_PEERS, 10002, 10023, 10028, 10047, 10120))
+_PLACEMENT_TRIES = 20
+"""Tries to place three copies: a node that has just started takes a moment to offer itself."""
 
 
 class Streams:
-    """The streams of a server, by queue."""
+    """The streams of a server, by queue. `replicas` None: three copies where that is possible."""
 
-    def __init__(self, connection: Connection, auto_create: bool, partitions: int, replicas: int) -> None:
+    def __init__(self, connection: Connection, auto_create: bool, partitions: int, replicas: int | None) -> None:
         self._connection = connection
-        self._auto_create = auto_create
+        self.auto_create = auto_create
         self._partitions = partitions
         self._replicas = replicas
-        self._known: dict[str, Stream] = {}
+        self._known: dict[str, tuple[Stream, float]] = {}
 
     async def get(self, queue: str, create: bool = True) -> Stream:
-        """The stream of a queue (full name), auto-created if enabled. Raises 1404, 1405."""
-        found = self._known.get(queue)
-        if found is not None:
-            return found
+        """The stream of a queue (full name), auto-created if enabled. Raises 1403, 1404, 1405."""
+        known = self._known.get(queue)
+        if known is not None:
+            return known[0]
         try:
-            return (await self.look_up(queue))[0]
+            return await self.refresh(queue)
         except OMSRuntimeException as missing:
-            if missing.code != Code.DESTINATION_NOT_FOUND or not create or not self._auto_create:
+            if missing.code != Code.DESTINATION_NOT_FOUND or not create or not self.auto_create:
                 raise
         try:
-            return await self.create(queue, self._partitions, {})
+            return await self._create(queue, self._partitions, {})
         except OMSRuntimeException as failure:
             if failure.code != Code.DESTINATION_ALREADY_EXISTS:
                 raise
-            return (await self.look_up(queue))[0]  # created concurrently
+            return await self.refresh(queue)  # created concurrently
 
-    async def look_up(self, queue: str, **asked: Any) -> tuple[Stream, dict[str, Any]]:
-        """Fetch a queue's stream and its stream info. Raises 1404."""
-        native = NAMES.native(queue)
-        info = await self._connection.manage(queue, f"STREAM.INFO.{native}", asked or None)
-        stream = _stream_of(queue, info["config"])
-        self._known[queue] = stream
-        return stream, info
+    async def recent(self, queue: str) -> Stream:
+        """Like `get`, but notice a queue that was made again with other partitions."""
+        stream = await self.get(queue)
+        if stream.ours and monotonic() - self._known.get(queue, (stream, 0.0))[1] > MAX_AGE:
+            self._remember(stream)
+            with contextlib.suppress(OMSRuntimeException, TimeoutError):  # the send will wait, or tell
+                async with asyncio.timeout(1.0):
+                    return await self.refresh(queue)
+        return stream
+
+    async def refresh(self, queue: str) -> Stream:
+        """Look a queue's stream up, or guess it if the user may not. Raises 1403, 1404."""
+        try:
+            return (await self.look_up(queue))[0]
+        except OMSRuntimeException as failure:
+            if failure.code != Code.FORBIDDEN or not (subject := _as_subject(queue)) or self._connection.ended:
+                raise
+            only = subject if is_literal(subject) else None
+            native = NAMES.spellings(queue)[-1]
+            return self._remember(Stream(native, queue, [subject], subject, unseen=failure.reason, only_subject=only))
+
+    async def look_up(self, queue: str) -> tuple[Stream, dict[str, Any]]:
+        """Fetch a queue's stream and its stream info. Raises 1403, 1404."""
+        try:
+            info, subject = await self._by_name(queue), None
+        except OMSRuntimeException as failure:
+            if failure.code not in (Code.DESTINATION_NOT_FOUND, Code.FORBIDDEN):
+                raise
+            if failure.code == Code.DESTINATION_NOT_FOUND:
+                self.forget(queue)
+            subject = _as_subject(queue)
+            if subject is None or (info := await self._by_subject(queue, subject)) is None:
+                raise
+        return self._remember(Stream.of(queue, info["config"], subject)), info
+
+    async def _by_name(self, queue: str) -> Any:
+        answers: dict[str, dict[str, Any] | OMSRuntimeException] = {}
+
+        async def exists(native: str) -> bool:
+            if len(native.encode()) > MAX_NAME_BYTES:
+                answers[native] = error(1404, f"there is no queue {queue}", next_step="Create it first")
+            elif native not in answers:
+                try:
+                    answers[native] = await self._connection.manage(queue, f"STREAM.INFO.{native}")
+                except OMSRuntimeException as failure:
+                    if failure.code not in (Code.DESTINATION_NOT_FOUND, Code.FORBIDDEN):
+                        raise
+                    answers[native] = failure
+            return isinstance(answers[native], dict)
+
+        native = await in_use(NAMES.spellings(queue), exists)
+        await exists(native)
+        if isinstance(answer := answers[native], OMSRuntimeException):
+            raise answer
+        return answer
+
+    async def _by_subject(self, queue: str, subject: str) -> dict[str, Any] | None:
+        """The info of another program's stream that takes a subject."""
+        tokens, is_derived = subject.split("."), bool(_DERIVED.search(subject))
+        try:
+            names = await self._connection.pages(queue, "STREAM.NAMES", "streams", subject=subject)
+        except OMSRuntimeException as failure:
+            if failure.code == Code.FORBIDDEN and (len(tokens) == 1 or is_derived):
+                return None
+            raise  # a new stream might hide the subject
+        if len(names) > 1:
+            reason = f"{subject} spans the streams {', '.join(names)}"
+            raise error(1418, reason, next_step="Name a subject within one of them", field="queue")
+        if not names:
+            return None
+        try:
+            info = await self._connection.manage(queue, f"STREAM.INFO.{names[0]}")
+        except OMSRuntimeException as failure:
+            if failure.code == Code.FORBIDDEN and is_derived:
+                return None
+            raise
+        stream = Stream.of(queue, info["config"])
+        # `orders.>` also takes the name of a dead-letter queue of `orders.paid`, whose groups would get the letters.
+        if stream.ours or (is_derived and not any(each.endswith(f".{tokens[-1]}") for each in stream.subjects)):
+            return None
+        return info
+
+    def _remember(self, stream: Stream) -> Stream:
+        self._known[stream.queue] = stream, monotonic()
+        return stream
 
     def forget(self, queue: str) -> None:
         """Drop a stream from the cache."""
         self._known.pop(queue, None)
 
-    async def create(self, queue: str, partitions: int, config: dict[str, Any]) -> Stream:
-        """Create a stream. Raises 1405, 1406, 1418, OMSUnsupportException for a setting that NATS does not have."""
-        if not 1 <= partitions <= MAX_PARTITIONS:
-            what = f"partitions: {partitions} is not between 1 and {MAX_PARTITIONS}"
-            raise error(1418, what, next_step="Spread the messages over several queues", field="partitions")
+    def plan(self, queue: str, partitions: int, settings: dict[str, Any]) -> dict[str, Any]:
+        """The configuration of a queue's new stream. Raises 1418, OMSUnsupportException."""
+        native = NAMES.spellings(queue)[-1]
+        check_length(native, "queue")
+        return new_config(native, partitions, settings, self._connection.version, secrets.token_hex(8))
+
+    async def create(self, queue: str, partitions: int, settings: dict[str, Any]) -> Stream:
+        """Create a queue. Raises 1405, 1406, 1418, OMSUnsupportException for a setting that NATS does not have."""
+        self.plan(queue, partitions, settings)
+        try:
+            stream, _ = await self.look_up(queue)
+        except OMSRuntimeException as missing:
+            if missing.code not in (Code.DESTINATION_NOT_FOUND, Code.FORBIDDEN):
+                raise
+            try:
+                return await self._create(queue, partitions, settings)
+            except OMSRuntimeException as failure:
+                raise missing if failure.code == missing.code == Code.FORBIDDEN else failure from None
+        where = f" as a subject of the stream {stream.native}" if stream.subject else ""
+        raise error(1406, f"{queue} already exists{where}", next_step="Use it, or choose another name")
+
+    async def _create(self, queue: str, partitions: int, settings: dict[str, Any]) -> Stream:
+        config = self.plan(queue, partitions, settings)
         namespace, _ = split_name(queue)
         if not await self.has_namespace(namespace):
             raise no_namespace(namespace)
-        native = NAMES.native(queue)
-        subjects = [f"{native}.{number}" for number in range(partitions)] + [f"{native}.delayed.>"]
-        wanted = {
-            **self._base(native, subjects),
-            # The random mark makes a concurrent creation fail instead of matching.
-            "metadata": {PARTITIONS: str(partitions), "oms-mark": secrets.token_hex(8)},
-            **limits_of(config),
-        }
-        if self._connection.version >= (2, 11):
-            wanted["allow_msg_ttl"] = True
-        if self._connection.version >= (2, 12):
-            wanted |= {"allow_atomic": True, "allow_msg_schedules": True, "allow_rollup_hdrs": True}
-        found = await self._connection.manage(queue, f"STREAM.CREATE.{native}", wanted)
-        stream = self._known[queue] = _stream_of(queue, found["config"])
-        return stream
+        return self._remember(Stream.of(queue, (await self.create_native(queue, config))["config"]))
 
-    def _base(self, native: str, subjects: list[str]) -> dict[str, Any]:
-        return {
-            "name": native,
-            "subjects": subjects,
-            "storage": "file",
-            "retention": "limits",
-            "discard": "old",
-            "num_replicas": self._replicas,
-            "allow_direct": True,
-            "duplicate_window": WINDOW_NS,
-        }
+    async def create_native(self, about: str, config: dict[str, Any]) -> dict[str, Any]:
+        """Create a stream and return its info. Unless told how many, it gets as many of three copies as there is room
+        for."""
+        call = f"STREAM.CREATE.{config['name']}"
+        if "num_replicas" in config or self._replicas:
+            return await self._connection.manage(about, call, {"num_replicas": self._replicas, **config})
+        copies, tries, reason = 3, _PLACEMENT_TRIES, ""
+        while True:
+            try:
+                info = await self._connection.manage(about, call, {"num_replicas": copies, **config})
+                break
+            except OMSRuntimeException as failure:
+                code = code_of(failure)
+                if code == _NOT_CLUSTERED:
+                    copies = self._replicas = 1
+                elif code == _NO_PEERS and (tries := tries - 1) > 0:
+                    await asyncio.sleep(PAUSE)
+                elif code in _TOO_MANY_COPIES and copies > 1:
+                    copies, reason = copies - 1, failure.reason
+                else:
+                    raise
+        if reason and info.get("cluster", {}).get("name"):
+            text = "%s. It has %d instead of 3 copies; add more with `nats stream edit %s --replicas 3`"
+            logger.warning(text, reason, copies, config["name"])
+        return info
+
+    async def update(self, queue: str, settings: dict[str, Any]) -> None:
+        """Change the settings of a stream that this driver made. Raises 1418 if another program's has other ones."""
+        stream, info = await self.look_up(queue)
+        config = changed_config(queue, info, settings, self._connection.version)
+        if config != info["config"]:
+            found = await self._connection.manage(queue, f"STREAM.UPDATE.{stream.native}", config)
+            self._remember(Stream.of(queue, found["config"], stream.subject))
+
+    async def delete(self, queue: str) -> None:
+        """Delete a stream. Raises 1404, and 1418 for a queue that is only a subject of one."""
+        stream, _ = await self.look_up(queue)
+        if stream.subject:
+            step = f"Purge it, or delete the whole queue {stream.native}"
+            raise error(1418, f"{queue} is a subject of the stream {stream.native}", next_step=step, field="queue")
+        self.forget(queue)
+        await self._connection.manage(queue, f"STREAM.DELETE.{stream.native}")
+
+    async def count(self, stream: Stream, subjects: str) -> int:
+        """The number of messages with certain subjects."""
+        counts: dict[str, int] = {}
+        while True:
+            asked = {"subjects_filter": subjects, "offset": len(counts)}
+            page = await self._connection.manage(stream.queue, f"STREAM.INFO.{stream.native}", asked)
+            before = len(counts)
+            counts |= page["state"].get("subjects") or {}
+            if len(counts) == before or len(counts) >= page.get("total", 0):
+                return sum(counts.values())
 
     async def names(self) -> list[str]:
         """The names of all streams."""
-        found: list[str] = []
-        while True:
-            page = await self._connection.manage("the streams", "STREAM.NAMES", {"offset": len(found)})
-            some = page.get("streams") or []
-            found += some
-            if not some or len(found) >= page.get("total", 0):
-                return found
+        return await self._connection.pages("the streams", "STREAM.NAMES", "streams")
 
     async def queues(self, namespace: str) -> list[str]:
         """Full names of the queues of a namespace, sorted. Raises 1405."""
@@ -180,7 +264,7 @@ class Streams:
         if await self.has_namespace(name):
             raise error(1407, f"the namespace {name} already exists", next_step="Use it, or choose another name")
         native = marker_of(name)
-        await self._connection.manage(name, f"STREAM.CREATE.{native}", self._base(native, [native]))
+        await self.create_native(name, {"name": native, "subjects": [native], "storage": "file"})
 
     async def delete_namespace(self, name: str) -> None:
         """Raises 1405 when missing, 1400 when it has queues or is the default one."""
@@ -194,60 +278,16 @@ class Streams:
         await self._connection.manage(name, f"STREAM.DELETE.{marker_of(name)}")
 
 
-def limits_of(config: dict[str, Any]) -> dict[str, Any]:
-    """Convert queue settings to stream limits. Raises OMSUnsupportException for other settings."""
-    found: dict[str, Any] = {}
-    for name, value in config.items():
-        if name == "retention_age":
-            found["max_age"] = 0 if value is None else round(_number(name, value) * 10**9)
-        elif name == "retention_bytes":
-            found["max_bytes"] = -1 if value is None else round(_number(name, value))
-        elif (name, value) != ("retention", "keep"):
-            step = "NATS keeps messages by age and size: retention_age, retention_bytes"
-            failure = unsupported(f"the setting {name} = {shown(value)}", next_step=step)
-            failure.field = name
-            raise failure
-    if "max_age" in found and 0 < found["max_age"] < WINDOW_NS:
-        found["duplicate_window"] = found["max_age"]
-    return found
+def _as_subject(queue: str) -> str | None:
+    """A queue's name as a subject; None if it cannot be one. Those with `$` and `_INBOX` are the system's."""
+    namespace, name = split_name(queue)
+    is_usable = namespace == DEFAULT_NAMESPACE and is_subject(name) and not name.startswith(("$", "_INBOX"))
+    return name if is_usable else None
 
 
-def settings_of(config: dict[str, Any]) -> dict[str, Any]:
-    """A stream's limits as settings of a queue."""
-    found: dict[str, Any] = {"retention": "keep"}
-    if config.get("max_age", 0) > 0:
-        found["retention_age"] = config["max_age"] / 10**9
-    if config.get("max_bytes", -1) > 0:
-        found["retention_bytes"] = config["max_bytes"]
-    return found
-
-
-def _number(name: str, value: Any) -> float:
-    if isinstance(value, bool) or not isinstance(value, int | float) or value <= 0:
-        raise error(1418, f"{name}: {shown(value)} is not a positive number", field=name)
-    return value
-
-
-def _stream_of(queue: str, config: dict[str, Any]) -> Stream:
-    metadata = config.get("metadata") or {}
-    partitions = metadata.get(PARTITIONS, "")
-    return Stream(
-        native=config["name"],
-        queue=queue,
-        partitions=int(partitions) if partitions.isdecimal() else 1,
-        subjects=config.get("subjects") or [],
-        ours=partitions.isdecimal(),
-        atomic=bool(config.get("allow_atomic")),
-        ttl=bool(config.get("allow_msg_ttl")),
-        schedules=bool(config.get("allow_msg_schedules")),
-        replicas=int(config.get("num_replicas", 1)),
-        on_disk=config.get("storage", "file") == "file",
-    )
-
-
-def _queues(names: list[str]) -> list[str]:
-    found = [NAMES.full(name) for name in names if not name.startswith(_NOT_QUEUES)]
-    return [each[0] for each in found if each is not None and each[1] is None]
+def _queues(names: list[str]) -> set[str]:
+    found = (NAMES.queue_of(name) for name in names if not name.startswith(_NOT_QUEUES) and not name.endswith(_MARKER))
+    return {queue for queue in found if queue is not None}
 
 
 def marker_of(namespace: str) -> str:
@@ -256,10 +296,8 @@ def marker_of(namespace: str) -> str:
 
 
 def _namespaces(names: list[str]) -> set[str]:
-    kept = {NAMES.full(f"{name}x") for name in names if name.endswith(_MARKER)}
-    return {DEFAULT_NAMESPACE, *(split_name(queue)[0] for queue in _queues(names))} | {
-        split_name(each[0])[0] for each in kept if each is not None
-    }
+    marked = {NAMES.group_of(name.removesuffix(_MARKER)) for name in names if name.endswith(_MARKER)}
+    return {DEFAULT_NAMESPACE, *marked, *(split_name(queue)[0] for queue in _queues(names))}
 
 
 def no_namespace(name: str) -> OMSRuntimeException:

@@ -71,7 +71,7 @@ async def partitioned(server: Nats, queue: str) -> None:
         assert len(seen) == 2_530
         assert len({message.offset for message in seen}) == 2_530
         await manager.update_queue(queue, retention_bytes=None)
-        assert (await manager.describe_queue(queue)).config == {"retention": "keep", "retention_age": 3600.0}
+        assert (await manager.describe_queue(queue)).config == {"retention": "consumed", "retention_age": 3600.0}
         assert await manager.purge_queue(queue) == 2_530
 
 
@@ -101,8 +101,8 @@ async def managing(server: Nats, queue: str) -> None:
                 await call
             assert caught.value.code == code
             assert caught.value.next_step
-        with pytest.raises(OMSUnsupportException, match="compact"):
-            await manager.create_queue("table", compact=True)
+        with pytest.raises(OMSUnsupportException, match="expired_queue"):
+            await manager.create_queue("offers", expired_queue="missed")
         with pytest.raises(OMSRuntimeException, match="retention_age"):
             await manager.create_queue("aged", retention_age=-1)
         for missing in (manager.list_queues("nospace"), manager.delete_namespace("nospace")):

@@ -42,7 +42,8 @@ async def reading_theirs(server: Nats, queue: str) -> None:
         async with access_point.create_pull_consumer(queue, group="g", prefetch=0) as consumer:
             first = await consumer.receive(timeout=30)
             assert first is not None
-            assert (first.data, dict(first.properties), first.offset) == (b"one", {"colour": "red"}, 1)
+            properties = {"colour": "red", "nats_subject": f"theirs.{queue}.a", "nats_stored_msg_id": "1"}
+            assert (first.data, dict(first.properties), first.offset) == (b"one", properties, 1)
             assert first.message_id
             await first.nack(delay=0.0)
             other = await consumer.receive(timeout=30)

@@ -30,7 +30,7 @@ async def again(server: Nats, queue: str) -> None:
             (701, Durability.FSYNC),
             (1301, Durability.FSYNC),
         ]
-        sender = Sender(driver._connection, driver._streams, False)
+        sender = Sender(driver._connection, driver._streams, driver._reader, False)
         sender._prefix = driver._sender._prefix  # the same ids again
         second = await sender.put([batch(queue, 700), batch(queue, 600), batch(queue, 1)])
         offsets = [each.base_offset for each in second if isinstance(each, Placement)]
