@@ -56,6 +56,9 @@ class Queue(msgspec.Struct, frozen=True):
 class Catalog:
     """The metadata in the `__oms:` keys, and a cache of it. `default_partitions` is None without `auto_create`."""
 
+    scripted = True
+    """Whether the account may run scripts on those keys."""
+
     def __init__(self, link: Link, default_partitions: int | None) -> None:
         self.link = link
         self.default_partitions = default_partitions

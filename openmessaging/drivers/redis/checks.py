@@ -13,7 +13,7 @@ from openmessaging.drivers.redis.catalog import Catalog, Queue, trimming
 from openmessaging.drivers.redis.failures import RIGHTS
 from openmessaging.drivers.redis.link import Link, script
 from openmessaging.drivers.redis.node import Command, as_dict
-from openmessaging.drivers.redis.plain import MORE_RIGHTS, PlainCatalog
+from openmessaging.drivers.redis.plain import MORE_RIGHTS
 from openmessaging.model import dead_letter
 from openmessaging.model.checking import Problem, Use
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
@@ -110,7 +110,7 @@ async def _refused(link: Link, commands: Sequence[Command]) -> str:
 
 
 async def _of_account(catalog: Catalog) -> AsyncIterator[Problem]:
-    if isinstance(catalog, PlainCatalog):
+    if not catalog.scripted:
         text = (
             "the account has no scripts or no keys __oms:*: a repeated send may be stored twice, and nothing is trimmed"
         )
@@ -124,7 +124,7 @@ async def _of_account(catalog: Catalog) -> AsyncIterator[Problem]:
 
 async def _of_server(link: Link, wait_replicas: int | None) -> AsyncIterator[Problem]:
     settings = ("appendonly", "appendfsync", "maxmemory", "maxmemory-policy")
-    found, role = await link.replies(("CONFIG", "GET", *settings), ("ROLE",))
+    found, role, waited = await link.replies(("CONFIG", "GET", *settings), ("ROLE",), ("WAIT", 0, 1))
     config = {} if isinstance(found, ResponseError) else as_dict(found)
     step = "Set appendonly yes and appendfsync always on the server"
     if config.get(b"appendonly") == b"no":
@@ -134,9 +134,12 @@ async def _of_server(link: Link, wait_replicas: int | None) -> AsyncIterator[Pro
     if config.get(b"maxmemory-policy", b"").startswith(b"allkeys") and config.get(b"maxmemory") != b"0":
         text = "Redis evicts keys when its memory is full, and so deletes whole queues"
         yield Problem(text, "Set maxmemory-policy noeviction", fatal=False)
-    if isinstance(role, NoPermissionError) and wait_replicas is None:
-        text = "the account may not run ROLE, so sends wait for no replica and a failover can lose them"
-        yield Problem(text, "Allow +role, or set the attribute wait_replicas (0 if there is no replica)", fatal=False)
-    elif isinstance(role, list) and role[0] == b"master" and len(role[2]) < (wait_replicas or 0):
-        text = f"wait_replicas is {wait_replicas}, but the master has {len(role[2])}, so sends fail"
+    replicas = len(role[2]) if isinstance(role, list) and role[0] == b"master" else None
+    if wait_replicas is None and replicas != 0 and NoPermissionError in (type(role), type(waited)):
+        text = "the account may not run ROLE and WAIT, so sends wait for no replica and a failover can lose them"
+        yield Problem(
+            text, "Allow +role +wait, or set the attribute wait_replicas=0 if there is no replica", fatal=False
+        )
+    elif replicas is not None and replicas < (wait_replicas or 0):
+        text = f"wait_replicas is {wait_replicas}, but the master has {replicas}, so sends fail"
         yield Problem(text, "Bring the replicas back, or lower it", fatal=False)

@@ -19,7 +19,7 @@ from openmessaging.drivers.redis.link import Link, Patience
 from openmessaging.drivers.redis.node import ConnectionLost
 from openmessaging.drivers.redis.plain import MORE_RIGHTS, PlainCatalog, PlainSource, PlainWriter
 from openmessaging.drivers.redis.source import RedisSource
-from openmessaging.drivers.redis.topology import Sentinels, Topology
+from openmessaging.drivers.redis.topology import Sentinels, Topology, UnknownMaster
 from openmessaging.drivers.redis.writer import Writer
 from openmessaging.model.checking import Problem, Use
 from openmessaging.model.errors import error, unsupported
@@ -213,7 +213,7 @@ async def open_driver(topology: Topology, wait_replicas: int | None, default_par
         try:
             return RedisDriver(topology, await _is_scripted(topology), wait_replicas, default_partitions)
         except ConnectionLost as lost:
-            if not isinstance(topology, Sentinels) or "master_name" in lost.next_step:
+            if not isinstance(topology, Sentinels) or isinstance(lost, UnknownMaster):
                 raise
             await patience.wait(lost)  # a failover is under way
 

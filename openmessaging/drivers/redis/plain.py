@@ -35,6 +35,8 @@ _PAGE = 1_000
 class PlainCatalog(Catalog):
     """Queues and groups without metadata. The setting `redis` of a queue lasts as long as this object."""
 
+    scripted = False
+
     def __init__(self, link: Link, default_partitions: int | None) -> None:
         super().__init__(link, default_partitions)
         self._options: dict[str, Options] = {}

@@ -50,7 +50,7 @@ class Reader(PartialDriver):
         stream = queue.streams[partition]
         if stream in self._grown:
             self._grown.pop(stream).set()
-        if stream not in self._trim_timers and queue.retention is not None:
+        if stream not in self._trim_timers and self._catalog.scripted:
             self._trim_timers[stream] = self._loop.call_later(TRIM_INTERVAL, self._trim_later, queue, stream)
 
     def _trim_later(self, queue: Queue, stream: str) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 
-from redis.exceptions import ResponseError
+from redis.exceptions import NoPermissionError, ResponseError
 
 from openmessaging.drivers.redis.failures import is_passing, translate_error
 from openmessaging.drivers.redis.node import ConnectionLost, Node, as_dict, shown
@@ -47,6 +47,13 @@ class Replicas:
         (found,) = await self._node.ask(("CONFIG", "GET", *_SYNCS))
         self._syncs = not isinstance(found, ResponseError) and as_dict(found) == _SYNCS
         await self._count()
+        if self._required:  # before the first write, which a refusal of WAIT would not undo
+            (allowed,) = await self._node.ask(("WAIT", 0, 1))
+            if isinstance(allowed, NoPermissionError):
+                raise translate_error(allowed, "WAIT, for wait_replicas")
+        # A master without replicas may have lost them to a failover a moment ago.
+        if not (self._in_sync or self._topology.sharded or await self._topology.is_master(self._node.address)):
+            raise ConnectionLost(f"{shown(self._node.address)} is no longer the master")
 
     async def confirm(self) -> Durability:
         """Wait until the replicas have this connection's writes, and return how safe those are.

@@ -34,7 +34,7 @@ end
 local function number_stored(by, place)
   local batches, from, to = KEYS[by.batches], '[' .. by.id .. ' ', '(' .. by.id .. '!'
   redis.call('ZADD', batches, 0, table.concat({by.id, by.first, by.last, place}, ' '))
-  local oldest = redis.call('ZRANGE', batches, from, to, 'BYLEX', 'REV', 'LIMIT', 256, 1)[1]
+  local oldest = redis.call('ZRANGE', batches, to, from, 'BYLEX', 'REV', 'LIMIT', 256, 1)[1]
   if oldest then
     redis.call('ZREM', batches, oldest)
     redis.call('HSET', KEYS[by.producers], by.id .. '/floor', string.match(oldest, '^%d+ %d+ (%d+)'))

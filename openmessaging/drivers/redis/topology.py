@@ -83,7 +83,7 @@ class Topology:
                 else:
                     self._searched, self._failure = began, None
             if self._failure is not None:
-                raise ConnectionLost(str(self._failure), next_step=self._failure.next_step)
+                raise type(self._failure)(str(self._failure), next_step=self._failure.next_step)
 
     async def _search(self) -> None:
         addresses = self.dialer.servers.addresses
@@ -102,6 +102,10 @@ async def _run_id(node: Node) -> object:
     (info,) = await node.ask(("INFO", "server"))
     lines = [] if isinstance(info, ResponseError) else info.splitlines()
     return next((line for line in lines if line.startswith(b"run_id:")), node.address)
+
+
+class UnknownMaster(ConnectionLost):
+    """A Sentinel does not watch the master that it was asked for."""
 
 
 class _View(NamedTuple):
@@ -166,7 +170,7 @@ class Sentinels(Topology):
             raise translate_error(address, "SENTINEL GET-MASTER-ADDR-BY-NAME")
         if not isinstance(address, list):
             step = "Set the attribute master_name to one of SENTINEL MASTERS"
-            raise ConnectionLost(f"the Sentinel {shown(node.address)} has no master {self._name!r}", next_step=step)
+            raise UnknownMaster(f"the Sentinel {shown(node.address)} has no master {self._name!r}", next_step=step)
         master = address[0].decode(), int(address[1])
         peers = [] if isinstance(others, ResponseError) else [_address_in(as_dict(each)) for each in others]
         if isinstance(state, ResponseError):
@@ -285,10 +289,11 @@ async def ask_all(
     finally:
         for task in tasks.values():
             task.cancel()
-        results = await asyncio.gather(*tasks.values(), return_exceptions=True)
-    answers = {at: each for at, each in zip(tasks, results, strict=True) if not isinstance(each, BaseException)}
+        await asyncio.gather(*tasks.values(), return_exceptions=True)
+    ended = {address: task for address, task in tasks.items() if not task.cancelled()}
+    answers = {address: task.result() for address, task in ended.items() if task.exception() is None}
     if not answers:
-        failures = [each for each in results if isinstance(each, BaseException)]
+        failures = [failure for task in ended.values() if (failure := task.exception()) is not None]
         raise min(failures, key=lambda each: (isinstance(each, ConnectionLost), each.__cause__ is not None))
     return answers
 

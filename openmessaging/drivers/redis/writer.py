@@ -14,6 +14,7 @@ from hashlib import sha256
 from typing import Any
 
 import msgspec
+from redis.exceptions import NoPermissionError
 
 from openmessaging.drivers.mapping import unpacked
 from openmessaging.drivers.partial import Outcome, check_partition, closed
@@ -24,7 +25,7 @@ from openmessaging.drivers.redis.failures import fenced, translate_error
 from openmessaging.drivers.redis.link import Link, script
 from openmessaging.drivers.redis.producers import Producers
 from openmessaging.model.batch import HEADER, BatchHeader
-from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException, error
+from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Durability, OutgoingBatch, Placement
 
@@ -179,7 +180,7 @@ class Writer:
         except OMSRuntimeException as failure:
             failed = [step for step in ready if step.outcome is None]
             for step in failed:
-                if isinstance(failure, OMSSecurityException) and "a script on" in str(failure) and len(failed) > 1:
+                if isinstance(failure.__cause__, NoPermissionError) and len(failed) > 1:
                     await self._store(prefix, [step], again)  # one forbidden key stops a script before it begins
                 else:
                     step.outcome = failure

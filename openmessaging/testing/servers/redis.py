@@ -17,7 +17,7 @@ from openmessaging.testing.servers.server import Server, free_port
 MASTER_NAME = "main"
 DOWN_AFTER_MS = 5_000
 """The silence after which a master counts as dead, as in the tutorials of Sentinel and Cluster."""
-LEAST_RIGHTS = ("+@stream", "+wait", "+role", "+cluster|slots")
+LEAST_RIGHTS = ("+@stream", "+wait", "+role", "+select", "+asking", "+cluster|slots")
 """The commands of an account that only has keys of its own."""
 
 
@@ -110,10 +110,10 @@ class _Replicated(Cluster):
         """Create a user for the keys with a prefix. `rights` are further rules of ACL SETUSER."""
         name, password = f"guest-{secrets.token_hex(4)}", secrets.token_hex(8)
         rules = ["on", f">{password}", f"~{prefix}*", *rights]
-        self._users.append(" ".join(("user", name, *rules)))
         for node in self.data_nodes:  # accounts are not replicated
             if node.processes:
                 self.ask(node, "ACL", "SETUSER", name, *rules)
+        self._users.append(" ".join(("user", name, *rules)))
         return Account(self.url.replace("://", f"://{name}@", 1), {"ACCOUNT_KEY": password})
 
     def _begin(self, node: RedisStock, *settings: str) -> None:

@@ -170,3 +170,15 @@ def test_a_deleted_group_is_an_error_of_the_next_receive(server: Server, queue: 
             assert failure.code == 1404
 
     run(server, work)
+
+
+async def test_one_consumer_of_a_large_group_searches_expired_leases_for_all(server: Server, queue: str) -> None:
+    async with oms.connect(server.url) as mq, redis.Redis(port=server.port) as client:
+        await send(mq, queue, 30)
+        await client.xgroup_create(queue, "g", "0")
+        for number in range(30):
+            await client.xreadgroup("g", f"oms-{1 if number == 29 else 600_000}-{number}", {queue: ">"}, count=1)
+        async with mq.create_pull_consumer(queue, group="g") as consumer:
+            assert (await consumer.receive(30)).data == b"29"
+            assert await consumer.receive(0.3) is None
+        assert await client.hexists(f"__oms:groups/{queue}", "g/sweep")
