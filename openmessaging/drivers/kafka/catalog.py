@@ -36,7 +36,7 @@ class Catalog:
         self._resized = resized
         self.known: dict[str, Topic] = {}
         self._seen: dict[str, Topic] = {}
-        """Also those that were forgotten, which clients may still remember."""
+        """The topics that are watched: also forgotten ones, whose size clients still remember."""
         self._asked: dict[str, asyncio.Task[Topic]] = {}
         self._choosing: dict[str, asyncio.Task[str]] = {}
         self._watching: asyncio.Task[None] | None = None
@@ -105,6 +105,7 @@ class Catalog:
                 if isinstance(size, OMSRuntimeException):
                     if size.code == Code.DESTINATION_NOT_FOUND:
                         self.forget(topic.name)
+                        del self._seen[topic.name]
                 elif size != topic.partitions:
                     with suppress(OMSRuntimeException):  # the next check tries again
                         await self.find(topic.name)

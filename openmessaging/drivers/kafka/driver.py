@@ -31,7 +31,7 @@ from openmessaging.drivers.kafka.transactions import LOG, TRANSACTIONAL_ID, Addr
 from openmessaging.drivers.partial import PartialDriver, check_partition, check_spec, closed
 from openmessaging.model.batch import encode_own
 from openmessaging.model.checking import Problem, Use
-from openmessaging.model.errors import error, unsupported
+from openmessaging.model.errors import OMSRuntimeException, error, unsupported
 from openmessaging.model.keys import partition_of_key
 from openmessaging.model.message import Record
 from openmessaging.model.spi import (
@@ -104,7 +104,8 @@ class KafkaDriver(PartialDriver):
         self._senders: dict[int, Sender] = {}
         """By the limit of their topics in bytes, which the client's own batches must keep."""
         self._catalog = Catalog(self._topics, self._reader, options.partitioners, self._resized)
-        self._sender_for(self._largest)
+        if not brokers.has_acls:  # with them, an account that only reads is refused a producer
+            self._sender_for(self._largest)
         self._transactor = Transactor(
             {**self._producing, TRANSACTIONAL_ID: settings.get(TRANSACTIONAL_ID)}, self._largest
         )
@@ -138,13 +139,9 @@ class KafkaDriver(PartialDriver):
         brokers = Brokers(len(cluster.brokers), await _broker_config(admin, cluster, options.timeout))
         try:
             driver = cls(settings, admin, brokers, options)
+            driver._no_transactions = await driver._transactor.obstacle(brokers, LOG in cluster.topics, CONNECT_TIMEOUT)
         except KafkaException as cause:  # settings that a producer refuses
             raise translate_error(cause) from cause
-        try:
-            driver._no_transactions = await driver._transactor.obstacle(brokers, LOG in cluster.topics, CONNECT_TIMEOUT)
-        except BaseException:
-            await driver.close()
-            raise
         if driver._no_transactions:
             driver.capabilities -= {Capability.TRANSACTIONS}
         return driver
@@ -173,7 +170,15 @@ class KafkaDriver(PartialDriver):
 
     def _send_to(self, topic: Topic, batch: OutgoingBatch, done: Done) -> None:
         limit = topic.max_bytes or self._largest
-        (self._senders.get(limit) or self._sender_for(limit)).send(topic, self._partition(batch, topic), batch, done)
+        if topic.allows("WRITE"):
+            sender = self._senders.get(limit) or self._sender_for(limit)
+            sender.send(topic, self._partition(batch, topic), batch, done)
+        else:
+            self._loop.call_soon(done, None, self._forbidden(topic))
+
+    def _forbidden(self, topic: Topic) -> OMSRuntimeException:
+        self._catalog.forget(topic.name)  # the right may be granted before the next use
+        return translate_error(KafkaError(KafkaError.TOPIC_AUTHORIZATION_FAILED), topic.native)
 
     def _sender_for(self, limit: int) -> Sender:
         allowed = min(max(limit, _CLIENT_BYTES[0]), _CLIENT_BYTES[1])
@@ -214,6 +219,8 @@ class KafkaDriver(PartialDriver):
         addressed: list[Addressed] = []
         for batch in batches:
             topic = await self._catalog.get(batch.destination)
+            if not topic.allows("WRITE"):
+                raise self._forbidden(topic)
             addressed.append((topic, self._partition(batch, topic), batch))
         settled: Settled = {}
         taken: list[tuple[Member, list[Received]]] = []
@@ -244,10 +251,11 @@ class KafkaDriver(PartialDriver):
         check_spec(spec, order=True, broadcast=True)
         topic = await self._catalog.use(spec.destination)
         if not topic.allows("READ"):
-            raise translate_error(KafkaError(KafkaError.TOPIC_AUTHORIZATION_FAILED), topic.native)
+            raise self._forbidden(topic)
         name = (spec.destination, spec.group, spec.config.order)
         if spec.broadcast:
-            member = self._join(spec, topic, None, await self._groups.positions(topic, spec.config.start))
+            starts = await self._groups.positions(topic, spec.config.start)
+            member = self._join(spec, self._catalog.known.get(topic.name, topic), None, starts)  # it may have grown
         elif (shared := self._member(name)) is not None:
             member = shared
         else:

@@ -67,6 +67,7 @@ class Groups:
                     try:
                         return work(client)
                     except KafkaException as failure:
+                        _raise_if_forbidden(client)
                         if not is_retriable(failure.args[0]) or time.monotonic() > until:
                             raise
                         time.sleep(0.05)
@@ -98,7 +99,7 @@ class Groups:
             try:
                 await self._ask(spelling, lambda client: committed(client, [TopicPartition("oms-check", 0)]), 0.0)
             except OMSRuntimeException as failure:
-                if is_about_group(failure):
+                if _is_about_group(failure):
                     continue
             return False
         return True
@@ -268,7 +269,14 @@ class Groups:
         await awaited(self._admin.delete_consumer_groups([native], request_timeout=self._timeout)[native], group)
 
 
-def is_about_group(failure: OMSRuntimeException) -> bool:
+def _raise_if_forbidden(client: Consumer) -> None:
+    """A client that may not look for the coordinator only times out, and tells why when it is polled."""
+    while (event := client.poll(0.0)) is not None:
+        if (failure := event.error()) is not None and failure.code() == _FORBIDDEN:
+            raise KafkaException(failure)
+
+
+def _is_about_group(failure: OMSRuntimeException) -> bool:
     """Whether an error says that the account lacks a right on a group."""
     cause = failure.__cause__
     return isinstance(cause, KafkaException) and cause.args[0].code() == _FORBIDDEN

@@ -22,6 +22,11 @@ class Brokers(msgspec.Struct, frozen=True):
     count: int
     config: dict[str, str]
 
+    @property
+    def has_acls(self) -> bool:
+        """Whether the brokers check rights, or may do so."""
+        return self.config.get("authorizer.class.name") != ""
+
     def number(self, name: str, default: int) -> int:
         """A numeric config."""
         return int(self.config.get(name) or default)

@@ -92,7 +92,7 @@ class Transactor:
         needed = brokers.number("transaction.state.log.replication.factor", 1)
         if needed > brokers.count and not has_log:
             return f"transaction.state.log.replication.factor is {needed}, but there are {brokers.count} brokers"
-        if brokers.config.get("authorizer.class.name") == "":
+        if not brokers.has_acls:
             return None
         return await in_thread(self._probe, timeout)
 
