@@ -120,7 +120,7 @@ class ForeignSubscription(SubscriptionDefaults):
     """A `Subscription` on top of a `Source`.
 
     `dead_letter` stores dead letters. `redelivers`: whether the system itself redelivers a message when its invisible
-    time ends; if not, this class nacks it.
+    time ends; if not, this class nacks it. `reject` hands messages to the system's own dead-lettering instead.
 
     Drivers written for releases up to 0.2 may pass `dead_letter` as `bury`, and their source's `nack` is `give_back`.
     """
@@ -133,6 +133,7 @@ class ForeignSubscription(SubscriptionDefaults):
         redelivers: bool | None = None,
         *,
         bury: DeadLetter | None = None,
+        reject: Callable[[Sequence[Received]], Awaitable[None]] | None = None,
     ) -> None:
         dead_letter = dead_letter or bury
         if dead_letter is None or redelivers is None:
@@ -141,6 +142,7 @@ class ForeignSubscription(SubscriptionDefaults):
         self._nack = getattr(source, "give_back", None) or source.nack
         self._spec = spec
         self._dead_letter = dead_letter
+        self._reject = reject
         self._redelivers = redelivers
         self._loop = asyncio.get_running_loop()
         self._pulling: asyncio.Task[None] | None = None
@@ -385,6 +387,8 @@ class ForeignSubscription(SubscriptionDefaults):
                 await self._nack(messages, 0.0, False)
             case _Action.EXTEND:
                 await source.extend(messages, step.delay)
+            case _Action.REJECT if self._reject is not None:
+                await self._reject(messages)
             case _Action.REJECT:
                 records = [self._to_dead_letter(each, step.reason) for each in messages]
                 try:

@@ -1,41 +1,45 @@
-"""The RabbitMQ driver. `topology.py` describes how queues and groups are mapped."""
+"""The RabbitMQ driver. `topology.py` and `groups.py` describe how queues and groups are mapped."""
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
-from typing import Any
+
+from msgspec.structs import replace
 
 from openmessaging.drivers.consuming import ForeignSubscription
 from openmessaging.drivers.mapping import unpacked
-from openmessaging.drivers.partial import Outcome, PartialDriver, check_partition, check_spec, check_start, put_singly
+from openmessaging.drivers.partial import Outcome, check_partition, check_spec, check_start, put_singly
+from openmessaging.drivers.rabbitmq import probes
+from openmessaging.drivers.rabbitmq.admin import Options
+from openmessaging.drivers.rabbitmq.checks import RabbitmqChecks, no_groups_on_stream
 from openmessaging.drivers.rabbitmq.link import Link
+from openmessaging.drivers.rabbitmq.locks import LOCK
+from openmessaging.drivers.rabbitmq.mailboxes import Mailboxes
+from openmessaging.drivers.rabbitmq.management import Management
 from openmessaging.drivers.rabbitmq.messages import to_native
-from openmessaging.drivers.rabbitmq.publisher import Publication, Publisher
-from openmessaging.drivers.rabbitmq.source import RabbitmqSource
-from openmessaging.drivers.rabbitmq.topology import NAMES, QUORUM, Topology, native_group
-from openmessaging.model.errors import Code, OMSRuntimeException, error, unsupported
+from openmessaging.drivers.rabbitmq.ordered import OrderedSource
+from openmessaging.drivers.rabbitmq.publisher import Publication
+from openmessaging.drivers.rabbitmq.settings import plan_of
+from openmessaging.drivers.rabbitmq.source import ENDLESS, RabbitmqSource
+from openmessaging.drivers.rabbitmq.topology import DIRECT_REPLY, Layout, no_queue
+from openmessaging.model.dead_letter import ONLY_FOR
+from openmessaging.model.errors import Code, OMSDestinationException, OMSRuntimeException, OMSSecurityException, error
 from openmessaging.model.message import Record
-from openmessaging.model.spi import (
-    Capability,
-    OutgoingBatch,
-    QueueConfig,
-    QueueInfo,
-    SubscriptionSpec,
-)
+from openmessaging.model.rpc import RpcMessage, ServiceInfo, no_responders
+from openmessaging.model.spi import Capability, Delivery, Done, OutgoingBatch, SubscriptionSpec
 
 MAX_BODY_BYTES = 128 << 20
-"""RabbitMQ's default `max_message_size`."""
-BROADCAST_MS = 60_000
-"""How long the queue of a broadcast consumer outlives its connection."""
-_SETTING = "Connect with the attribute `streams` for retention; for the rest set a policy in RabbitMQ (rabbitmqctl)"
+"""The default `max_message_size` of RabbitMQ 3. From 4.0 it is 16 MiB, which the server enforces."""
+_FILL_WAIT = 2.0
+"""Seconds that joining waits for a new group to get a kept backlog. A longer one is copied behind the caller's back."""
 
 
-class RabbitmqDriver(PartialDriver):
-    """A driver with two connections, because a memory or disk alarm blocks a publishing connection: `sends` for
-    publishing, and `link` for everything else, with one channel per subscription."""
+class RabbitmqDriver(RabbitmqChecks):
+    """A driver for RabbitMQ."""
 
     capabilities = frozenset(
         (
@@ -50,26 +54,38 @@ class RabbitmqDriver(PartialDriver):
             Capability.BROADCAST,
             Capability.EXPIRY,
             Capability.ADMIN,
+            Capability.KEY_ORDER,
+            Capability.MAILBOX,
         )
     )
     max_body_bytes = MAX_BODY_BYTES
-    settings: frozenset[str] = frozenset()
-    """The supported queue settings."""
+    groups_have_offsets = False
+    keeps_logs = True
+    """Queues with `retention="keep"` can be read by offset, even if the others cannot and BROWSE is not declared."""
 
-    def __init__(self, link: Link, sends: Link, partitions: int | None, timeout: float) -> None:
-        super().__init__()
-        self._link = link
-        self._partitions = partitions
-        """The partition count of auto-created queues; None disables auto-creation."""
-        self._topology = Topology(link)
-        self._sends = sends
-        self._publisher = Publisher(sends, timeout)
-        self._counts: dict[str, int] = {}
+    def __init__(self, link: Link, sends: Link, management: Management, options: Options) -> None:
+        super().__init__(link, sends, management, options)
+        if options.streams:
+            self.capabilities |= {Capability.BROWSE}
+        if options.priorities:
+            self.capabilities |= {Capability.PRIORITY}
+        self._mailboxes = Mailboxes(link, self._publisher)
         self._round_robin: dict[str, int] = {}
 
     async def disconnect(self) -> None:
         """Disconnect."""
-        await asyncio.gather(self._link.close(), self._sends.close())
+        await asyncio.gather(self._mailboxes.close(), self._link.close(), self._sends.close())
+
+    async def _layout(self, name: str, partitions: int | None = None) -> Layout:
+        """The layout of a queue, which is created if auto-creation is on or `partitions` is given."""
+        if (layout := self._topology.known(name)) is not None:
+            return layout
+        partitions = partitions or self._options.partitions
+        if partitions is not None:
+            return (await self._topology.create(name, plan_of(partitions, {}, self._options.streams)))[0]
+        if (layout := await self._topology.find(name)) is None:
+            raise no_queue(name, "Create it, or switch auto_create on")
+        return layout
 
     # ---- sending ---------------------------------------------------------------------------------------------------
 
@@ -78,110 +94,145 @@ class RabbitmqDriver(PartialDriver):
         outcomes = await put_singly(batches, self._publications, self._publisher.publish)
         for batch, outcome in zip(batches, outcomes, strict=True):
             if isinstance(outcome, OMSRuntimeException) and outcome.code == Code.DESTINATION_NOT_FOUND:
-                self._counts.pop(batch.destination, None)
+                self._topology.forget(batch.destination)
         return outcomes
 
     async def _publications(self, batch: OutgoingBatch, now_ms: int) -> tuple[int, list[Publication]]:
         name = batch.destination
-        count = await self._count(name)
+        layout = await self._layout(name)
         partition = batch.partition
         if partition is None:
             self._round_robin[name] = turn = self._round_robin.get(name, -1) + 1
-            partition = turn % count
-        check_partition(name, partition, count)
-        exchange, key = NAMES.native(name), str(partition)
-        return partition, [
-            Publication(exchange, key, to_native(record, now_ms), record.data) for record in unpacked(batch)
-        ]
+            partition = turn % layout.partitions
+        check_partition(name, partition, layout.partitions)
+        publications = []
+        groups: dict[str, list[str] | None] = {}
+        for record in unpacked(batch):
+            queues = None
+            if record.properties and isinstance(group := record.properties.get(ONLY_FOR), str):
+                # A dead letter that is sent back must not pass the exchange, where other clients would get it again.
+                queues = groups[group] = groups.get(group) or await self._groups.find(layout, group)
+            address = ("", queues[partition]) if queues else layout.address(partition, record)
+            publications.append(self._publication(address, record, now_ms))
+        return partition, publications
+
+    def _publication(self, address: tuple[str, str], record: Record, now_ms: int) -> Publication:
+        properties = to_native(record, now_ms, self._link.user, self._options.priorities)
+        return Publication(*address, properties, record.data, not address[1].startswith(DIRECT_REPLY))
 
     def partition_count(self, destination: str) -> int | Awaitable[int]:
         """Number of partitions of a queue, auto-created if enabled."""
-        return self._counts.get(destination) or self._count(destination)
+        layout = self._topology.known(destination)
+        return self._partition_count(destination) if layout is None else layout.partitions
 
-    async def _count(self, name: str, make: bool = True) -> int:
-        known = self._counts.get(name) or await self._topology.count(name)
-        if known is None:
-            if not make or self._partitions is None:
-                raise error(1404, f"there is no queue {name}", next_step="Create it, or leave auto_create on")
-            await self._topology.create(name, self._partitions, self._stream(QueueConfig()))
-            known = self._partitions
-        self._counts[name] = known
-        return known
+    async def _partition_count(self, name: str) -> int:
+        return (await self._layout(name)).partitions
 
     # ---- receiving -------------------------------------------------------------------------------------------------
 
     async def subscribe(self, spec: SubscriptionSpec) -> ForeignSubscription:
         """Join a group."""
-        check_spec(spec, broadcast=True)
+        check_spec(spec, broadcast=True, order=True)
         check_start(spec.config.start)
-        name = spec.destination
-        count = await self._count(name)
+        self._topology.forget(spec.destination)
+        layout = await self._layout(spec.destination)
+        if layout.queues and not layout.is_whole and await self._keeps(layout):
+            raise no_groups_on_stream(layout.name)
         ending = None
         if spec.broadcast:
-            queues = [native_group(queue, spec.group) for queue in self._topology.queues(name, count)]
-            await self._topology.bind(name, queues, {**QUORUM, "x-expires": BROADCAST_MS})
-            ending = partial(self._topology.drop_group, name, count, spec.group)
+            joined, facts = await self._groups.join_alone(layout, spec.group), probes.Facts("quorum", configurable=True)
+            ending = partial(self._groups.delete, layout, spec.group)
         else:
-            queues = await self._topology.group(name, count, spec.group, spec.config.start == "earliest")
-        source = RabbitmqSource(self._link, self._publisher, self._topology, queues, ending)
-        if spec.broadcast:
-            await source.listen()
-        return ForeignSubscription(source, spec, self._dead_letter, redelivers=False)
+            joined = await self._groups.join(layout, spec.group, spec.config.start == "earliest")
+            facts = await self._facts(joined.queues[0])
+        backoff = spec.config.backoff
+        if facts.delivery_limit is not None and facts.delivery_limit < backoff.max_delivery < ENDLESS:
+            backoff = replace(backoff, max_delivery=facts.delivery_limit + 1)
+            spec = replace(spec, config=replace(spec.config, backoff=backoff))
+        ordered = spec.config.order == "key"
+        if ordered and not await probes.may_configure(self._link, lock := joined.queues[0] + LOCK):
+            problem = self._lacks("configure", lock, f"keep the order of keys in the group {spec.group}")
+            raise error(1403, problem.reason, next_step=problem.next_step)
+        kind = OrderedSource if ordered else RabbitmqSource
+        source = kind(self._link, self._copier, layout, joined, facts, backoff.max_delivery, ending)
+        try:
+            if spec.broadcast:
+                await source.listen()
+            if source.preparing is not None and (await asyncio.wait([source.preparing], timeout=_FILL_WAIT))[0]:
+                source.preparing.result()
+        except BaseException:
+            await source.close()
+            raise
+        self._members(spec.destination, spec.group)  # drops the closed ones
+        self._sources[source] = spec.destination, spec.group
+        reject = source.reject if self._rejects(facts) and not spec.broadcast else None
+        return ForeignSubscription(source, spec, self._dead_letter, redelivers=False, reject=reject)
 
     async def _dead_letter(self, queue: str, records: list[Record]) -> None:
-        if await self._topology.count(queue) is None:
-            await self._topology.create(queue, 1, self._stream(QueueConfig()))
+        layout = await self._layout(queue, 1)
         now_ms = time.time_ns() // 1_000_000
         publications = []
         for record in records:
             headers = {name: value for name, value in (record.headers or {}).items() if name != "expireTime"}
-            kept = Record(record.data, record.message_key, record.properties, headers)
-            publications.append(Publication(NAMES.native(queue), "0", to_native(kept, now_ms), record.data))
-        for failure in await self._publisher.publish(publications):
-            if failure is not None:
-                raise failure
+            kept = Record(record.data, record.message_key, dict(record.properties or {}), headers)
+            address = layout.address(0, Record(b"") if layout.queues else kept)
+            publications.append(self._publication(address, kept, now_ms))
+        for failure in filter(None, await self._publisher.publish(publications)):
+            self._topology.forget(queue)
+            raise failure
 
-    # ---- queues and groups -----------------------------------------------------------------------------------------
+    # ---- reading by offset -----------------------------------------------------------------------------------------
 
-    async def create_queue(self, name: str, partitions: int, config: dict[str, Any]) -> None:
-        """Create a queue. Raises 1406 if it exists; OMSUnsupportException for non-default settings."""
-        for key, value in config.items():
-            if key not in self.settings and value != getattr(QueueConfig(), key, None):
-                raise unsupported(f"the setting {key}", next_step=_SETTING)
-        if partitions < 1:
-            raise error(1418, f"partitions: {partitions} is less than 1", next_step="Use 1 or more", field="partitions")
-        if await self._topology.count(name) is not None:
-            raise error(1406, f"queue {name} already exists", next_step="Use it, or delete it first")
-        await self._topology.create(name, partitions, self._stream(QueueConfig(**config)))
-        self._counts[name] = partitions
+    async def read(
+        self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0
+    ) -> list[Delivery]:
+        """Read messages from an offset on. Raises 1404, OMSUnsupportException for a queue without a stream."""
+        layout = await self._topology.get(destination)
+        return await self._streams.read(destination, layout, partition, offset, max_messages, wait)
 
-    def _stream(self, _: QueueConfig) -> dict[str, Any] | None:
-        """The arguments of a queue's companion stream, or None for no stream."""
-        return None
+    async def read_before(self, destination: str, partition: int, offset: int) -> Delivery | None:
+        """The message before an offset; None at the beginning. Raises as `read`."""
+        return await self._streams.read_before(destination, await self._topology.get(destination), partition, offset)
 
-    async def delete_queue(self, name: str) -> None:
-        """Delete a queue. The RabbitMQ queues of additional groups cannot be listed and are left in place."""
-        count = await self._count(name, make=False)
-        self._counts.pop(name, None)
-        await self._topology.delete(name, count)
+    async def find_time(self, destination: str, partition: int, timestamp_ms: int) -> int:
+        """The first offset at or after a time. Raises as `read`."""
+        return await self._streams.find_time(await self._topology.get(destination), partition, timestamp_ms)
 
-    async def purge_queue(self, name: str) -> int:
-        """Purge the main queue; the queues of additional groups are not affected."""
-        return await self._topology.purge(self._topology.queues(name, await self._count(name, make=False)))
+    # ---- request and reply -----------------------------------------------------------------------------------------
 
-    async def describe_queue(self, name: str) -> QueueInfo:
-        """Describe a queue. `messages` counts the ready messages of the main queue."""
-        self._counts.pop(name, None)
-        count = await self._count(name, make=False)
-        ready = [await self._topology.ready(queue) or 0 for queue in self._topology.queues(name, count)]
-        return QueueInfo(name, count, sum(ready), [(0, 0)] * count, [], {"retention": "consumed"})
+    async def ask(self, batch: OutgoingBatch, done: Done) -> None:
+        """Send a request. Raises OMSRuntimeException 1503 if nobody consumes its queue."""
+        layout = await self._topology.find(batch.destination)
+        if layout is None or not await self._mailboxes.is_served(layout):
+            raise no_responders(batch.destination)
+        self.submit(batch, done)
 
-    async def delete_group(self, queue: str, group: str) -> None:
-        """Delete a group."""
-        count = await self._count(queue, make=False)
-        if not await self._topology.drop_group(queue, count, group):
-            raise _no_group(queue, group)
+    async def open_mailbox(
+        self, take: Callable[[RpcMessage], object], serves: tuple[str, str] | None = None, _: object = None
+    ) -> str:
+        """Open a mailbox, for a requester or for the service of a queue and group."""
+        if serves is None:
+            return await self._mailboxes.open(take)
+        for source in self._members(*serves):
+            source.serves = True
+        return await self._mailboxes.open(take, (await self._layout(serves[0]), serves[1]))
 
+    async def close_mailbox(self, address: str) -> None:
+        """Close a mailbox."""
+        await self._mailboxes.close(address)
 
-def _no_group(queue: str, group: str) -> OMSRuntimeException:
-    return error(1404, f"queue {queue} has no group {group}", next_step="Subscribe with it first")
+    async def post(self, address: str, message: RpcMessage) -> bool:
+        """Send a reply or a control message; returns whether its mailbox exists."""
+        return await self._mailboxes.post(address, message)
+
+    async def has_mailbox(self, address: str, _seen_ms: int = 0) -> bool:
+        """Whether a mailbox is open."""
+        return await self._mailboxes.exists(address)
+
+    async def services(self, queue: str | None = None) -> list[ServiceInfo]:
+        """List the running services of a queue. Those of all queues need the management API."""
+        found = []
+        for name in [queue] if queue else sorted(await self._names("listing the services of all queues")):
+            with suppress(OMSDestinationException, OMSSecurityException):
+                found += await self._mailboxes.services(name, await self._topology.get(name))
+        return found

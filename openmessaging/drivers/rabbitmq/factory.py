@@ -6,10 +6,12 @@ from typing import Any
 
 from openmessaging.drivers.connecting import Servers, default_partitions, requires
 from openmessaging.model.access_point import AccessPoint, operation_timeout
+from openmessaging.model.errors import error
 from openmessaging.model.spi import Driver, FactoryDefaults
 
 GUEST = "guest"
 """RabbitMQ's default user and password, accepted from localhost only."""
+_SWITCHES = dict.fromkeys(("true", "1", "yes", "on"), True) | dict.fromkeys(("false", "0", "no", "off", ""), False)
 
 
 class RabbitmqFactory(FactoryDefaults):
@@ -17,23 +19,42 @@ class RabbitmqFactory(FactoryDefaults):
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> Driver:
         """Connect. Attributes: those of `openmessaging/transport/credentials.py`; `vhost` (default `/`); `auto_create`
-        (True: create a queue on first use); `partitions` (1, for auto-created queues); `streams` (False; if True, new
-        queues retain their messages for browsing).
+        (True: create a queue on first use); `partitions` (1, for auto-created queues); `management` (the URL of the
+        management API, for listing); `streams` (False; if True, all new queues keep their messages for browsing);
+        `priorities` (False; if True, a message's priority becomes RabbitMQ's); `dead_letter_exchange` (whether dead
+        letters are left to RabbitMQ; by default where a queue is known to have such an exchange).
 
         Raises OMSRuntimeException 10000 when no host can be reached or the client is not installed, 1401 for an
         account that RabbitMQ refuses, 1418 for wrong attributes.
         """
         with requires(access_point, "aiormq", "rabbitmq"):
+            from openmessaging.drivers.rabbitmq.admin import Options
             from openmessaging.drivers.rabbitmq.driver import RabbitmqDriver
             from openmessaging.drivers.rabbitmq.link import Link
-            from openmessaging.drivers.rabbitmq.streams import RabbitmqStreamsDriver
+            from openmessaging.drivers.rabbitmq.management import Management
         servers = Servers.of(access_point, attributes)
-        partitions = default_partitions(attributes)
+        options = Options(
+            default_partitions(attributes),
+            operation_timeout(attributes),
+            bool(_switch(attributes, "streams")),
+            bool(_switch(attributes, "priorities")),
+            _switch(attributes, "dead_letter_exchange"),
+        )
         if servers.user in ("", GUEST):
             key = servers.key
             servers.user, servers.key = GUEST, lambda: key() or GUEST
         vhost = str(attributes.get("vhost") or "/")
+        management = Management(attributes.get("management"), servers, vhost, attributes)
         link = Link(servers, vhost)
         await link.open()
-        driver = RabbitmqStreamsDriver if attributes.get("streams") else RabbitmqDriver
-        return driver(link, Link(servers, vhost), partitions, operation_timeout(attributes))
+        return RabbitmqDriver(link, Link(servers, vhost), management, options)
+
+
+def _switch(attributes: dict[str, Any], name: str) -> bool | None:
+    given = attributes.get(name)
+    if given is None:
+        return None
+    found = _SWITCHES.get(str(given).lower())
+    if found is None:
+        raise error(1418, f"{name}: {given!r}", next_step="Give true or false", field=name)
+    return found

@@ -27,6 +27,7 @@ from yarl import URL
 
 from openmessaging.drivers.connecting import RECONNECT_TIMEOUT, Servers, reconnect
 from openmessaging.drivers.partial import closed
+from openmessaging.drivers.rabbitmq.wire import Connection
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 
 logging.getLogger("aiormq").addHandler(logging.NullHandler())
@@ -40,8 +41,12 @@ TimeoutError too, but does not mean a lost connection."""
 _CLOSE_GRACE = 1.0
 """How long a call may take to raise its own error after its channel closed, in seconds."""
 
-_NAMED = re.compile(r"no (?:exchange|queue) '([^']*)'")
-_NEXT = {1404: "Create it, or leave auto_create on", 1418: "Delete the existing one, or use another name"}
+_NAMED = re.compile(r"no (?:exchange|queue) '(.*?)(?:' in vhost|\.\.\.\Z)")
+_NEXT = {
+    1403: "Give the user this permission (rabbitmqctl set_permissions); see Rights in docs/how-to/rabbitmq.md",
+    1404: "Create it, or check the name and the attribute vhost",
+    1418: "Use the settings that it has, or another name",
+}
 
 
 class Link:
@@ -53,6 +58,15 @@ class Link:
         self._connection: Any = None
         self._lock = asyncio.Lock()
         self._closed = False
+        self.user = servers.user
+        self.locks: dict[str, Any] = {}
+        """The locks that are held through this link, by name (`locks.py`)."""
+
+    @property
+    def version(self) -> int:
+        """RabbitMQ's major version; 0 if it is not known."""
+        told = str(getattr(self._connection, "server_properties", {}).get("version", "")).partition(".")[0]
+        return int(told) if told.isdecimal() else 0
 
     async def open(self) -> None:
         """Connect. Raises OMSRuntimeException 10000 when no host can be reached, 1401 for an account it refuses."""
@@ -96,7 +110,7 @@ class Link:
                 query={"heartbeat": str(_HEARTBEAT), "name": "openmessaging"},
                 encoded=False,
             )
-            connection = aiormq.Connection(url, context=servers.tls)
+            connection = Connection(url, context=servers.tls)
             try:
                 async with asyncio.timeout(CONNECT_TIMEOUT):
                     await connection.connect()
@@ -204,20 +218,26 @@ def translate_error(failure: BaseException, what: str) -> OMSRuntimeException:
 
 def _translated(failure: BaseException, text: str) -> OMSRuntimeException:
     match failure:
+        case ChannelNotFoundEntity() if missing_name(failure) is None:  # a classic queue on a node that is down
+            return error(1503, text, next_step="Start the node that has the queue")
         case ChannelNotFoundEntity():
             return error(1404, text, next_step=_NEXT[1404])
         case PublishError():
-            return error(1404, f"{text} (no queue takes it)", next_step=_NEXT[1404])
+            return error(
+                1404, f"{text} (no queue takes it)", next_step="Create the queue, or bind one for the routing key"
+            )
         case DeliveryError():
             return error(1502, f"{text} (RabbitMQ did not take it)", next_step="Try later; check the queue's policy")
         case ChannelAccessRefused():
-            return error(1403, text, next_step="Give the user permissions on it (rabbitmqctl set_permissions)")
+            return error(1403, text, next_step=_NEXT[1403])
         case ChannelLockedResource():
             return error(1409, text, next_step="Another connection has exclusive use of it", kind=ErrorKind.LOCKED)
         case ChannelPreconditionFailed():
             return error(1418, text, next_step=_NEXT[1418])
         case ChannelClosed():
             return error(1500, text, next_step="Check RabbitMQ's log")
+        case TypeError() if "maximum length" in text:
+            return error(1418, text, next_step="Use a shorter name for the queue or the group", field="queue")
         case _ if isinstance(failure, LOST):
             return error(1503, text, next_step="Check that RabbitMQ is up and can be reached")
     return error(1500, text, next_step="Check RabbitMQ's log")

@@ -5,16 +5,40 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Any
 
+import msgspec
 from pamqp.commands import Basic
 
 from openmessaging.drivers.mapping import PREFIX, from_fields, to_typed_fields
+from openmessaging.drivers.rabbitmq.wire import MAX_SHORT_BYTES, Edited, Header, Properties
 from openmessaging.model.errors import error
+from openmessaging.model.headers import DEFAULT_PRIORITY
+from openmessaging.model.keys import bytes_of_key
 from openmessaging.model.message import Record
+from openmessaging.model.rpc import REPLY_TO
 from openmessaging.model.timing import NEVER, expires_ms
 
 ATTEMPTS = f"{PREFIX}attempts"
 """Header: deliveries before this copy of the message was made."""
+BACK_TO = f"{PREFIX}back-to"
+"""Header: the native queue that a copy is routed to."""
 KEY = f"{PREFIX}messageKey"
+EXCHANGE, ROUTING_KEY = "rabbitmq_exchange", "rabbitmq_routing_key"
+_USER, _PRIORITY = "rabbitmq_user_id", "rabbitmq_priority"
+_OWN_FIELDS = {
+    "rabbitmq_content_type": "content_type",
+    "rabbitmq_content_encoding": "content_encoding",
+    "rabbitmq_reply_to": "reply_to",
+    "rabbitmq_type": "message_type",
+    "rabbitmq_app_id": "app_id",
+    _USER: "user_id",
+    _PRIORITY: "priority",
+}
+"""The properties that stand for RabbitMQ's own."""
+_JSON = "application/json"
+_IMPLIED = {"content_type": _JSON, "priority": DEFAULT_PRIORITY - 1}
+"""Values that the driver sets unasked, and therefore does not show in a message of its own."""
+_BORN = f"{PREFIX}bornTimestamp"
+_ANY_JSON = msgspec.json.Decoder(msgspec.Raw)
 MAX_NAME_BYTES = 128
 """The longest header name in AMQP 0-9-1."""
 MAX_HEADER_BYTES = 126_000
@@ -22,20 +46,19 @@ MAX_HEADER_BYTES = 126_000
 MAX_EXPIRATION_MS = (1 << 32) - 1
 """RabbitMQ's longest TTL. Later expiry times are checked on delivery."""
 _NATIVE = (str, bool, int)
-_SHORT_BYTES = 255
 _ACQUIRED, _RETURNED = "x-acquired-count", "x-delivery-count"
 """The delivery counters of quorum queues. Since RabbitMQ 4.3, the second one excludes requeues."""
-_BROKER_HEADERS = frozenset(("x-death", _ACQUIRED, _RETURNED, "x-stream-offset"))
-_BROKERS_PREFIXES = ("x-first-death-", "x-last-death-", "x-opt-")
-_KEPT = ("content_type", "content_encoding", "correlation_id", "reply_to", "message_id", "timestamp", "message_type")
-Properties = Basic.Properties
+_TRANSIENT = frozenset(("x-death", _ACQUIRED, _RETURNED, "x-stream-offset", "CC", "BCC", ATTEMPTS, BACK_TO, _USER))
+"""Headers that belong to one delivery. `CC` would route a copy to more queues; `_USER` would pose as a checked one."""
+_TRANSIENT_PREFIXES = ("x-first-death-", "x-last-death-", "x-opt-")
 
 
-def to_native(record: Record, now_ms: int) -> Properties:
-    """Convert a self-contained record to AMQP properties.
+def to_native(record: Record, now_ms: int, user: str = "", priorities: bool = False) -> Properties:
+    """Convert a self-contained record to AMQP properties. `user`: the account that sends it. `priorities`: whether its
+    priority becomes RabbitMQ's.
 
-    Raises OMSRuntimeException 1411 for a property whose name is longer than `MAX_NAME_BYTES`, and for more than
-    `MAX_HEADER_BYTES` of them.
+    Raises OMSRuntimeException 1411 for a property whose name is longer than `MAX_NAME_BYTES`, for more than
+    `MAX_HEADER_BYTES` of them, and for a value that a property of RabbitMQ's own cannot have.
     """
     headers = record.headers or {}
     fields: dict[str, Any] = dict(to_typed_fields(record, _NATIVE))
@@ -46,7 +69,7 @@ def to_native(record: Record, now_ms: int) -> Properties:
     if message_id is not None:
         properties.message_id = message_id
     correlation = headers.get("correlationId")
-    if correlation is not None and len(correlation.encode()) <= _SHORT_BYTES:
+    if correlation is not None and len(correlation.encode()) <= MAX_SHORT_BYTES:
         properties.correlation_id = fields.pop(f"{PREFIX}correlationId")
     born_ms = headers.get("bornTimestamp")
     if born_ms is not None:
@@ -54,8 +77,47 @@ def to_native(record: Record, now_ms: int) -> Properties:
         expiry = expires_ms(born_ms, headers)
         if expiry != NEVER and expiry - now_ms <= MAX_EXPIRATION_MS:
             properties.expiration = str(max(expiry - now_ms, 0))
+    if record.data[:1] in (b"{", b"[") and _is_json(record.data):
+        properties.content_type = _JSON
+    if priorities:
+        properties.priority = headers.get("priority", DEFAULT_PRIORITY) - 1
+    if record.properties:
+        if not _OWN_FIELDS.keys().isdisjoint(record.properties):
+            _move_own_fields(fields, properties, user)
+        if REPLY_TO in fields:
+            properties.reply_to = short_text(REPLY_TO, fields[REPLY_TO])
     _check_size(fields)
     return properties
+
+
+def _is_json(body: bytes) -> bool:
+    try:
+        _ANY_JSON.decode(body)
+    except (ValueError, RecursionError):
+        return False
+    return True
+
+
+def _move_own_fields(fields: dict[str, Any], properties: Properties, user: str) -> None:
+    if fields.get(_USER) != user:  # RabbitMQ refuses another account's, which a forwarded message has
+        fields.pop(_USER, None)
+    for name in _OWN_FIELDS.keys() & fields.keys():
+        value, field = fields[name], _OWN_FIELDS[name]
+        if name != _PRIORITY:
+            short_text(name, value)
+        elif type(value) is not int or not 0 <= value <= 255:
+            raise error(1411, f"{name}: {value!r}", next_step="Give a whole number from 0 to 255", field=name)
+        setattr(properties, field, value)
+        if value and value != _IMPLIED.get(field):
+            del fields[name]
+
+
+def short_text(name: str, value: object) -> str:
+    """Check the value of a routing key or a property of RabbitMQ's own. Raises OMSRuntimeException 1411."""
+    if not isinstance(value, str) or len(value.encode() if name == ROUTING_KEY else bytes_of_key(value)) > 255:
+        step = f"Give text of at most {MAX_SHORT_BYTES} bytes"
+        raise error(1411, f"{name}: RabbitMQ cannot take {value!r:.60}", next_step=step, field=name)
+    return value
 
 
 def _check_size(fields: dict[str, Any]) -> None:
@@ -73,13 +135,19 @@ def _check_size(fields: dict[str, Any]) -> None:
         raise error(1411, reason, next_step="Put them into the body", field="properties")
 
 
-def from_native(body: bytes, properties: Properties) -> Record:
-    """Convert a body and AMQP properties to a record."""
+def from_native(body: bytes, properties: Basic.Properties, route: dict[str, str] | None = None) -> Record:
+    """Convert a body and AMQP properties to a record. `route`: its exchange and routing key, if they are to be seen."""
+    given = properties.headers or {}
     fields = [
         (name, value)
-        for name, value in (properties.headers or {}).items()
-        if name not in _BROKER_HEADERS and name != ATTEMPTS and not name.startswith(_BROKERS_PREFIXES)
+        for name, value in given.items()
+        if name not in _TRANSIENT and not name.startswith(_TRANSIENT_PREFIXES)
     ]
+    for name, field in _OWN_FIELDS.items():
+        if (own := getattr(properties, field)) and not _is_implied(field, own, given):
+            fields.append((name, own))
+    if route:
+        fields += route.items()
     record = from_fields(body, None, fields, typed=True)
     headers = record.headers or {}
     record.message_key = headers.pop("messageKey", None)
@@ -93,19 +161,27 @@ def from_native(body: bytes, properties: Properties) -> Record:
     return record
 
 
-def attempt_of(properties: Properties, redelivered: bool) -> int:
+def _is_implied(field: str, value: object, headers: dict[str, Any]) -> bool:
+    if field == "reply_to":
+        return value == headers.get(REPLY_TO)
+    return _BORN in headers and (
+        value == _IMPLIED.get(field) or (field == "priority" and f"{PREFIX}priority" in headers)
+    )
+
+
+def attempt_of(properties: Basic.Properties, redelivered: bool) -> int:
     """The delivery attempt: RabbitMQ's count plus the attempts of earlier copies."""
     headers: dict[str, Any] = properties.headers or {}
     counted = _count(headers, _ACQUIRED) or _count(headers, _RETURNED)
     return (counted or int(redelivered)) + 1 + _count(headers, ATTEMPTS)
 
 
-def returns_of(properties: Properties) -> int:
+def returns_of(properties: Basic.Properties) -> int:
     """The number of deliveries of this copy that count towards RabbitMQ's delivery limit."""
     return _count(properties.headers or {}, _RETURNED)
 
 
-def is_counted(properties: Properties, redelivered: bool) -> bool:
+def is_counted(properties: Basic.Properties, redelivered: bool) -> bool:
     """Whether the queue counts deliveries; a classic queue only sets the redelivered flag."""
     headers = properties.headers or {}
     return not redelivered or _ACQUIRED in headers or _RETURNED in headers
@@ -116,14 +192,8 @@ def _count(headers: dict[str, Any], name: str) -> int:
     return found if isinstance(found, int) and found > 0 else 0
 
 
-def copy_of(properties: Properties, attempts: int) -> Properties:
-    """The properties for republishing a message to its group's queue after `attempts` deliveries. The TTL is dropped,
-    so that the copy cannot expire in a delay queue; the consumer checks `expireTime` instead."""
-    headers: dict[str, Any] = {
-        name: bytearray(value) if isinstance(value, bytes) else value
-        for name, value in (properties.headers or {}).items()
-        if name not in _BROKER_HEADERS and not name.startswith(_BROKERS_PREFIXES)
-    }
-    headers[ATTEMPTS] = attempts
-    kept = {name: value for name in _KEPT if (value := getattr(properties, name)) is not None}
-    return Properties(delivery_mode=2, headers=headers, **kept)
+def copy_of(header: Header, attempts: int, headers: dict[str, Any], **changes: Any) -> Properties:
+    """The properties for republishing a message after `attempts` deliveries, with more headers and other changes."""
+    names = header.properties.headers or ()
+    without = {name for name in names if name in _TRANSIENT or name.startswith(_TRANSIENT_PREFIXES)}
+    return Edited(header, {"delivery_mode": 2, **changes}, without, {**headers, ATTEMPTS: attempts})

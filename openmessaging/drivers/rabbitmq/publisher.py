@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 from aiormq.channel import Channel
-from aiormq.exceptions import ChannelClosed, ChannelPreconditionFailed
+from aiormq.exceptions import ChannelClosed, ChannelPreconditionFailed, PublishError
 
 from openmessaging.drivers.rabbitmq.link import LOST, Link, missing_name, translate_error, while_open
 from openmessaging.model.errors import Code, OMSRuntimeException, error
@@ -35,6 +35,7 @@ class Publication(msgspec.Struct, eq=False):
     routing_key: str
     properties: Any
     body: bytes
+    mandatory: bool = True
     tried: bool = False
 
 
@@ -143,7 +144,7 @@ async def _publish_one(channel: Channel, publication: Publication) -> None:
         exchange=publication.exchange,
         routing_key=publication.routing_key,
         properties=publication.properties,
-        mandatory=True,
+        mandatory=publication.mandatory,
         wait=False,
     )
 
@@ -155,6 +156,8 @@ def final_error(publication: Publication, failure: BaseException) -> OMSRuntimeE
         return failure
     native = missing_name(failure)
     what = f"to {publication.exchange or publication.routing_key}"
+    if isinstance(failure, PublishError) and publication.exchange:
+        what += f" with the routing key {publication.routing_key!r}"
     if native is not None:
         return translate_error(failure, what) if native == publication.exchange else None
     if isinstance(failure, ChannelPreconditionFailed):

@@ -1,47 +1,56 @@
 """Consuming from RabbitMQ.
 
-RabbitMQ pushes messages up to a consumer's prefetch count, which is set to about the size of the pull. If no pull
-follows soon, the consumers are cancelled. A settlement would make RabbitMQ push more, so it waits for the next pull or
-the cancellation.
+RabbitMQ pushes messages up to a consumer's prefetch count, its window. Cancelling a consumer is safe only while that
+window is full: a message in transit to it is requeued out of order, and counts as delivered. So a consumer begins with
+a window that the waiting messages fill, and gets a wider one only if the next pull follows at once. When pulls pause,
+it is cancelled as soon as it is full. A settlement would make RabbitMQ push more, so it waits for one or the other.
 
-A message in transit to a cancelled consumer is requeued out of order and counts as delivered. Each native queue
-therefore has one consumer at a time, which is cancelled when its prefetch window is full or no messages are flowing.
+Messages that were pushed but not pulled stay here for the next pull, unless another consumer has nothing to do.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import msgspec
 from aiormq.abc import DeliveredMessage
 from aiormq.channel import Channel
-from aiormq.exceptions import ChannelNotFoundEntity
+from aiormq.exceptions import AMQPChannelError
 
 from openmessaging.drivers.consuming import PAUSE_AFTER, RELEASE_AFTER, PushedSource, Received
+from openmessaging.drivers.rabbitmq.groups import Joined
 from openmessaging.drivers.rabbitmq.link import LOST, Link, translate_error, while_open
-from openmessaging.drivers.rabbitmq.messages import attempt_of, copy_of, from_native, is_counted, returns_of
-from openmessaging.drivers.rabbitmq.publisher import Publication, Publisher
-from openmessaging.drivers.rabbitmq.topology import Topology, delay_ms
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.drivers.rabbitmq.messages import attempt_of, from_native, is_counted, returns_of
+from openmessaging.drivers.rabbitmq.probes import Counts, Facts, counts_on
+from openmessaging.drivers.rabbitmq.retries import Copier, Copy
+from openmessaging.drivers.rabbitmq.topology import Layout
+from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, error
+from openmessaging.model.rpc import IDEMPOTENT, REPLY_TO
 
 SETTLE_WAIT = 0.005
 """How long a settlement waits for the next pull, in seconds."""
-MAX_REDELIVERIES = 10
-"""A message is republished after this many deliveries, because RabbitMQ 4.0 and later drop it after 20."""
+ENDLESS = 1_000_000
+"""A `max_delivery` from which attempts do not matter. Such groups, as those of connectors, want order instead."""
 _MAX_PREFETCH = 65_535
-_FLOW, _FLOWING = 4, 0.1
-"""Messages count as flowing if `_FLOW` of them arrived within `_FLOWING` seconds."""
+_STEADY_WINDOW = 100
+_HOLD_AT_MOST = 300.0
+"""Seconds without a pull after which pushed messages are released in any case."""
+_QUIET_WITHIN = 1.0
+"""The longest wait for messages in transit before a consumer is cancelled that is not full, in seconds."""
+_REMEMBERED = 10_000
+_GONE: tuple[type[Exception], ...] = (*LOST, AMQPChannelError)
 
 
 class _Consumer:
     """A RabbitMQ consumer on a native queue, with its prefetch count and its number of unacked messages."""
 
-    def __init__(self, prefetch: int) -> None:
+    def __init__(self, queue: str, prefetch: int) -> None:
         self.tag = ""
+        self.queue = queue
         self.prefetch = prefetch
         self.held = 0
 
@@ -56,7 +65,6 @@ class Receipt(msgspec.Struct, eq=False):
 
     channel: Channel
     tag: int
-    queue: str
     message: DeliveredMessage
     consumer: _Consumer
 
@@ -64,170 +72,284 @@ class Receipt(msgspec.Struct, eq=False):
 class RabbitmqSource(PushedSource):
     """Consumers on the native queues of a group, one per partition."""
 
+    renew_after = 10
+    """A message is republished after this many deliveries, because RabbitMQ 4.0 and later drop it after 20."""
+
     def __init__(
         self,
         link: Link,
-        publisher: Publisher,
-        topology: Topology,
-        queues: Sequence[str],
+        copier: Copier,
+        layout: Layout,
+        joined: Joined,
+        facts: Facts,
+        max_delivery: int,
         on_close: Callable[[], Awaitable[object]] | None = None,
     ) -> None:
         super().__init__(on_close)
         self._link = link
-        self._publisher = publisher
-        self._topology = topology
-        self._queues = list(queues)
-        self._broadcast = on_close is not None
-        """Whether the queues belong to a broadcast consumer. They expire after a minute without a consumer, so their
-        consumers are not cancelled when idle."""
+        self._copier = copier
+        self._layout = layout
+        self.queues = joined.queues
+        self._facts = facts
+        self._max_delivery = max_delivery
+        self._steady = on_close is not None or facts.minds_consumers
+        """Whether consumers stay while nothing is pulled."""
+        self._counts_exactly = facts.configurable
+        """Whether clean stops leave no trace in the attempts, so that used-up attempts prove crashes."""
+        self.serves = False
+        """Whether a service reads it, for which RabbitMQ's `reply_to` makes a message a request."""
+        self.settled = 0
+        """The number of messages settled so far."""
         self._channel: Channel | None = None
         self._consumers: dict[str, _Consumer] = {}
         """By native queue."""
-        self._last: deque[float] = deque(maxlen=_FLOW)
-        """Arrival times of the latest messages."""
-        self._unsettled: dict[int, None] = {}
-        self._gone: OMSRuntimeException | None = None
+        self._unsettled: dict[int, Received] = {}
+        self._postponed: dict[int, asyncio.TimerHandle] = {}
+        """Unsettled messages that wait here for their retry."""
+        self._requeued: dict[int, tuple[int, int]] = {}
+        """For messages that were requeued in place: their true attempts, and RabbitMQ's count at the time."""
+        self._refused: set[bool] = set()
+        """The kinds of copy that the account may not make: with a delay (True), without (False)."""
+        self._tasks: set[asyncio.Task[None]] = set()
+        self.preparing = joined.prepare and self._start(joined.prepare())
+        """The task that must end before the queues are read."""
+        if self.preparing is not None:
+            self.preparing.add_done_callback(lambda _: self._wake.set())
 
-    async def _on_idle(self) -> None:
-        """Cancel the idle consumers, and requeue buffered messages after `RELEASE_AFTER` seconds."""
-        if self._broadcast or not (self._consumers or self._ready):
-            return
-        late = self._loop.time() + RELEASE_AFTER
-        while self._consumers and self._loop.time() < late:
-            await asyncio.sleep(PAUSE_AFTER)
-            await asyncio.shield(self._cancel())
-        await asyncio.sleep(late - self._loop.time())
-        await asyncio.shield(self._cancel(force=True))
-        surplus = [message.receipt for message in self._ready]
-        self._ready.clear()
-        await self._requeue(surplus)
+    @property
+    def is_open(self) -> bool:
+        """Whether it has not been closed."""
+        return not self._closed
 
-    async def _round_trip(self) -> None:
-        """Make one round trip; pending deliveries arrive before the reply."""
-        if self._channel is not None:
-            with suppress(*LOST):
-                await while_open(self._channel, self._channel.basic_qos(prefetch_count=1))
-            await asyncio.sleep(0)
+    @property
+    def unsettled(self) -> int:
+        """The number of messages that RabbitMQ has delivered and that are not settled."""
+        return len(self._unsettled)
 
-    def _discard(self, message: Received) -> None:
-        self._loop.create_task(self._settle([message.receipt]))
+    @property
+    def retrying(self) -> int:
+        """The number of unsettled messages that wait for a retry."""
+        return len(self._postponed)
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = self._loop.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(lambda _: task.cancelled() or task.exception())  # its messages come again
+        return task
+
+    # ---- consumers -------------------------------------------------------------------------------------------------
 
     async def listen(self) -> None:
         """Start consuming before the first pull. Raises like `pull`."""
         await self._request(1)
 
-    # ---- consumers -------------------------------------------------------------------------------------------------
-
     async def _grant(self, maximum: int, within: float, no_wait: bool) -> bool:
-        """Let RabbitMQ push `maximum` messages beyond the unacked ones."""
+        """Let RabbitMQ push up to `maximum` messages beyond the unacked ones."""
+        if self.preparing is not None and not self._closed:
+            if not self.preparing.done():
+                return True
+            self.preparing.result()
         async with self._flow_lock:
-            if self._gone is not None:
-                raise self._gone
             if self._closed:
                 return False
             try:
                 if self._channel is None or self._channel.is_closed:
                     await self._open(within)
-                await self._end([queue for queue, consumer in self._consumers.items() if consumer.is_full])
-                await self._consume(min(len(self._unsettled) + -(-maximum // len(self._queues)), _MAX_PREFETCH))
-            except ChannelNotFoundEntity as failure:
-                raise translate_error(failure, f"queue {self._queues[0]}") from failure
+                begun = False
+                for partition, queue in enumerate(self.queues):
+                    before = self._consumers.get(queue)
+                    if (before is None or before.is_full) and (window := await self._window(queue, maximum)):
+                        await self._consume(partition, queue, min(window, _MAX_PREFETCH))
+                        begun = True
+                        if before is not None:  # after the new one has begun, so that the queue always has one
+                            await self._ask(Channel.basic_cancel, before.tag)
+                if no_wait and not self._ready:
+                    await (self._until_quiet() if begun else self._round_trip())
             except OMSRuntimeException:
                 raise
             except LOST:
-                self._channel = None
+                await self._drop_channel()
                 return False
-        if no_wait and not self._ready and not self._closed:
-            await self._round_trip()
+            except AMQPChannelError as failure:
+                translated = translate_error(failure, f"queue {self.queues[0]}")
+                if translated.code == Code.SERVICE_NOT_AVAILABLE:
+                    self._loop.call_later(RELEASE_AFTER, self._wake.set)
+                raise translated from failure
         return True
 
+    async def _window(self, queue: str, maximum: int) -> int:
+        """The prefetch count for a new consumer of a queue; 0 for no consumer."""
+        share = -(-maximum // len(self.queues))
+        if self._steady:
+            return max(2 * (len(self._unsettled) + share), _STEADY_WINDOW)
+        if queue in self._consumers:
+            return len(self._unsettled) - len(self._postponed) + share
+        return max(min(share, (await self._counts(queue)).ready), 1)
+
+    async def _ask(self, method: Callable[..., Awaitable[Any]], *arguments: Any, **more: Any) -> Any:
+        if self._channel is None:
+            raise ConnectionError("the connection was lost")
+        return await while_open(self._channel, method(self._channel, *arguments, **more))
+
+    async def _counts(self, queue: str) -> Counts:
+        found: Counts = await self._ask(counts_on, queue)
+        return found
+
+    async def _round_trip(self) -> None:
+        """Make one round trip; pending deliveries arrive before the reply."""
+        await self._ask(Channel.basic_qos, prefetch_count=1)
+        await asyncio.sleep(0)
+
     async def _open(self, within: float) -> None:
-        channel = await self._link.channel(within=within)
-        self._channel, self._consumers = channel, {}
-        self._ready.clear()
+        self._forget_deliveries()
+        channel = self._channel = await self._link.channel(within=within)
+        channel.closing.add_done_callback(partial(self._on_channel_closed, channel))
+        channel.on_consumer_cancel_callbacks.add(self._on_cancelled)
+
+    def _on_channel_closed(self, channel: Channel, closing: asyncio.Future[Any]) -> None:
+        if not closing.cancelled():
+            closing.exception()
+        if channel is self._channel:
+            self._forget_deliveries()
+        self._wake.set()
+
+    def _forget_deliveries(self) -> None:
+        """Drop what came on a channel that has closed. RabbitMQ has requeued it."""
+        for tag, timer in self._postponed.items():
+            timer.cancel()
+            if tag in self._unsettled:
+                self._remember(self._unsettled[tag], counted=True)
+        self._consumers = {}
+        self._postponed.clear()
         self._unsettled.clear()
-        channel.closing.add_done_callback(lambda _: self._wake.set())
-        channel.on_consumer_cancel_callbacks.add(self._cancelled)
+        self._ready.clear()
 
-    async def _consume(self, prefetch: int) -> None:
-        """Begin a consumer on each native queue that has none."""
+    def _on_cancelled(self, frame: Any) -> None:
+        """Let the next pull consume again. It fails if the queue was deleted, rather than moved or timed out."""
+        self._consumers = {queue: each for queue, each in self._consumers.items() if each.tag != frame.consumer_tag}
+        self._wake.set()
+
+    async def _consume(self, partition: int, queue: str, prefetch: int) -> None:
         channel = self._channel
-        assert channel is not None
-        missing = [(at, queue) for at, queue in enumerate(self._queues) if queue not in self._consumers]
-        if missing:
-            await while_open(channel, channel.basic_qos(prefetch_count=prefetch))
-        for partition, queue in missing:
-            consumer = self._consumers[queue] = _Consumer(prefetch)
+        await self._ask(Channel.basic_qos, prefetch_count=prefetch)
+        consumer = self._consumers[queue] = _Consumer(queue, prefetch)
 
-            async def take(
-                message: DeliveredMessage,
-                partition: int = partition,
-                queue: str = queue,
-                consumer: _Consumer = consumer,
-            ) -> None:
-                self._on_message(Receipt(channel, message.delivery_tag or 0, queue, message, consumer), partition)
+        async def take(message: DeliveredMessage) -> None:
+            if channel is self._channel is not None:
+                self._on_message(Receipt(channel, message.delivery_tag or 0, message, consumer), partition)
 
-            begun = await while_open(channel, channel.basic_consume(queue, take))
-            consumer.tag = str(begun.consumer_tag)
+        consumer.tag = str((await self._ask(Channel.basic_consume, queue, take)).consumer_tag)
 
-    async def _cancel(self, *, force: bool = False) -> None:
-        """Cancel consumers unless a new pull has started. Their messages stay unacked."""
+    async def _cancel(self, *, all_of_them: bool = False) -> None:
+        """Cancel the consumers that are full, or all, unless a new pull has started. Their messages stay unacked."""
         async with self._flow_lock:
-            if not self._consumers or self._pulling.is_set():
-                return
-            await self._round_trip()  # a stalled event loop has not seen the latest deliveries yet
-            flowing = len(self._last) == _FLOW and self._loop.time() - self._last[0] < _FLOWING
-            if not self._pulling.is_set():
-                ending = [
-                    queue for queue, consumer in self._consumers.items() if force or consumer.is_full or not flowing
-                ]
-                with suppress(*LOST):
-                    await self._end(ending)
+            with suppress(*_GONE):
+                if all_of_them:
+                    await self._until_quiet()
+                elif not self._pulling.is_set() and not all(each.is_full for each in self._consumers.values()):
+                    await self._round_trip()  # a stalled event loop has not seen the latest deliveries yet
+                for queue, consumer in list(self._consumers.items()):
+                    if (all_of_them or consumer.is_full) and (self._closed or not self._pulling.is_set()):
+                        self._consumers.pop(queue, None)
+                        await self._ask(Channel.basic_cancel, consumer.tag)
 
-    async def _end(self, queues: Sequence[str]) -> None:
-        for queue in queues:
-            consumer = self._consumers.pop(queue)
-            if self._channel is not None:
-                await while_open(self._channel, self._channel.basic_cancel(consumer.tag))
+    async def _until_quiet(self) -> None:
+        """Wait until each consumer is full or its queue empty, and nothing more arrives. Needs the flow lock."""
+        deadline = self._loop.time() + _QUIET_WITHIN
+        seen = None
+        while hungry := [queue for queue, consumer in self._consumers.items() if not consumer.is_full]:
+            empty = not any([(await self._counts(queue)).ready for queue in hungry])
+            if (empty and seen == len(self._unsettled)) or self._loop.time() > deadline:
+                return
+            seen = len(self._unsettled) if empty else None
+            await asyncio.sleep(SETTLE_WAIT)
+
+    async def _on_idle(self) -> None:
+        """Cancel the consumers once they are full, and release pushed messages that others could have."""
+        overdue = self._loop.time() + _HOLD_AT_MOST
+        pause = PAUSE_AFTER
+        while not self._steady and (self._consumers or self._ready):
+            await asyncio.sleep(pause)
+            self._wake.clear()
+            await asyncio.shield(self._start(self._rest(self._loop.time() > overdue)))
+            pause = min(pause * 2, RELEASE_AFTER) if self._ready else PAUSE_AFTER
+            if self._consumers and not self._ready:
+                await self._wake.wait()
+
+    async def _rest(self, overdue: bool) -> None:
+        await self._cancel()
+        if self._ready and (overdue or await self._others_wait()):
+            await self._cancel(all_of_them=True)
+            if not self._pulling.is_set() and not self._closed:
+                surplus = list(self._ready)
+                self._ready.clear()
+                await self._release_unseen(surplus)
+
+    async def _others_wait(self) -> bool:
+        """Whether a queue of pushed messages is empty, and has a consumer that is not ours."""
+        async with self._flow_lock:
+            ours = set(self._consumers.values())
+            if self._facts.kind == "quorum":  # it counts cancelled consumers while they hold messages
+                ours.update(message.receipt.consumer for message in self._unsettled.values())
+            with suppress(*_GONE):
+                for queue in {message.receipt.consumer.queue for message in self._ready}:
+                    counts = await self._counts(queue)
+                    if not counts.ready and counts.consumers > sum(each.queue == queue for each in ours):
+                        return True
+        return False
+
+    # ---- arriving --------------------------------------------------------------------------------------------------
 
     def _on_message(self, receipt: Receipt, partition: int) -> None:
-        if receipt.channel is not self._channel:
-            return
         message = receipt.message
         properties = message.header.properties
-        record = from_native(message.body, properties)
-        attempt = attempt_of(properties, bool(message.redelivered))
-        self._unsettled[receipt.tag] = None
+        record = from_native(message.body, properties, self._layout.route(message.exchange, message.routing_key))
+        received = self._unsettled[receipt.tag] = Received(record, receipt, _counted(message), partition)
         receipt.consumer.held += 1
-        self._last.append(self._loop.time())
-        received = Received(record, receipt, attempt, partition)
-        if returns_of(properties) >= MAX_REDELIVERIES:
-            self._loop.create_task(self._renew(received))
-        else:
-            self._deliver(received)
+        if message.redelivered:
+            if (known := self._requeued.pop(_fingerprint(message), None)) is not None:
+                received.attempt = known[0] + max(received.attempt - known[1], 1)
+            if not self._counts_exactly:
+                received.attempt = min(received.attempt, self._max_delivery)
+            if returns_of(properties) >= self.renew_after and self._facts.delivery_limit is None:
+                self._start(self._renew(received))
+                return
+        self._deliver(received)
+
+    def _deliver(self, message: Received) -> None:
+        if self.serves and (reply_to := message.receipt.message.header.properties.reply_to):
+            # RabbitMQ's own services handle a request again after a crash.
+            own = message.record.properties or {}
+            message.record.properties = own if REPLY_TO in own else {**own, REPLY_TO: reply_to, IDEMPOTENT: True}
+        self._ready.append(message)
+        self._wake.set()
 
     async def _renew(self, received: Received) -> None:
         """Republish a message to reset RabbitMQ's delivery count; deliver it if that fails."""
-        try:
+        with suppress(OMSRuntimeException):
             await self._copy([received], 0.0, counted=False)
-        except OMSRuntimeException:
-            if self._holds(received.receipt):
-                self._deliver(received)
+        if self._holds(received):
+            self._deliver(received)
 
-    def _cancelled(self, _: Any) -> None:
-        self._gone = error(1404, f"queue {self._queues[0]} was deleted", next_step="Create it, and subscribe again")
-        self._wake.set()
+    def _discard(self, message: Received) -> None:
+        self._start(self._settle([message]))
 
     # ---- settling --------------------------------------------------------------------------------------------------
 
     async def acknowledge(self, messages: Sequence[Received]) -> None:
         """Ack messages. Raises OMSRuntimeException 1503 if their connection was lost; they are then redelivered."""
         await self._await_pull_or_cancel()
-        await self._settle([message.receipt for message in messages])
+        await self._settle(messages)
+
+    async def reject(self, messages: Sequence[Received]) -> None:
+        """Leave messages to the dead-letter exchange of their queue. Raises as `acknowledge`."""
+        await self._await_pull_or_cancel()
+        await self._settle(messages, rejected=True)
 
     async def _await_pull_or_cancel(self) -> None:
-        """Wait briefly for the next pull, or else cancel the consumers."""
-        if self._broadcast:
+        """Wait briefly for the next pull, or else cancel the consumers that are full."""
+        if self._steady:
             return
         if self._consumers and not self._pulling.is_set():
             with suppress(TimeoutError):
@@ -236,99 +358,152 @@ class RabbitmqSource(PushedSource):
         if self._consumers and not self._pulling.is_set():
             await self._cancel()
 
-    def _holds(self, receipt: Receipt) -> bool:
+    def _holds(self, message: Received) -> bool:
         """Whether a message can still be settled. RabbitMQ requeues it when its channel closes."""
-        return receipt.channel is self._channel and not receipt.channel.is_closed
+        return self._unsettled.get(message.receipt.tag) is message
 
-    async def _settle(self, receipts: Sequence[Receipt]) -> None:
-        by_tag = sorted(receipts, key=lambda each: each.tag)
-        mine = [receipt for receipt in by_tag if self._holds(receipt)]
-        lost = len(receipts) - len(mine)
-        done = {receipt.tag for receipt in mine}
-        upto = 0
-        for tag in self._unsettled:  # in ascending order
-            if tag not in done:
-                break
-            upto = tag
-        if mine:
-            channel = mine[0].channel
-            tags = [tag for tag in (upto, *(each.tag for each in mine if each.tag > upto)) if tag]
+    def _take(self, messages: Sequence[Received]) -> list[Receipt]:
+        """Take those messages that can be settled off the books. Needs the flow lock, until RabbitMQ has been told: a
+        settlement triggers deliveries, so it must not overlap a cancellation."""
+        receipts: list[Receipt] = [message.receipt for message in messages if self._holds(message)]
+        for receipt in receipts:
+            del self._unsettled[receipt.tag]
+            receipt.consumer.held -= 1
+        self.settled += len(receipts)
+        return receipts
 
-            async def send() -> None:
-                async with self._flow_lock:  # an ack triggers deliveries, so it must not overlap a cancellation
-                    for receipt in mine:
-                        receipt.consumer.held -= 1
-                    for tag in tags:
+    async def _settle(self, messages: Sequence[Received], rejected: bool = False) -> None:
+        done = 0
+
+        async def send(channel: Channel) -> None:
+            nonlocal done
+            async with self._flow_lock:
+                tags = sorted(receipt.tag for receipt in self._take(messages)) if channel is self._channel else []
+                lowest_left = next(iter(self._unsettled), 1 << 64)  # they are in ascending order
+                upto = 0 if rejected else max((tag for tag in tags if tag < lowest_left), default=0)
+                for tag in tags:
+                    if rejected:
+                        await channel.basic_reject(tag, requeue=False, wait=False)
+                    elif tag >= upto:
                         await channel.basic_ack(tag, multiple=tag == upto, wait=False)
-                await channel.flow(True)  # the reply confirms the acks
+            await channel.flow(True)  # the reply shows that RabbitMQ has read them
+            done = len(tags)
 
-            try:
-                await while_open(channel, send())
-            except LOST:
-                lost = len(receipts)
-        for tag in done:
-            self._unsettled.pop(tag, None)
-        if lost:
-            reason = f"{lost} messages were not settled: their connection was lost"
+        if messages:
+            with suppress(*_GONE):
+                await self._ask(send)
+        if done < len(messages):
+            reason = f"{len(messages) - done} messages were not settled: their connection was lost"
             raise error(1503, reason, next_step="They are delivered again")
 
     async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
         """Nack messages. A counted, immediate retry is requeued in place; any other is republished to the end of the
-        queue with its attempt count."""
+        queue with its attempt count. If the account may not do that, it waits here and is then requeued."""
         await self._await_pull_or_cancel()
-        again = [message for message in messages if counted and delay <= 0 and _counts(message.receipt.message)]
-        await self._requeue([message.receipt for message in again])
-        copied = [message for message in messages if message not in again and self._holds(message.receipt)]
+        in_place = {each for each in messages if counted and delay <= 0 and _counts(each.receipt.message)}
+        await self._requeue([each for each in messages if each in in_place], counted)
+        others = [each for each in messages if each not in in_place]
         try:
-            await self._copy(copied, delay, counted)
+            await self._copy(others, delay, counted)
         except OMSRuntimeException:
-            await self._requeue([message.receipt for message in copied])
+            await self._requeue(others, counted)
             raise
+        if delay <= 0:
+            await self._requeue(others, counted)
+        else:
+            for each in filter(self._holds, others):
+                self._postpone(each, delay, lambda due=each: self._start(self.nack([due], 0.0, counted)))  # type: ignore[misc]
+
+    def _postpone(self, message: Received, delay: float, then: Callable[[], object]) -> None:
+        def due() -> None:
+            del self._postponed[message.receipt.tag]
+            then()
+
+        self._postponed[message.receipt.tag] = self._loop.call_later(delay, due)
+
+    async def _release_unseen(self, messages: Sequence[Received]) -> None:
+        """Give back messages that were never pulled."""
+        if self._max_delivery < ENDLESS:
+            with suppress(OMSRuntimeException):
+                await self._copy(messages, 0.0, counted=False)
+        if not self._closed:  # a closing channel requeues them, and on RabbitMQ 3.10 only that keeps their place
+            await self._requeue(messages, counted=False)
 
     async def _copy(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
-        """Republish messages and ack the originals. Raises OMSRuntimeException if a copy was not stored; its original
-        stays unacked."""
-        exchange, expiration = "", None
-        if delay > 0 and messages:
-            milliseconds = delay_ms(delay)
-            expiration = str(milliseconds)
-            exchange = await self._topology.delay(milliseconds, sorted({each.receipt.queue for each in messages}))
-        publications = []
-        for each in messages:
-            attempts = each.attempt if counted else each.attempt - 1
-            properties = copy_of(each.receipt.message.header.properties, attempts)
-            properties.expiration = expiration
-            publications.append(Publication(exchange, each.receipt.queue, properties, each.record.data))
-        failures = await self._publisher.publish(publications)
-        with suppress(OMSRuntimeException):  # connection lost: they are delivered twice
-            await self._settle([each.receipt for each, failed in zip(messages, failures, strict=True) if not failed])
-        for failure in failures:
-            if failure is not None:
-                raise failure
+        """Republish messages and ack the originals. Those that the account may not republish stay unsettled.
 
-    async def _requeue(self, receipts: Sequence[Receipt]) -> None:
-        mine = [receipt for receipt in receipts if self._holds(receipt) and receipt.tag in self._unsettled]
-        if not mine:
+        Raises OMSRuntimeException if a copy was not stored for another reason; its original stays unsettled too.
+        """
+        messages = [each for each in messages if self._holds(each) and self._copier.is_faithful(each.receipt.message)]
+        if not messages or (delay > 0) in self._refused:
             return
+        copies = [
+            Copy(each.receipt.message, each.receipt.consumer.queue, _attempts(each, counted)) for each in messages
+        ]
+        try:
+            failures = await self._copier.copy(self._layout, copies, delay)
+            with suppress(OMSRuntimeException):  # connection lost: they are delivered twice
+                await self._settle([each for each, failed in zip(messages, failures, strict=True) if not failed])
+            for failure in filter(None, failures):
+                raise failure
+        except OMSSecurityException:
+            self._refused.add(delay > 0)
 
-        async def send() -> None:
+    async def _requeue(self, messages: Sequence[Received], counted: bool) -> None:
+        async def send(channel: Channel) -> None:
             async with self._flow_lock:
-                for receipt in mine:
-                    receipt.consumer.held -= 1
-                    await receipt.channel.basic_nack(receipt.tag, requeue=True, wait=False)
+                for message in filter(self._holds, messages):
+                    self._remember(message, counted)
+                for receipt in self._take(messages) if channel is self._channel else ():
+                    await channel.basic_nack(receipt.tag, requeue=True, wait=False)
 
-        for receipt in mine:
-            self._unsettled.pop(receipt.tag, None)
-        with suppress(*LOST):  # a lost connection requeues them too
-            await while_open(mine[0].channel, send())
+        if any(map(self._holds, messages)):
+            with suppress(*_GONE):  # a lost connection requeues them too
+                await self._ask(send)
+
+    def _remember(self, received: Received, counted: bool) -> None:
+        """Note the attempts of a message that is requeued: a quorum queue counts any return, a classic queue none."""
+        message = received.receipt.message
+        self._requeued[_fingerprint(message)] = _attempts(received, counted), _counted(message)
+        if len(self._requeued) > _REMEMBERED:
+            del self._requeued[next(iter(self._requeued))]
 
     async def _detach(self) -> None:
-        async with self._flow_lock:
-            channel, self._channel = self._channel, None
-            if channel is not None:
-                with suppress(Exception):
-                    await channel.close()
+        if self.preparing is not None:
+            self.preparing.cancel()
+        for timer in self._postponed.values():
+            timer.cancel()
+        try:
+            await asyncio.gather(*self._tasks, return_exceptions=True)
+            if self._on_close is None and self._channel is not None and not self._channel.is_closed:
+                await self._leave()
+        finally:
+            await self._drop_channel()
+
+    async def _leave(self) -> None:
+        """Release the messages that no one has seen. The others were settled before, or wait for a retry."""
+        await self._cancel(all_of_them=True)
+        await self._release_unseen([each for tag, each in self._unsettled.items() if tag not in self._postponed])
+
+    async def _drop_channel(self) -> None:
+        channel, self._channel = self._channel, None
+        self._forget_deliveries()
+        if channel is not None:
+            with suppress(Exception):
+                await channel.close()
+
+
+def _attempts(message: Received, counted: bool) -> int:
+    return message.attempt if counted else message.attempt - 1
+
+
+def _counted(message: DeliveredMessage) -> int:
+    return attempt_of(message.header.properties, bool(message.redelivered))
 
 
 def _counts(message: DeliveredMessage) -> bool:
     return is_counted(message.header.properties, bool(message.redelivered))
+
+
+def _fingerprint(message: DeliveredMessage) -> int:
+    return hash((message.header.properties.message_id, message.body))

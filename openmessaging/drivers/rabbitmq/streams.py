@@ -1,4 +1,4 @@
-"""Browsing: each queue gets a companion RabbitMQ stream that retains all its messages and is read by offset.
+"""Kept messages: a queue may have a RabbitMQ stream per partition, which gets all its messages and is read by offset.
 
 Reading needs no group. A stream has no end marker: the reply to a later request on the same channel serves as one.
 """
@@ -17,86 +17,128 @@ from aiormq.channel import Channel
 
 from openmessaging.drivers.mapping import packed
 from openmessaging.drivers.partial import check_partition
-from openmessaging.drivers.rabbitmq.driver import RabbitmqDriver
+from openmessaging.drivers.rabbitmq import probes
+from openmessaging.drivers.rabbitmq.link import Link
+from openmessaging.drivers.rabbitmq.locks import Lock
 from openmessaging.drivers.rabbitmq.messages import from_native
-from openmessaging.drivers.rabbitmq.topology import STREAM
+from openmessaging.drivers.rabbitmq.retries import Copier, Copy
+from openmessaging.drivers.rabbitmq.topology import STREAM, Layout, binding_key, no_queue
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSUnsupportException, unsupported
-from openmessaging.model.spi import Capability, Delivery, QueueConfig, QueueInfo
+from openmessaging.model.spi import Delivery
 
 _MAX_PREFETCH = 1_000
 """The number of messages per read."""
 _MAX_LATENCY_MS = 500
-"""The assumed maximum latency from producer to server, in ms."""
+"""The assumed maximum latency from producer to server, and from the exchange into the stream, in ms."""
+Start = int | str | datetime
 
 
-class RabbitmqStreamsDriver(RabbitmqDriver):
-    """A RabbitMQ driver that creates a companion stream for each new queue."""
+class Streams:
+    """Reads the streams of queues. Methods raise OMSUnsupportException for a queue that has none."""
 
-    capabilities = RabbitmqDriver.capabilities | {Capability.BROWSE}
-    settings = frozenset(("retention", "retention_age", "retention_bytes"))
+    def __init__(self, link: Link, copier: Copier) -> None:
+        self._link = link
+        self._copier = copier
+
+    async def keeps(self, layout: Layout) -> bool:
+        """Whether a whole queue has streams."""
+        return layout.is_whole and await probes.has_queue(self._link, layout.queues[0] + STREAM)
 
     async def read(
-        self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0
+        self, name: str, layout: Layout, partition: int, offset: int, maximum: int, wait: float
     ) -> list[Delivery]:
-        """Read messages from an offset on; waits for one at the end. Raises 1404, OMSUnsupportException for a queue
-        that was made without a stream."""
-        found = await self._read(destination, partition, offset, max_messages, wait)
-        return [_delivery(destination, partition, found)] if found else []
+        """Read messages from an offset on; waits for one at the end."""
+        found = await self._read(layout, partition, max(offset, 0), min(max(maximum, 1), _MAX_PREFETCH), wait)
+        return [_delivery(name, layout, partition, found)] if found else []
 
-    async def read_before(self, destination: str, partition: int, offset: int) -> Delivery | None:
+    async def read_before(self, name: str, layout: Layout, partition: int, offset: int) -> Delivery | None:
         """The message before an offset; None at the beginning."""
         if offset <= 0:
             return None
-        found = await self._read(destination, partition, offset - 1, 1)
-        found = found or (await self._read(destination, partition, "last", _MAX_PREFETCH))[-1:]
-        return _delivery(destination, partition, found) if found and _offset(found[0]) < offset else None
+        found = await self._read(layout, partition, offset - 1, 1)
+        found = found or (await self._read(layout, partition, "last", _MAX_PREFETCH))[-1:]
+        return _delivery(name, layout, partition, found) if found and _offset(found[0]) < offset else None
 
-    async def find_time(self, destination: str, partition: int, timestamp_ms: int) -> int:
+    async def find_time(self, layout: Layout, partition: int, timestamp_ms: int) -> int:
         """The first offset at or after a time. RabbitMQ resolves store times to the second; within a second the born
         time decides, which may be slightly before that second."""
-        second_ms = timestamp_ms - timestamp_ms % 1000
-        start: int | datetime = datetime.fromtimestamp(second_ms // 1000, UTC)
-        while found := await self._read(destination, partition, start, _MAX_PREFETCH):
+        second_ms = min(max(timestamp_ms // 1000, 0), (1 << 32) - 1) * 1000
+        start: Start = datetime.fromtimestamp(second_ms // 1000, UTC)
+        while found := await self._read(layout, partition, start, _MAX_PREFETCH):
             for message in found:
                 born_ms = (from_native(b"", message.header.properties).headers or {}).get("bornTimestamp", timestamp_ms)
                 if not second_ms - _MAX_LATENCY_MS <= born_ms < timestamp_ms:
                     return _offset(message)
             start = _offset(found[-1]) + 1
-        return (await self._ends(destination, partition))[1]
+        return (await self.ends(layout, partition))[1]
 
-    async def describe_queue(self, name: str) -> QueueInfo:
-        """A queue, with the offsets of its streams. Raises 1404."""
-        info = await super().describe_queue(name)
-        try:
-            offsets = [await self._ends(name, partition) for partition in range(info.partitions)]
-        except OMSUnsupportException:
-            return info
-        return QueueInfo(info.name, info.partitions, info.messages, offsets, [], {"retention": "keep"})
-
-    def _stream(self, config: QueueConfig) -> dict[str, Any]:
-        arguments: dict[str, Any] = {"x-queue-type": "stream"}
-        if config.retention_age is not None:
-            arguments["x-max-age"] = f"{max(round(config.retention_age), 1)}s"
-        if config.retention_bytes is not None:
-            arguments["x-max-length-bytes"] = config.retention_bytes
-        return arguments
-
-    async def _ends(self, name: str, partition: int) -> tuple[int, int]:
+    async def ends(self, layout: Layout, partition: int) -> tuple[int, int]:
         """The first offset, and the one that comes next."""
-        first = await self._read(name, partition, "first", 1)
+        first = await self._read(layout, partition, "first", 1)
         if not first:
             return 0, 0
-        last = await self._read(name, partition, "last", _MAX_PREFETCH) or first
-        while more := await self._read(name, partition, _offset(last[-1]) + 1, _MAX_PREFETCH):
+        last = await self._read(layout, partition, "last", _MAX_PREFETCH) or first
+        while more := await self._read(layout, partition, _offset(last[-1]) + 1, _MAX_PREFETCH):
             last = more
+            if len(more) < _MAX_PREFETCH // 10:  # it is being written
+                break
         return _offset(first[0]), _offset(last[-1]) + 1
 
+    async def fill(self, layout: Layout, queues: Sequence[str]) -> None:
+        """Replace the messages of native queues, one per partition, with all that the streams keep, and bind them."""
+        fills = [self._fill(layout, partition, queue) for partition, queue in enumerate(queues)]
+        for failure in filter(None, await asyncio.gather(*fills, return_exceptions=True)):
+            raise failure
+
+    async def _fill(self, layout: Layout, partition: int, queue: str) -> None:
+        """Copy the stream, bind the queue, and copy what came in between. A second queue, bound just after the first,
+        shows which messages of the stream have reached it by themselves."""
+        key = binding_key(layout, partition)
+        witness = Lock(self._link, f"{queue}__bound")
+        direct: set[str | None] = set()
+
+        async def note(message: DeliveredMessage) -> None:
+            direct.add(message.header.properties.message_id)
+
+        async def copy_missing(found: Sequence[DeliveredMessage]) -> None:
+            copies = [Copy(each, queue, 0) for each in found if (each.header.properties.message_id or "") not in direct]
+            for failure in filter(None, await self._copier.copy(layout, copies, 0.0)):
+                raise failure
+
+        async def fill(channel: Channel) -> None:
+            direct.clear()
+            await channel.queue_unbind(queue, layout.name, routing_key=key)
+            await channel.queue_purge(queue)
+            await channel.basic_consume(witness.queue, note, no_ack=True)
+            offset = 0
+            while found := await self._read(layout, partition, offset, _MAX_PREFETCH):
+                offset = _offset(found[-1]) + 1
+                await copy_missing(found)
+                if (
+                    len(found) < _MAX_PREFETCH // 10
+                    and (await self.ends(layout, partition))[1] - offset < _MAX_PREFETCH
+                ):
+                    break
+            await channel.queue_bind(queue, layout.name, routing_key=key)
+            await channel.queue_bind(witness.queue, layout.name, routing_key=key)
+            await asyncio.sleep(_MAX_LATENCY_MS / 1000)
+            end = (await self.ends(layout, partition))[1]
+            while offset < end and (found := await self._read(layout, partition, offset, _MAX_PREFETCH)):
+                offset = _offset(found[-1]) + 1
+                await probes.counts_on(channel, witness.queue)  # its deliveries come before the reply
+                await asyncio.sleep(0)
+                await copy_missing(found)
+
+        async with witness.holding():
+            await self._link.call(f"filling {queue}", fill)
+
     async def _read(
-        self, name: str, partition: int, start: int | str | datetime, maximum: int, wait: float = 0.0
+        self, layout: Layout, partition: int, start: Start, maximum: int, wait: float = 0.0
     ) -> Sequence[DeliveredMessage]:
-        count = await self._count(name)
-        check_partition(name, partition, count)
-        stream = self._topology.queues(name, count)[partition] + STREAM
+        check_partition(layout.name, partition, layout.partitions)
+        if not layout.queues:
+            raise _no_stream(layout)
+        stream = layout.queues[partition] + (STREAM if layout.is_whole else "")  # another team's stream has no suffix
         found: list[DeliveredMessage] = []
         came = asyncio.Event()
 
@@ -111,7 +153,7 @@ class RabbitmqStreamsDriver(RabbitmqDriver):
             await channel.basic_qos(prefetch_count=maximum)  # what the channel has been told of arrives first
             if not found:
                 # A busy stream tells the channel late. Adding a consumer asks the stream itself, and so waits for that.
-                await channel.basic_consume(stream, _ignore, arguments={"x-stream-offset": "next"})
+                await channel.basic_consume(stream, probes.ignore, arguments={"x-stream-offset": "next"})
                 await channel.basic_qos(prefetch_count=maximum)
             if not found and wait > 0:
                 with suppress(TimeoutError):
@@ -122,14 +164,16 @@ class RabbitmqStreamsDriver(RabbitmqDriver):
         try:
             return await self._link.call(f"stream {stream}", read)
         except OMSRuntimeException as failure:
-            if failure.code != Code.DESTINATION_NOT_FOUND:
+            if failure.code != Code.DESTINATION_NOT_FOUND and "x-stream-offset" not in str(failure):
                 raise
-            reason = f"browsing {name}, which has no stream"
-            raise unsupported(reason, next_step="Make it with the attribute `streams` on") from failure
+            if not await probes.has_queue(self._link, layout.queues[partition]):
+                raise no_queue(layout.name) from failure
+            raise _no_stream(layout) from failure
 
 
-async def _ignore(_: DeliveredMessage) -> None:
-    """Drop a message; reading a stream does not remove it."""
+def _no_stream(layout: Layout) -> OMSUnsupportException:
+    step = 'Create it with retention="keep", or with the attribute `streams` on'
+    return unsupported(f"reading {layout.name} by offset, which has no stream", next_step=step)
 
 
 def _offset(message: DeliveredMessage) -> int:
@@ -138,9 +182,13 @@ def _offset(message: DeliveredMessage) -> int:
     return offset
 
 
-def _delivery(name: str, partition: int, messages: Sequence[DeliveredMessage]) -> Delivery:
-    records = [from_native(message.body, message.header.properties) for message in messages]
-    for record, message in zip(records, messages, strict=True):
+def _delivery(name: str, layout: Layout, partition: int, messages: Sequence[DeliveredMessage]) -> Delivery:
+    records = []
+    for message in messages:
+        record = from_native(
+            message.body, message.header.properties, layout.route(message.exchange, message.routing_key)
+        )
         record.headers = {**(record.headers or {}), "offset": _offset(message)}
+        records.append(record)
     now_ms = time.time_ns() // 1_000_000
     return packed(name, records, now_ms, partition=partition, base_offset=_offset(messages[0]))

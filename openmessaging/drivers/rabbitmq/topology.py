@@ -1,254 +1,267 @@
 """The RabbitMQ exchanges and queues behind a queue. A "native queue" is a queue in RabbitMQ.
 
 exchange orders                    receives the messages: fanout, or direct by partition where there are several
-queue    orders                    the main queue, claimed by the first group that starts at `earliest`
+queue    orders                    the main queue, which the first group reads (`groups.py`)
 queue    orders__p0, orders__p1    the same, with several partitions
-exchange orders__earliest          routes nothing: its alternate exchange is the name of the group that claimed it
 stream   orders__stream            an optional copy of all messages (`streams.py`)
-queue    orders__group-audit       one for each additional group, per partition
-exchange and queue oms-delay-to-1600
-                                   holds the retries of all queues that are delayed by 1401 to 1600 ms
-exchange oms-delay-back            routes due retries to the groups' native queues, bound by name
-exchange and queue oms-delay-nowhere
-                                   discards the retries of deleted queues
+
+Other teams' queues may be a native queue alone, an exchange alone, or both with an exchange of another type.
 """
 
 from __future__ import annotations
 
-import contextlib
+import asyncio
+import logging
+import re
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
+from weakref import WeakValueDictionary
 
+import msgspec
 from aiormq.channel import Channel
-from aiormq.exceptions import ChannelNotFoundEntity, ChannelPreconditionFailed
 
-from openmessaging.drivers.naming import Naming
+from openmessaging.drivers.naming import Naming, in_use
+from openmessaging.drivers.rabbitmq import probes
 from openmessaging.drivers.rabbitmq.link import Link
-from openmessaging.model.errors import error
+from openmessaging.drivers.rabbitmq.locks import Lock
+from openmessaging.drivers.rabbitmq.messages import EXCHANGE, ROUTING_KEY, short_text
+from openmessaging.drivers.rabbitmq.settings import Binding, Plan
+from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException, error
+from openmessaging.model.message import Record
 
-NAMES = Naming(".")
-QUORUM: dict[str, Any] = {"x-queue-type": "quorum"}
+logger = logging.getLogger("openmessaging")
+
+NAMES = Naming(".", forbidden=r"[\r\n]")
 GROUP = "__group-"
 STREAM = "__stream"
-DELAY = "oms-delay-to-"
-_BACK = "oms-delay-back"
-_NOWHERE = "oms-delay-nowhere"
-_EARLIEST = "__earliest"
-LONGEST_MS = (1 << 32) - 1
-"""RabbitMQ's longest TTL, 49 days."""
-_STEPS = (10, 11, 12, 14, 16, 18, 20, 22, 25, 28, 32, 36, 40, 45, 50, 56, 63, 71, 80, 90, 100)
-_MAX_NATIVE_BYTES = 255
+DELAY = "oms-delay-"
+"""The prefix of the exchanges and queues that bring retries back (`retries.py`)."""
+DIRECT_REPLY = "amq.rabbitmq.reply-to."
+"""The prefix of the addresses of RabbitMQ's direct reply-to, which are no queues."""
+_AUXILIARY = re.compile(rf"{GROUP}|(?:{STREAM}|__lock|__services)\Z|\A(?:{DELAY}|oms-mailbox\.)")
+_PARTITION = re.compile(r"__p\d+\Z")
+_RECOUNT_AFTER = 30.0
+"""Seconds after which the partitions of a queue that has several are counted again."""
 
 
-def native_group(native: str, group: str) -> str:
-    """The name of a group's own copy of a native queue."""
-    return f"{native}{GROUP}{NAMES.group(group)}"
+class Layout(msgspec.Struct, frozen=True):
+    """The parts that a queue has in RabbitMQ."""
+
+    name: str
+    """The spelling that is in use."""
+    exchange: str | None
+    """The type of the exchange of that name, `probes.UNKNOWN`, or None if there is none."""
+    queues: list[str]
+    """The main queues, one per partition. An exchange alone has none."""
+
+    @property
+    def partitions(self) -> int:
+        """The number of partitions."""
+        return len(self.queues) or 1
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether it has main queues, and an exchange that gives every group each message."""
+        return len(self.queues) > 1 or (bool(self.queues) and self.exchange in ("fanout", probes.UNKNOWN))
+
+    def group_queues(self, spelling: str) -> list[str]:
+        """The names of a group's own native queues."""
+        return [f"{queue}{GROUP}{spelling}" for queue in self.queues or [self.name]]
+
+    def address(self, partition: int, record: Record) -> tuple[str, str]:
+        """The exchange and routing key for a record, whose properties lose the routing key if it is used.
+
+        That of a received message, which names its exchange too, is used only where there is no queue to send to.
+        Raises OMSRuntimeException 1411.
+        """
+        if len(self.queues) > 1:
+            return self.name, str(partition)
+        properties = record.properties
+        if not self.queues:
+            given = properties.pop(ROUTING_KEY, None) if properties else None
+            if properties:
+                properties.pop(EXCHANGE, None)
+            return self.name, short_text(ROUTING_KEY, record.message_key or "" if given is None else given)
+        if properties and self.exchange is not None and ROUTING_KEY in properties and EXCHANGE not in properties:
+            return self.name, short_text(ROUTING_KEY, properties.pop(ROUTING_KEY))
+        return self.name if self.is_whole else "", self.name
+
+    def route(self, exchange: str | None, key: str | None) -> dict[str, str] | None:
+        """The properties that show how a delivery was routed; None if it came the way of a plain send or a retry."""
+        if not exchange or exchange.startswith(DELAY):
+            return None
+        if exchange == self.name and self.queues and (key in (exchange, "0", "") or len(self.queues) > 1):
+            return None
+        return {EXCHANGE: exchange, ROUTING_KEY: key or ""}
 
 
-def delay_ms(seconds: float) -> int:
-    """A delay in ms, rounded up and limited to RabbitMQ's range."""
-    return min(max(int(seconds * 1000 + 0.999), 1), LONGEST_MS)
+def queue_of(native: str) -> str | None:
+    """The full name of the queue whose main queue this is; None for the other native queues of this library."""
+    return None if _AUXILIARY.search(native) else NAMES.queue_of(_PARTITION.sub("", native))
 
 
-def delay_bucket(milliseconds: int) -> int:
-    """The upper bound in ms of the delay queue for a delay. There are twenty queues per power of ten. A message waits
-    for those ahead of it, so it is late by at most an eighth of its delay."""
-    unit = int(10 ** max(len(str(milliseconds)) - 2, 0))
-    return min(next(step * unit for step in _STEPS if step * unit >= milliseconds), LONGEST_MS)
+def no_queue(name: str, step: str = "Create it, or check the name and the attribute vhost") -> OMSRuntimeException:
+    """The error for a missing queue."""
+    return error(1404, f"there is no queue {name}", next_step=step)
 
 
 class Topology:
-    """Exchanges, queues and bindings, over one link."""
+    """Finds, creates and deletes queues (full names), and remembers their layouts."""
 
     def __init__(self, link: Link) -> None:
         self._link = link
+        self._loop = asyncio.get_running_loop()
+        self._known: dict[str, tuple[Layout, float]] = {}
+        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
-    async def exists(self, native: str) -> bool:
-        """Whether there is a queue of that name in RabbitMQ."""
-        return await self.ready(native) is not None
+    def known(self, name: str) -> Layout | None:
+        """The remembered layout of a queue."""
+        layout, until = self._known.get(name, (None, 0.0))
+        return layout if not until or self._loop.time() < until else None
 
-    async def ready(self, native: str) -> int | None:
-        """The number of ready messages in a native queue, or None if it does not exist."""
+    def forget(self, name: str) -> None:
+        """Look a queue up again at its next use."""
+        self._known.pop(name, None)
 
-        async def ask(channel: Channel) -> int | None:
-            try:
-                return int((await channel.queue_declare(native, passive=True)).message_count or 0)
-            except ChannelNotFoundEntity:
-                return None
+    def _remember(self, name: str, layout: Layout) -> Layout:
+        self._known[name] = layout, self._loop.time() + _RECOUNT_AFTER if layout.partitions > 1 else 0.0
+        return layout
 
-        return await self._link.call(f"queue {native}", ask)
+    def _turn(self, name: str) -> asyncio.Lock:
+        return self._turns.setdefault(name, asyncio.Lock())
 
-    async def count(self, name: str) -> int | None:
-        """Number of partitions of a queue (full name); None when it is missing."""
-        if await self.exists(NAMES.native(name)):
-            return 1
+    async def find(self, name: str) -> Layout | None:
+        """The layout of a queue; None if it is missing."""
+        if (layout := self.known(name)) is not None:
+            return layout
+        async with self._turn(name):
+            return self.known(name) or await self._find(name)
+
+    async def get(self, name: str) -> Layout:
+        """The layout of a queue. Raises 1404."""
+        if (layout := await self.find(name)) is None:
+            raise no_queue(name)
+        return layout
+
+    async def _find(self, name: str) -> Layout | None:
+        native = await in_use(NAMES.spellings(name), self._is_taken)
+        if native.startswith(DIRECT_REPLY):
+            return Layout(native, None, [native])
+        layout = await self._look(native)
+        # Another process may be creating it, or was a moment ago.
+        if layout is not None and (await Lock(self._link, native).wait_until_free() or not layout.queues):
+            layout = await self._look(native)
+        return layout and self._remember(name, layout)
+
+    async def _is_taken(self, native: str) -> bool:
+        return await probes.has_exchange(self._link, native) or await probes.has_queue(self._link, native)
+
+    async def _look(self, native: str) -> Layout | None:
+        single = await probes.counts(self._link, native) is not None
+        exchange = await probes.exchange_type(self._link, native)
+        if single or exchange is None:
+            return Layout(native, exchange, [native]) if single else None
         known, missing = 0, 1
-        while await self.exists(NAMES.native(name, missing - 1)):
+        while exchange in ("direct", probes.UNKNOWN) and await self._has_partition(native, missing - 1):
             known, missing = missing, missing * 2
         while missing - known > 1:  # binary search: known <= partition count < missing
             middle = (known + missing) // 2
-            if await self.exists(NAMES.native(name, middle - 1)):
+            if await self._has_partition(native, middle - 1):
                 known = middle
             else:
                 missing = middle
-        return known or None
+        return Layout(native, exchange, _partitions(native, known))
 
-    def queues(self, name: str, count: int) -> list[str]:
-        """The names of the main native queues, one per partition."""
-        return [NAMES.native(name)] if count == 1 else [NAMES.native(name, number) for number in range(count)]
+    async def _has_partition(self, native: str, number: int) -> bool:
+        return await probes.has_queue(self._link, f"{native}__p{number}")
 
-    async def create(self, name: str, count: int, stream: dict[str, Any] | None) -> None:
-        """Create the missing parts of a queue. `stream`: the arguments of each partition's companion stream, or None.
+    async def create(self, name: str, plan: Plan) -> tuple[Layout, bool]:
+        """Create a queue unless it exists; returns its layout and whether it is new. A failure leaves nothing behind.
 
-        Raises OMSRuntimeException 1418 if the name is too long or is used by another type of exchange or queue.
+        Raises OMSRuntimeException 1418 for a name that is too long and for arguments that RabbitMQ refuses, 1403.
         """
-        exchange = NAMES.native(name)
-        queues = self.queues(name, count)
-        if len(queues[-1]) + len(GROUP) > _MAX_NATIVE_BYTES:
-            reason = f"{name}: its name in RabbitMQ, {exchange[:40]}…, has {len(exchange)} bytes"
-            raise error(1418, reason, next_step="Use a shorter name", field="queue")
+        native = NAMES.spellings(name)[-1]
+        queues = [] if plan.exchange else _partitions(native, plan.partitions) if plan.partitions > 1 else [native]
+        layout = Layout(native, plan.exchange or ("direct" if plan.partitions > 1 else "fanout"), queues)
+        async with self._turn(name):
+            if (found := await self._find(name)) is not None:
+                return found, False
+            if not probes.fits(layout.group_queues("--")[-1]):
+                reason = f"{name}: its name in RabbitMQ, {native[:40]}…, has {len(native.encode())} bytes"
+                raise error(1418, reason, next_step="Use a shorter name", field="queue")
+            # Half a queue would pass for another team's exchange, so it is finished even if the caller gives up.
+            found = await asyncio.shield(self._create(layout, plan))
+            return self._remember(name, found), found is layout
 
+    async def _create(self, layout: Layout, plan: Plan) -> Layout:
         async def make(channel: Channel) -> None:
-            await channel.exchange_declare(exchange, exchange_type=_kind(count), durable=True)
-            for number, queue in enumerate(queues):
-                await _declare(channel, queue, QUORUM)
-                await channel.queue_bind(queue, exchange, routing_key=str(number))
-                if stream is not None:
-                    await _declare(channel, queue + STREAM, stream)
-                    await channel.queue_bind(queue + STREAM, exchange, routing_key=str(number))
+            await channel.exchange_declare(layout.name, exchange_type=layout.exchange or "", durable=True)
+            await declare_bound(channel, layout, layout.queues, plan.arguments)
+            if plan.stream is not None:
+                await declare_bound(channel, layout, [queue + STREAM for queue in layout.queues], plan.stream)
+            await _bind(channel, layout, plan.bindings)
 
-        await self._link.call(f"queue {name}", make)
-
-    async def delete(self, name: str, count: int) -> None:
-        """Delete a queue; the native queues of groups stay."""
-        exchange = NAMES.native(name)
-
-        async def drop(channel: Channel) -> None:
-            await channel.exchange_delete(exchange)
-            await channel.exchange_delete(exchange + _EARLIEST)
-            for queue in self.queues(name, count):
-                await channel.queue_delete(queue)
-                await channel.queue_delete(queue + STREAM)
-
-        await self._link.call(f"queue {name}", drop)
-
-    async def purge(self, natives: Sequence[str]) -> int:
-        """Purge the ready messages of native queues."""
-
-        async def drop(channel: Channel) -> int:
-            return sum([int((await channel.queue_purge(native)).message_count or 0) for native in natives])
-
-        return await self._link.call("purge", drop)
-
-    async def group(self, name: str, count: int, group: str, earliest: bool) -> list[str]:
-        """The native queues of a group, one per partition, created if needed."""
-        queues = self.queues(name, count)
-        own = [native_group(queue, group) for queue in queues]
-        if await self.exists(own[0]):
-            return own
-        if await (self._claim(name, group) if earliest else self.has_claim(name, group)):
-            return queues
-        await self.bind(name, own, QUORUM)
-        return own
-
-    async def find_group(self, name: str, count: int, group: str) -> list[str] | None:
-        """The native queues of a group; None when there is no such group."""
-        queues = self.queues(name, count)
-        own = [native_group(queue, group) for queue in queues]
-        if await self.exists(own[0]):
-            return own
-        return queues if await self.has_claim(name, group) else None
-
-    async def bind(self, name: str, natives: Sequence[str], arguments: dict[str, Any]) -> None:
-        """Declare and bind native queues, one per partition. They receive messages sent from now on."""
-
-        async def make(channel: Channel) -> None:
-            for number, native in enumerate(natives):
-                await _declare(channel, native, arguments)
-                await channel.queue_bind(native, NAMES.native(name), routing_key=str(number))
-
-        await self._link.call(f"group of {name}", make)
-
-    async def drop_group(self, name: str, count: int, group: str) -> bool:
-        """Delete a group; returns False if it does not exist. Messages left in the main queue stay for the next
-        group."""
-        own = await self.find_group(name, count, group)
-        if own is None:
-            return False
-
-        async def drop(channel: Channel) -> None:
-            if own == self.queues(name, count):
-                await channel.exchange_delete(NAMES.native(name) + _EARLIEST)
-            else:
-                for native in own:
-                    await channel.queue_delete(native)
-
-        await self._link.call(f"group {group} of {name}", drop)
-        return True
-
-    async def _claim(self, name: str, group: str) -> bool:
-        """Claim the main queue for a group, unless another group has. The claim is an exchange with the group's name as
-        an argument, which RabbitMQ refuses to redeclare differently."""
-
-        async def declare(channel: Channel) -> bool:
-            arguments: dict[str, Any] = {"alternate-exchange": f"group-{NAMES.group(group)}"}
+        async with Lock(self._link, layout.name).holding():
+            if (found := await self._look(layout.name)) is not None:
+                return found
             try:
-                await channel.exchange_declare(
-                    NAMES.native(name) + _EARLIEST, exchange_type="fanout", durable=True, arguments=arguments
-                )
-            except ChannelPreconditionFailed:
-                return False
-            return True
+                await self._link.call(f"creating the queue {layout.name}", make)
+            except OMSRuntimeException:
+                with suppress(OMSRuntimeException):
+                    await self._delete(layout, if_unused=True)
+                raise
+        return layout
 
-        return await self._link.call(f"group {group} of {name}", declare)
+    async def add(self, layout: Layout, stream: dict[str, Any] | None, bindings: Sequence[Binding]) -> None:
+        """Add streams and bindings to a whole queue. Bindings that the account may not make are left to others."""
+        if stream is not None:
+            natives = [queue + STREAM for queue in layout.queues]
+            await self._link.call(f"queue {layout.name}", lambda each: declare_bound(each, layout, natives, stream))
+            logger.warning("%s keeps its messages from now on, in the new stream %s", layout.name, natives[0])
+        try:
+            await self._link.call(f"queue {layout.name}", lambda channel: _bind(channel, layout, bindings))
+        except OMSSecurityException as refused:
+            logger.warning("the bindings of %s are left as they are: %s", layout.name, refused)
 
-    async def has_claim(self, name: str, group: str) -> bool:
-        """Whether a group has claimed the main queue."""
+    async def delete(self, name: str) -> None:
+        """Delete a queue's exchange, main queues and streams. An exchange that only shares its name stays."""
+        layout = await self.get(name)
+        self.forget(name)
+        await self._delete(layout)
 
-        async def there(channel: Channel) -> bool:
-            with contextlib.suppress(ChannelNotFoundEntity):
-                await channel.exchange_declare(NAMES.native(name) + _EARLIEST, passive=True)
-                return True
-            return False
+    async def _delete(self, layout: Layout, if_unused: bool = False) -> None:
+        async def drop(channel: Channel) -> None:
+            for queue in layout.queues if if_unused else ():
+                with suppress(OMSSecurityException):
+                    if any(await probes.counts(self._link, queue) or ()):  # a client without the lock made it
+                        return
+            if layout.is_whole or not layout.queues:
+                await channel.exchange_delete(layout.name)
+            for queue in layout.queues:
+                await channel.queue_delete(queue)
+                if await probes.has_queue(self._link, queue + STREAM):
+                    await channel.queue_delete(queue + STREAM)
 
-        return await self._link.call(name, there) and await self._claim(name, group)
-
-    async def delay(self, milliseconds: int, queues: Sequence[str]) -> str:
-        """Declare and return the exchange that delays messages for these native queues. A message's routing key names
-        its queue, and its `expiration` is the delay.
-
-        The delay queue never expires: without consumers it counts as unused, and RabbitMQ would delete the waiting
-        messages. Messages for a deleted queue are discarded, or RabbitMQ would retry forever and block those behind.
-        """
-        longest = delay_bucket(milliseconds)
-        native = f"{DELAY}{longest}"
-        arguments = {
-            **QUORUM,
-            "x-message-ttl": longest,
-            "x-dead-letter-exchange": _BACK,
-            "x-dead-letter-strategy": "at-least-once",
-            "x-overflow": "reject-publish",
-        }
-
-        async def make(channel: Channel) -> None:
-            await channel.exchange_declare(_NOWHERE, exchange_type="fanout", durable=True)
-            await _declare(channel, _NOWHERE, {**QUORUM, "x-max-length": 0})
-            await channel.queue_bind(_NOWHERE, _NOWHERE)
-            nowhere: dict[str, Any] = {"alternate-exchange": _NOWHERE}
-            await channel.exchange_declare(_BACK, exchange_type="direct", durable=True, arguments=nowhere)
-            for queue in queues:
-                await channel.queue_bind(queue, _BACK, routing_key=queue)
-            await channel.exchange_declare(native, exchange_type="fanout", durable=True, auto_delete=True)
-            await _declare(channel, native, arguments)
-            await channel.queue_bind(native, native)
-
-        await self._link.call(f"delay of {milliseconds} ms", make)
-        return native
+        await self._link.call(f"queue {layout.name}", drop)
 
 
-def _kind(count: int) -> str:
-    return "fanout" if count == 1 else "direct"
+async def declare_bound(channel: Channel, layout: Layout, natives: Sequence[str], arguments: dict[str, Any]) -> None:
+    """Declare native queues, one per partition, and bind them. They receive the messages sent from now on."""
+    for partition, native in enumerate(natives):
+        await channel.queue_declare(native, durable=True, arguments=arguments)
+        await channel.queue_bind(native, layout.name, routing_key=binding_key(layout, partition))
 
 
-async def _declare(channel: Channel, native: str, arguments: dict[str, Any]) -> None:
-    await channel.queue_declare(native, durable=True, arguments=arguments)
+def binding_key(layout: Layout, partition: int) -> str:
+    """The key that binds a native queue to all messages of a partition, or of an exchange that is not direct."""
+    return str(partition) if layout.queues else "#"
+
+
+async def _bind(channel: Channel, layout: Layout, bindings: Sequence[Binding]) -> None:
+    for each in bindings:
+        await channel.exchange_bind(layout.name, each.exchange, each.key, arguments=each.headers)
+
+
+def _partitions(native: str, count: int) -> list[str]:
+    return [f"{native}__p{number}" for number in range(count)]

@@ -250,14 +250,14 @@ async def test_queues_are_made_described_purged_and_deleted(rabbit: Rabbitmq, qu
             await manager.create_queue(queue)
         assert caught.value.code == 1406
         with pytest.raises(oms.OMSUnsupportException):
-            await manager.create_queue(queue + "2", retention="keep")
+            await manager.create_queue(queue + "2", compact=True)
         await send(access_point, queue, b"1", b"2")
         assert (await manager.describe_queue(queue)).messages == 2
         assert await manager.purge_queue(queue) == 2
         with pytest.raises(oms.OMSDestinationException):
             await manager.delete_group(queue, "g")
-        for refused in (manager.describe_group(queue, "g"), manager.list_queues()):
-            with pytest.raises(oms.OMSUnsupportException):
+        for refused in (manager.list_groups(queue), manager.list_queues()):
+            with pytest.raises(oms.OMSUnsupportException, match="management=http"):
                 await refused
         with pytest.raises(oms.OMSRuntimeException) as wrong:
             await manager.create_queue(queue + "3", 0)
@@ -284,7 +284,7 @@ async def test_errors_have_the_standard_s_codes(rabbit: Rabbitmq, queue: str) ->
         for headers in ({"delay_time": 1000}, {"priority": 9}):
             with pytest.raises(oms.OMSUnsupportException):
                 await producer.send(producer.create_message(queue, b"x", **headers))
-        for wrong in ({"order": "key"}, {"start": "ts:5"}, {"start": "somewhere"}):
+        for wrong in ({"start": "ts:5"}, {"start": "somewhere"}):
             with pytest.raises(oms.OMSRuntimeException) as caught:
                 async with access_point.create_pull_consumer(queue, group="g", **wrong):
                     pass

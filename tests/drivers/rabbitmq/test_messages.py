@@ -12,12 +12,12 @@ from pamqp.header import ContentHeader
 from openmessaging.drivers.rabbitmq.messages import (
     ATTEMPTS,
     MAX_HEADER_BYTES,
-    Properties,
     attempt_of,
     copy_of,
     from_native,
     to_native,
 )
+from openmessaging.drivers.rabbitmq.wire import Header, Properties, read_frame
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Record
 
@@ -29,10 +29,12 @@ VALUES = (
 )
 
 
+def header_of(properties: Properties) -> Header:
+    return read_frame(frame.marshal(ContentHeader(properties=properties), 1))[2]
+
+
 def over_the_wire(properties: Properties) -> Properties:
-    _, _, arrived = frame.unmarshal(frame.marshal(ContentHeader(properties=properties), 1))
-    assert isinstance(arrived, ContentHeader)
-    return arrived.properties
+    return header_of(properties).properties
 
 
 @given(st.binary(max_size=50), st.none() | TEXT.filter(bool), st.dictionaries(NAMES, VALUES, max_size=5))
@@ -105,12 +107,12 @@ def test_attempts_are_rabbitmq_s_on_top_of_those_of_earlier_copies() -> None:
     assert attempt_of(since_4_3, True) == 6
 
 
-def test_a_copy_is_the_same_message_and_does_not_expire_where_it_waits() -> None:
+def test_a_copy_is_the_same_message_with_its_attempts() -> None:
     record = Record(b"", "k", {"b": b"\xff", "n": 1}, {"messageId": "m", "bornTimestamp": BORN, "expireTime": BORN + 9})
-    first = over_the_wire(to_native(record, BORN))
+    first = to_native(record, BORN)
     first.headers = {**(first.headers or {}), "x-delivery-count": 2}
-    copy = over_the_wire(copy_of(first, 3))
-    assert copy.expiration is None
+    copy = over_the_wire(copy_of(header_of(first), 3, {}, expiration="50"))
+    assert copy.expiration == "50"
     assert attempt_of(copy, False) == 4
     assert from_native(b"", copy) == record
 

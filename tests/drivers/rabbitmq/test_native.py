@@ -1,7 +1,6 @@
 """Programs that know nothing of us, with the client that most of them use: they read what we write, we read what they
 write."""
 
-import asyncio
 import itertools
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -95,12 +94,3 @@ async def test_a_classic_queue_that_a_native_program_made_can_be_used(rabbit: Ra
         manager = access_point.resource_manager()
         assert (await manager.describe_queue(queue)).messages == 0
         assert (await manager.describe_queue(f"{queue}.g.dead-letter")).messages == 1
-
-
-async def test_a_queue_without_our_exchange_says_what_is_missing(rabbit: Rabbitmq, queue: str) -> None:
-    async with oms.connect(rabbit.url) as access_point, native(rabbit) as channel:
-        await channel.declare_queue(queue, durable=True)
-        with pytest.raises(oms.OMSDestinationException) as caught:
-            await send(access_point, queue, b"x")
-        assert caught.value.code == 1404
-        await asyncio.sleep(0)

@@ -2,8 +2,6 @@
 
 import asyncio
 
-import pytest
-
 import openmessaging as oms
 from openmessaging.drivers.rabbitmq.source import PAUSE_AFTER
 from openmessaging.model.spi import GroupConfig, SubscriptionSpec
@@ -32,11 +30,13 @@ async def test_one_that_fetched_and_works_gets_nothing_that_another_could_have(r
         await busy.close()
 
 
-async def test_what_was_pushed_and_not_pulled_goes_back_to_its_place(rabbit: Rabbitmq) -> None:
+async def test_a_group_without_a_limit_of_attempts_finds_what_was_pushed_and_not_pulled_in_its_place(
+    rabbit: Rabbitmq,
+) -> None:
     async with oms.connect(rabbit.url) as access_point, oms.connect(rabbit.url) as elsewhere:
         await send(access_point, "surplus", *(b"%d" % number for number in range(20)))
-        driver = await elsewhere.get_driver()
-        greedy = await driver.subscribe(SubscriptionSpec("default://surplus", "g", GroupConfig()))
+        driver, endless = await elsewhere.get_driver(), GroupConfig(backoff=oms.Backoff(max_delivery=10**9))
+        greedy = await driver.subscribe(SubscriptionSpec("default://surplus", "g", endless))
         taken = 0
         while taken < 2:  # what RabbitMQ pushes beyond is more than is asked for
             for delivery in await greedy.fetch(2 - taken, 1 << 20, 30.0):
@@ -62,14 +62,9 @@ async def test_a_pull_that_does_not_wait_gets_what_is_there(rabbit: Rabbitmq) ->
         await subscription.close()
 
 
-async def test_messages_that_arrive_while_others_are_handled_keep_their_order(
-    rabbit: Rabbitmq, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_messages_that_arrive_while_others_are_handled_keep_their_order(rabbit: Rabbitmq) -> None:
     """Each pause is longer than consumers wait for a pull: each may end one while messages are on their way to it."""
     count = 600
-    # Order holds while messages flow. How fast this machine sends must not decide whether they count as flowing.
-    monkeypatch.setattr("openmessaging.drivers.rabbitmq.source._FLOW", 1)
-    monkeypatch.setattr("openmessaging.drivers.rabbitmq.source._FLOWING", 60.0)
 
     async with oms.connect(rabbit.url) as access_point, oms.connect(rabbit.url) as elsewhere:
         found: list[oms.Message] = []

@@ -55,8 +55,6 @@ async def test_times_between_messages_of_a_second(rabbit: Rabbitmq, queue: str) 
 async def test_a_queue_that_was_made_without_a_stream(rabbit: Rabbitmq, queue: str) -> None:
     async with connected(rabbit) as access_point:
         await send(access_point, queue, b"1")
-        with pytest.raises(oms.OMSUnsupportException, match="streams"):
-            await access_point.resource_manager().create_queue(f"{queue}.kept", retention="keep")
     async with connected(rabbit, streams=True) as access_point:
         assert (await access_point.resource_manager().describe_queue(queue)).messages == 1
         with pytest.raises(oms.OMSUnsupportException, match="streams"):
@@ -72,6 +70,7 @@ async def test_rabbitmq_keeps_as_much_as_was_asked_for_and_its_clients_read_it(r
             channel = await connection.channel()
             await channel.set_qos(prefetch_count=10)
             arguments = {"x-queue-type": "stream", "x-max-age": "3600s", "x-max-length-bytes": 10**9}
+            arguments["x-stream-max-segment-size-bytes"] = 20_000_000
             stream = await channel.declare_queue(f"{queue}__stream", durable=True, arguments=arguments)
             came: asyncio.Queue[Any] = asyncio.Queue()
             await stream.consume(came.put, arguments={"x-stream-offset": "first"})

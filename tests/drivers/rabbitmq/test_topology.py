@@ -9,7 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import openmessaging as oms
-from openmessaging.drivers.rabbitmq.topology import LONGEST_MS, NAMES, delay_bucket, delay_ms, native_group
+from openmessaging.drivers.rabbitmq.retries import delay_bucket, delay_ms
+from openmessaging.drivers.rabbitmq.settings import LONGEST_MS
+from openmessaging.drivers.rabbitmq.topology import queue_of
 from openmessaging.testing.servers.rabbitmq import Rabbitmq
 from tests.drivers.rabbitmq.test_driver import run, send, take
 from tests.waiting import until_async
@@ -47,7 +49,7 @@ def test_nothing_deletes_a_queue_where_messages_wait_for_their_retry(rabbit: Rab
 
     run(go())
     found = json.loads(control(rabbit, "--formatter", "json", "list_queues", "name", "arguments"))
-    waiting = [each for each in found if each["name"] == "oms-delay-to-630000"]
+    waiting = [each for each in found if each["name"] == "oms-delay-for-630000"]
     assert len(waiting) == 1
     assert "x-expires" not in str(waiting)
 
@@ -84,9 +86,10 @@ async def test_what_waits_for_a_deleted_group_holds_up_nobody(rabbit: Rabbitmq) 
 
 
 def test_a_group_s_queue_is_no_queue_of_ours() -> None:
-    native = native_group(NAMES.native("sales://orders", 2), "a/b__c")
-    assert native == "sales__-orders__p2__group-a__2fb__5f_c"
-    assert NAMES.full(native) is None
+    assert queue_of("sales__-orders__p2") == "sales://orders"
+    assert queue_of("app:mail") == "default://app:mail"
+    for native in ("orders__p2__group-a", "orders__stream", "orders__lock", "oms-delay-for-10", "oms-mailbox.1"):
+        assert queue_of(native) is None
 
 
 async def test_only_one_of_many_groups_takes_the_queue_over(rabbit: Rabbitmq) -> None:

@@ -1,0 +1,259 @@
+"""Administration of queues and groups on RabbitMQ."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+from aiormq.channel import Channel
+
+from openmessaging.drivers.partial import PartialDriver
+from openmessaging.drivers.rabbitmq import probes
+from openmessaging.drivers.rabbitmq.groups import REDRIVE, Groups
+from openmessaging.drivers.rabbitmq.link import Link
+from openmessaging.drivers.rabbitmq.management import Management
+from openmessaging.drivers.rabbitmq.publisher import Publisher
+from openmessaging.drivers.rabbitmq.retries import Copier
+from openmessaging.drivers.rabbitmq.settings import Plan, plan_of
+from openmessaging.drivers.rabbitmq.source import RabbitmqSource
+from openmessaging.drivers.rabbitmq.streams import Streams
+from openmessaging.drivers.rabbitmq.topology import GROUP, NAMES, STREAM, Layout, Topology, no_queue, queue_of
+from openmessaging.model import dead_letter
+from openmessaging.model.destination import DEAD_LETTER_SUFFIX, DEFAULT_NAMESPACE, split_name
+from openmessaging.model.errors import (
+    OMSDestinationException,
+    OMSRuntimeException,
+    OMSSecurityException,
+    OMSUnsupportException,
+    error,
+)
+from openmessaging.model.spi import GroupConfig, GroupInfo, QueueInfo
+
+_POLICY_WAIT = 2.0
+"""Seconds that joining a group waits for the management API."""
+_FROM_POLICIES = ("dead-letter-exchange", "delivery-limit", "expires")
+
+
+class Options(msgspec.Struct, frozen=True):
+    """The attributes of an access point; see `RabbitmqFactory.open`."""
+
+    partitions: int | None
+    """The partition count of auto-created queues; None disables auto-creation."""
+    timeout: float
+    streams: bool
+    priorities: bool
+    dead_letter_exchange: bool | None
+
+
+class RabbitmqAdmin(PartialDriver):
+    """The parts of the driver, and its methods for administration.
+
+    It has two connections, because a memory or disk alarm blocks a publishing connection: `sends` for publishing, and
+    `link` for everything else, with one channel per subscription.
+    """
+
+    def __init__(self, link: Link, sends: Link, management: Management, options: Options) -> None:
+        super().__init__()
+        self._link = link
+        self._sends = sends
+        self._management = management
+        self._options = options
+        self._publisher = Publisher(sends, options.timeout)
+        self._copier = Copier(link, self._publisher)
+        self._topology = Topology(link)
+        self._streams = Streams(link, self._copier)
+        self._groups = Groups(link, self._streams)
+        self._sources: dict[RabbitmqSource, tuple[str, str]] = {}
+        """The sources that were opened, each with its queue and group."""
+
+    def _members(self, queue: str, group: str) -> list[RabbitmqSource]:
+        """The open sources of a group."""
+        self._sources = {source: joined for source, joined in self._sources.items() if source.is_open}
+        return [source for source, joined in self._sources.items() if joined == (queue, group)]
+
+    async def _afresh(self, name: str) -> Layout:
+        self._topology.forget(name)
+        return await self._topology.get(name)
+
+    async def _facts(self, native: str) -> probes.Facts:
+        """The declaration of a native queue, with its policy if the management API answers. Raises 1403."""
+        facts = await probes.facts(self._link, native)
+        with suppress(OMSRuntimeException, TimeoutError):
+            async with asyncio.timeout(_POLICY_WAIT):
+                told = self._management and await self._management.get("queues", native)
+            if told:
+                policy = told.get("effective_policy_definition") or {}
+                given = {f"x-{name}": policy[name] for name in _FROM_POLICIES if name in policy}
+                facts.arguments = {**given, **(told.get("arguments") or {}), **facts.arguments}
+                facts.durable, facts.auto_delete = told.get("durable", True), told.get("auto_delete", False)
+        return facts
+
+    # ---- queues ----------------------------------------------------------------------------------------------------
+
+    async def create_queue(self, name: str, partitions: int, config: dict[str, Any]) -> None:
+        """Create a queue. Raises 1406 if it exists, and as `plan_of`."""
+        _, new = await self._topology.create(name, plan_of(partitions, config, self._options.streams))
+        if not new:
+            raise error(1406, f"queue {name} already exists", next_step="Use it, or delete it first")
+
+    async def update_queue(self, name: str, config: dict[str, Any]) -> None:
+        """Add the bindings and the streams that a queue lacks. Raises 1418 for any other change, and as `plan_of`."""
+        layout = await self._afresh(name)
+        plan = plan_of(layout.partitions, config, streams=False)
+        await self._check_update(layout, plan, config)
+        await self._topology.add(layout, None if await self._keeps(layout) else plan.stream, plan.bindings)
+
+    async def _keeps(self, layout: Layout) -> bool:
+        if layout.is_whole or not layout.queues:
+            return await self._streams.keeps(layout)
+        return await probes.queue_type(self._link, layout.name) == "stream"
+
+    async def _check_update(self, layout: Layout, plan: Plan, config: dict[str, Any]) -> None:
+        """Raise OMSRuntimeException 1418 unless an existing queue has its settings, or can be given them."""
+        step = "Declare it as it is, or use another name"
+        if plan.exchange or not layout.queues:
+            if (
+                layout.queues
+                or plan.stream
+                or layout.exchange not in (plan.exchange or layout.exchange, probes.UNKNOWN)
+            ):
+                exists = "a queue" if layout.queues else f"a {layout.exchange} exchange"
+                raise error(1418, f"{layout.name} exists as {exists}", next_step=step, field="rabbitmq")
+            return
+        keeps = await self._keeps(layout)
+        if not layout.is_whole and (plan.bindings or (plan.stream and not keeps)):
+            reason = f"{layout.name} is a plain queue of RabbitMQ, which can get neither bindings nor a stream"
+            raise error(1418, reason, next_step=step, field="queue")
+        own = {name: value for name, value in (config.get("rabbitmq") or {}).items() if name.startswith("x-")}
+        wanted = {layout.queues[0]: own}
+        if keeps:
+            stream = plan_of(layout.partitions, config, streams=True).stream or {}
+            limits = {name: stream[name] for name in ("x-max-age", "x-max-length-bytes") if name in stream}
+            wanted[layout.queues[0] + (STREAM if layout.is_whole else "")] = limits
+        elif plan.stream is None:
+            own |= {name: value for name, value in plan.arguments.items() if name != "x-queue-type"}
+        for native, arguments in wanted.items():
+            with suppress(OMSSecurityException):
+                if arguments and (facts := await probes.facts(self._link, native)).configurable:
+                    has = {**facts.arguments, "x-queue-type": facts.kind}
+                    for name in (name for name, value in arguments.items() if has.get(name) != value):
+                        reason = f"{native} has {name}={has.get(name)}, not {arguments[name]}"
+                        step = (
+                            "RabbitMQ cannot change arguments. Leave it out, and set a policy (rabbitmqctl set_policy)"
+                        )
+                        raise error(1418, reason, next_step=step, field="rabbitmq")
+
+    async def delete_queue(self, name: str) -> None:
+        """Delete a queue. Without the management API, the native queues of all groups but the first stay."""
+        layout = await self._afresh(name)
+        for group in await self._bound_groups(layout):
+            await self._groups.delete(layout, group)
+        await self._groups.drop_claim(layout, await self._groups.owner(layout))
+        await self._topology.delete(name)
+
+    async def purge_queue(self, name: str) -> int:
+        """Purge the main queue; streams and the queues of additional groups are not affected."""
+        queues = (await self._afresh(name)).queues
+
+        async def purge(channel: Channel) -> int:
+            return sum([(await channel.queue_purge(queue)).message_count or 0 for queue in queues])
+
+        return await self._link.call(f"queue {name}", purge)
+
+    async def describe_queue(self, name: str) -> QueueInfo:
+        """Describe a queue. `messages` counts the ready messages of the main queue, `offsets` are its streams'."""
+        layout = await self._afresh(name)
+        ready = await self._ready(name, layout.queues)
+        offsets, retention = [(0, 0)] * layout.partitions, "consumed"
+        with suppress(OMSUnsupportException, OMSSecurityException):
+            if await self._keeps(layout):
+                offsets = [await self._streams.ends(layout, partition) for partition in range(layout.partitions)]
+                retention = "keep"
+        groups = await self._group_names(layout)
+        if name.endswith(DEAD_LETTER_SUFFIX) and retention == "keep":  # only that group knows which letters are left
+            groups = sorted({*groups, REDRIVE})
+        return QueueInfo(name, layout.partitions, ready, offsets, groups, {"retention": retention})
+
+    async def _ready(self, name: str, natives: list[str]) -> int:
+        found = [await probes.counts(self._link, native) for native in natives]
+        if None in found:
+            raise no_queue(name)
+        return sum(each.ready for each in found if each)
+
+    async def _names(self, what: str) -> set[str]:
+        self._management.require(what)
+        listed = await self._management.get("queues", query="columns=name,exclusive&disable_stats=true")
+        return {name for each in listed if not each.get("exclusive") and (name := queue_of(each["name"]))}
+
+    async def list_queues(self, namespace: str) -> list[str]:
+        """List a namespace's queues, without exchanges that have none. Needs the management API."""
+        found = sorted(name for name in await self._names("listing queues") if split_name(name)[0] == namespace)
+        if not found and namespace != DEFAULT_NAMESPACE:
+            raise error(1405, f"there is no namespace {namespace}", next_step="It begins with its first queue")
+        return found
+
+    async def list_namespaces(self) -> list[str]:
+        """List the namespaces that have queues. Needs the management API."""
+        return sorted({DEFAULT_NAMESPACE, *(split_name(name)[0] for name in await self._names("listing namespaces"))})
+
+    # ---- groups ----------------------------------------------------------------------------------------------------
+
+    async def _bound_groups(self, layout: Layout, strictly: bool = False) -> list[str]:
+        """The groups that have native queues of their own. Unless `strictly`, none if the management API fails."""
+        if not self._management or layout.exchange is None:
+            return []
+        try:
+            bindings = await self._management.get("exchanges", layout.name, "bindings", "source") or []
+        except OMSRuntimeException:
+            if strictly:
+                raise
+            return []
+        prefix = (layout.queues or [layout.name])[0] + GROUP
+        natives = {each["destination"] for each in bindings if each["destination"].startswith(prefix)}
+        return [NAMES.group_of(native.removeprefix(prefix)) for native in natives if not native.endswith("__lock")]
+
+    async def _group_names(self, layout: Layout, strictly: bool = False) -> list[str]:
+        first = await self._groups.owner(layout) if self._management else None
+        return sorted({*([first] if first else []), *await self._bound_groups(layout, strictly)})
+
+    async def list_groups(self, queue: str | None = None) -> list[GroupInfo]:
+        """Describe all groups, or those of one queue. Needs the management API."""
+        self._management.require("listing groups")
+        found = []
+        for name in [queue] if queue else sorted(await self._names("listing groups")):
+            with suppress(*(() if queue else (OMSDestinationException, OMSSecurityException))):
+                for group in await self._group_names(await self._afresh(name), strictly=True):
+                    with suppress(OMSDestinationException):  # deleted meanwhile
+                        found.append(await self.describe_group(name, group))
+        return found
+
+    async def describe_group(self, queue: str, group: str) -> GroupInfo:
+        """Describe a group. Messages in flight are those of this access point if it has a member, else those that the
+        management API last counted. There are no offsets: `floors` grows with the settlements of such members."""
+        members = self._members(queue, group)
+        natives = members[0].queues if members else await self._groups.find(await self._afresh(queue), group)
+        if natives is None:
+            raise _no_group(queue, group)
+        ready = await self._ready(queue, natives)
+        ready += any(each.preparing is not None and not each.preparing.done() for each in members)
+        held = sum(each.unsettled for each in members)
+        if self._management and not members:
+            with suppress(OMSRuntimeException):
+                for native in natives:
+                    told = await self._management.get("queues", native) or {}
+                    held += told.get("messages_unacknowledged", 0) if told.get("consumers") else 0
+        retrying = sum(each.retrying for each in members)
+        floors = [sum(each.settled for each in members)] if members else []
+        letters = dead_letter.queue_of(queue, group)
+        return GroupInfo(group, queue, ready + held, held - retrying, retrying, floors, letters, None, GroupConfig())
+
+    async def delete_group(self, queue: str, group: str) -> None:
+        """Delete a group."""
+        if not await self._groups.delete(await self._afresh(queue), group):
+            raise _no_group(queue, group)
+
+
+def _no_group(queue: str, group: str) -> OMSRuntimeException:
+    return error(1404, f"queue {queue} has no group {group}", next_step="Subscribe with it first")

@@ -1,0 +1,150 @@
+"""The check of a program against RabbitMQ: missing rights, refused settings and weaker guarantees."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
+
+from openmessaging.drivers.rabbitmq import probes
+from openmessaging.drivers.rabbitmq.admin import RabbitmqAdmin
+from openmessaging.drivers.rabbitmq.groups import no_new_group
+from openmessaging.drivers.rabbitmq.locks import LOCK
+from openmessaging.drivers.rabbitmq.settings import plan_of
+from openmessaging.drivers.rabbitmq.topology import NAMES, Layout, no_queue
+from openmessaging.model import dead_letter
+from openmessaging.model.checking import Problem, Use
+from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException, OMSUnsupportException, error
+
+_DEFAULT_LIMIT = 20
+"""The delivery limit of quorum queues from RabbitMQ 4.0."""
+
+
+class RabbitmqChecks(RabbitmqAdmin):
+    """The driver's `check_uses`."""
+
+    async def check_uses(self, uses: Sequence[Use]) -> list[Problem]:
+        """Return what stands in the way of these uses or weakens them. RabbitMQ logs the questions that it refuses."""
+        declared = {use.queue for use in uses if use.settings is not None}
+        readers: dict[str, set[str]] = {}
+        found = await asyncio.gather(*(self._check(use, use.queue in declared, readers) for use in uses))
+        problems = [problem for some in found for problem in some]
+        for queue, groups in readers.items():
+            if len(groups) > 1:
+                reason = f"the groups {', '.join(sorted(groups))} would all read the one native queue {queue}"
+                problems.append(Problem(reason, "Have a queue bound for each further group: QUEUE__group-GROUP"))
+        return list(dict.fromkeys(problems))
+
+    async def _check(self, use: Use, declared: bool, readers: dict[str, set[str]]) -> list[Problem]:
+        problems: list[Problem] = []
+        try:
+            async for problem in self._problems(use, declared, readers):
+                problems.append(problem)  # noqa: PERF401 - those before an error count too
+        except OMSRuntimeException as failure:
+            if isinstance(failure, OMSSecurityException | OMSUnsupportException) or failure.code == 1418:
+                problems.append(_problem(failure, use.queue))
+        return problems
+
+    async def _problems(self, use: Use, declared: bool, readers: dict[str, set[str]]) -> AsyncIterator[Problem]:
+        if use.settings is not None:
+            plan_of(use.partitions, use.settings, self._options.streams)
+        layout = await self._topology.find(use.queue)
+        if layout is None:
+            native = NAMES.spellings(use.queue)[-1]
+            if not declared and self._options.partitions is None:
+                yield _problem(no_queue(use.queue, "Create it, or switch auto_create on"))
+            elif probes.fits(native) and not await probes.may_configure(self._link, native):
+                yield self._lacks("configure", native, f"create the queue {use.queue}")
+            return
+        if use.settings:
+            await self._check_update(layout, plan_of(layout.partitions, use.settings, streams=False), use.settings)
+        if use.sends and not await self._may_send(layout):
+            yield self._lacks("write", _target(layout), f"send to {use.queue}")
+        if use.group is not None:
+            async for problem in self._group_problems(use, use.group, layout, readers):
+                yield problem
+        elif use.sends and layout.queues and (self._options.priorities or not layout.is_whole):
+            with suppress(OMSSecurityException):
+                for problem in self._weaker(layout.name, await self._facts(layout.queues[0])):
+                    yield problem
+
+    async def _group_problems(
+        self, use: Use, group: str, layout: Layout, readers: dict[str, set[str]]
+    ) -> AsyncIterator[Problem]:
+        queues = None if use.config.broadcast else await self._groups.find(layout, group)
+        if queues is None and layout.queues and not use.config.broadcast and not await self._groups.is_claimed(layout):
+            queues = layout.queues
+            if not layout.is_whole:
+                readers.setdefault(queues[0], set()).add(group)
+        elif queues is not None and queues == layout.queues:
+            readers.setdefault(queues[0], set()).add(group)
+        if queues is None:
+            own = (await self._groups.own_queues(layout, group))[0]
+            if (refusal := no_new_group(layout, group)) is not None:
+                yield _problem(refusal)
+            elif probes.fits(own) and not await probes.may_configure(self._link, own):
+                yield self._lacks("configure", own, f"create the group {group}")
+            return
+        facts = await self._facts(queues[0])
+        if facts.kind == "stream":
+            yield _problem(no_groups_on_stream(queues[0]))
+            return
+        for problem in self._weaker(queues[0], facts):
+            yield problem
+        if use.config.order == "key" and not await probes.may_configure(self._link, queues[0] + LOCK):
+            yield self._lacks("configure", queues[0] + LOCK, f"keep the order of keys in the group {group}")
+        most, limit = use.config.backoff.max_delivery, facts.delivery_limit
+        if limit is not None and limit + 1 < most:
+            reason = f"the delivery limit of {queues[0]} gives the group {group} {limit + 1} attempts, not {most}"
+            yield Problem(reason, f"Raise the limit, or set max_delivery={limit + 1}", fatal=False)
+        has_default = limit is None and facts.kind == "quorum" and self._link.version >= 4
+        if has_default and most > _DEFAULT_LIMIT and not await probes.may_write(self._link, ""):
+            yield self._lacks("write", "amq.default", f"retry more than {_DEFAULT_LIMIT} times", fatal=False)
+        if not self._rejects(facts):
+            name = dead_letter.queue_of(use.queue, group)
+            letters, native = await self._topology.find(name), NAMES.spellings(name)[-1]
+            step = ", or give the queue a dead-letter exchange and set the attribute dead_letter_exchange"
+            if letters is None and probes.fits(native) and not await probes.may_configure(self._link, native):
+                yield self._lacks("configure", native, f"create the dead-letter queue of {group}", False, step)
+            elif letters is not None and not await self._may_send(letters):
+                yield self._lacks("write", _target(letters), f"store the dead letters of {group}", False, step)
+
+    def _rejects(self, facts: probes.Facts) -> bool:
+        """Whether the dead letters of a native queue are left to its dead-letter exchange."""
+        chosen = self._options.dead_letter_exchange
+        return "x-dead-letter-exchange" in facts.arguments if chosen is None else chosen
+
+    def _weaker(self, native: str, facts: probes.Facts) -> list[Problem]:
+        found = []
+        if not facts.durable or facts.auto_delete:
+            when = "when its last consumer leaves" if facts.durable else "when RabbitMQ restarts"
+            found.append(Problem(f"{native} and its messages are deleted {when}", "Use a quorum queue", fatal=False))
+        levels = facts.arguments.get("x-max-priority") or (facts.kind == "quorum" and self._link.version >= 4)
+        if self._options.priorities and facts.configurable and not levels:
+            step = 'Use RabbitMQ 4, or a queue with rabbitmq={"x-queue-type": "classic", "x-max-priority": 9}'
+            found.append(Problem(f"{native} ignores priorities", step, fatal=False))
+        return found
+
+    async def _may_send(self, layout: Layout) -> bool:
+        return await probes.may_write(self._link, _target(layout))
+
+    def _lacks(self, right: str, name: str, purpose: str, fatal: bool = True, otherwise: str = "") -> Problem:
+        reason = f"the user {self._link.user} cannot {purpose}: it lacks the permission `{right}` on {name}"
+        return Problem(reason, f"Grant it (rabbitmqctl set_permissions){otherwise}", fatal)
+
+
+def no_groups_on_stream(native: str) -> OMSRuntimeException:
+    """The error for a group on another team's stream."""
+    reason = f"{native} is a stream, which keeps no progress for a group over AMQP 0-9-1"
+    step = (
+        "Read it by offset (the attribute `streams`, then `browse` or a streaming consumer), or bind a queue beside it"
+    )
+    return error(1418, reason, next_step=step, field="queue")
+
+
+def _target(layout: Layout) -> str:
+    return layout.name if layout.is_whole or not layout.queues else "amq.default"
+
+
+def _problem(failure: OMSRuntimeException, queue: str = "") -> Problem:
+    return Problem(f"{queue}: {failure.reason}" if queue else failure.reason, failure.next_step or "")

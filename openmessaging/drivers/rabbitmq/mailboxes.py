@@ -1,0 +1,211 @@
+"""Request and reply, as RabbitMQ's own clients do it: a request names a queue in `reply_to`, and its reply has the same
+`correlation_id`. So either side can be another client.
+
+queue    oms-mailbox.3f9a…         a mailbox: exclusive, so that it ends with its connection
+exchange orders__services          reaches the mailboxes of all services of a queue
+queue    orders__services          stays empty. Each service consumes from it, so that RabbitMQ counts them
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from aiormq.abc import DeliveredMessage
+from aiormq.channel import Channel
+
+from openmessaging.drivers.rabbitmq import probes
+from openmessaging.drivers.rabbitmq.link import Link, translate_error, while_open
+from openmessaging.drivers.rabbitmq.locks import CLASSIC
+from openmessaging.drivers.rabbitmq.messages import from_native, to_native
+from openmessaging.drivers.rabbitmq.publisher import Publication, Publisher
+from openmessaging.drivers.rabbitmq.settings import QUORUM
+from openmessaging.drivers.rabbitmq.topology import DIRECT_REPLY, Layout
+from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException
+from openmessaging.model.message import Record
+from openmessaging.model.rpc import RpcKind, RpcMessage, ServiceInfo
+
+logger = logging.getLogger("openmessaging")
+
+MAILBOX = "oms-mailbox."
+SERVICES = "__services"
+_KIND, _SEQUENCE, _SOURCE, _GROUP, _EMPTY = "rpc.kind", "rpc.sequence", "rpc.source", "rpc.group", "rpc.empty"
+_WHO, _NOTHING = 100, 101
+"""Kinds of message that only this driver knows: a roll call of services, and a test whether a mailbox is there."""
+_TRUSTED = 1.0
+"""Seconds for which a mailbox or a service that was seen is taken to be there."""
+_ROLL_CALL = 2.0
+"""Seconds to wait for services to answer."""
+_UNUSED_MS = 60_000
+_PAUSE = 0.5
+Take = Callable[[RpcMessage], object]
+
+
+class Mailboxes:
+    """The mailboxes of one driver."""
+
+    def __init__(self, link: Link, publisher: Publisher) -> None:
+        self._link = link
+        self._publisher = publisher
+        self._loop = asyncio.get_running_loop()
+        self._open: dict[str, asyncio.Task[None]] = {}
+        self._seen: dict[str, float] = {}
+        """Mailboxes, and queues with a service, by the time until which that is trusted."""
+
+    async def open(self, take: Take, serves: tuple[Layout, str] | None = None) -> str:
+        """Open a mailbox and return its address. A service without the rights gets none, and can only answer."""
+        address = MAILBOX + secrets.token_hex(8)
+
+        async def arrive(message: DeliveredMessage) -> None:
+            found = _decoded(message)
+            if found.kind == _WHO and serves is not None:
+                with suppress(OMSRuntimeException):
+                    await self.post(found.source, RpcMessage(RpcKind.ANSWER, "", 0, address, serves[1]))
+            elif found.kind != _NOTHING:
+                take(found)
+
+        async def declare(channel: Channel) -> None:
+            await channel.queue_declare(address, exclusive=True, auto_delete=True, arguments=CLASSIC)
+            await channel.basic_consume(address, arrive, no_ack=True)
+            if serves is not None:
+                shared = serves[0].name + SERVICES
+                await channel.exchange_declare(shared, exchange_type="fanout", auto_delete=True, durable=True)
+                await channel.queue_bind(address, shared)
+                await channel.queue_declare(shared, durable=True, arguments={**QUORUM, "x-expires": _UNUSED_MS})
+                await channel.basic_consume(shared, probes.ignore)
+
+        try:
+            channel = await self._attach(address, declare)
+        except OMSSecurityException as refused:
+            if serves is None:
+                raise
+            logger.warning("requests to %s cannot be cancelled or streamed: %s", serves[0].name, refused)
+            return ""
+        self._open[address] = self._loop.create_task(self._keep(address, channel, declare))
+        return address
+
+    async def _attach(self, address: str, declare: probes.Act) -> Channel:
+        channel = await self._link.channel()
+        try:
+            await while_open(channel, declare(channel))
+        except BaseException as failure:
+            await _close(channel)
+            raise (translate_error(failure, address) if isinstance(failure, Exception) else failure) from None
+        return channel
+
+    async def _keep(self, address: str, channel: Channel, declare: probes.Act) -> None:
+        """Open a mailbox again whenever its connection was lost."""
+        try:
+            while True:
+                with suppress(Exception):
+                    await while_open(channel, asyncio.Event().wait())
+                while channel.is_closed:
+                    try:
+                        channel = await self._attach(address, declare)
+                    except OMSRuntimeException as failure:
+                        logger.debug("the mailbox %s is not open again yet: %s", address, failure)
+                        await asyncio.sleep(_PAUSE)
+        finally:
+            await _close(channel)
+
+    async def close(self, *addresses: str) -> None:
+        """Close mailboxes; all if none is named."""
+        tasks = [self._open.pop(address) for address in addresses or list(self._open) if address in self._open]
+        await asyncio.sleep(0)  # a task that has not begun would not close its channel
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        self._seen.clear()
+
+    async def post(self, address: str, message: RpcMessage, exchange: str = "") -> bool:
+        """Send a message to a mailbox, or to another client's reply queue; returns whether that exists."""
+        record = _encoded(message)
+        properties = to_native(record, time.time_ns() // 1_000_000, self._link.user)
+        properties.delivery_mode = 1
+        mandatory = not address.startswith(DIRECT_REPLY)  # before 4.2, such a reply is returned although it arrives
+        (failure,) = await self._publisher.publish([Publication(exchange, address, properties, record.data, mandatory)])
+        if failure is not None and failure.code not in (Code.DESTINATION_NOT_FOUND, 1502):
+            raise failure
+        return failure is None
+
+    async def exists(self, address: str) -> bool:
+        """Whether a mailbox is open; True for another client's reply queue, and if RabbitMQ cannot tell now."""
+        if not address.startswith(MAILBOX) or self._is_trusted(address):
+            return True
+        with suppress(OMSRuntimeException):
+            return self._trust(address, await self.post(address, RpcMessage(_NOTHING, "")))
+        return True
+
+    async def is_served(self, layout: Layout) -> bool:
+        """Whether a queue has a service of this library, or any consumer. True for an exchange alone."""
+        if not layout.queues or self._is_trusted(layout.name):
+            return True
+        served = await self._consumers(layout.queues[0]) or await self._consumers(layout.name + SERVICES)
+        return self._trust(layout.name, served > 0)
+
+    async def services(self, name: str, layout: Layout) -> list[ServiceInfo]:
+        """Ask the services of a queue for their groups and mailboxes."""
+        count = await self._consumers(layout.name + SERVICES)
+        if not count:
+            return []
+        answers: asyncio.Queue[RpcMessage] = asyncio.Queue()
+        found: list[RpcMessage] = []
+        address = await self.open(answers.put_nowait)
+        try:
+            if await self.post("", RpcMessage(_WHO, "", 0, address), layout.name + SERVICES):
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(_ROLL_CALL):
+                        while len(found) < count:
+                            found.append(await answers.get())
+        finally:
+            await self.close(address)
+        return [ServiceInfo(name, each.group, each.source) for each in found]
+
+    async def _consumers(self, native: str) -> int:
+        with suppress(OMSSecurityException):
+            return (await probes.counts(self._link, native) or probes.Counts(0, 0)).consumers
+        return 0
+
+    def _is_trusted(self, name: str) -> bool:
+        return self._loop.time() < self._seen.get(name, 0.0)
+
+    def _trust(self, name: str, seen: bool) -> bool:
+        if seen:
+            now = self._loop.time()
+            self._seen = {other: until for other, until in self._seen.items() if until > now} | {name: now + _TRUSTED}
+        return seen
+
+
+async def _close(channel: Channel) -> None:
+    with suppress(Exception):
+        await channel.close()
+
+
+def _encoded(message: RpcMessage) -> Record:
+    record = message.record or Record(b"")
+    own: dict[str, Any] = {
+        _KIND: message.kind,
+        _SEQUENCE: message.sequence,
+        _SOURCE: message.source,
+        _GROUP: message.group,
+        _EMPTY: message.record is None,
+    }
+    properties = {**(record.properties or {}), **{name: value for name, value in own.items() if value}}
+    headers = {"bornTimestamp": time.time_ns() // 1_000_000, **(record.headers or {})}
+    return Record(record.data, record.message_key, properties, {**headers, "correlationId": message.correlation_id})
+
+
+def _decoded(message: DeliveredMessage) -> RpcMessage:
+    """Read a message of a mailbox. One from another client is an answer."""
+    record = from_native(message.body, message.header.properties)
+    properties, headers = record.properties or {}, record.headers or {}
+    kind, sequence = properties.pop(_KIND, RpcKind.ANSWER), properties.pop(_SEQUENCE, 0)
+    source, group = str(properties.pop(_SOURCE, "")), str(properties.pop(_GROUP, ""))
+    call_id, empty = headers.pop("correlationId", ""), properties.pop(_EMPTY, False)
+    inner = None if empty else Record(record.data, record.message_key, properties or None, headers or None)
+    return RpcMessage(kind, call_id, sequence if isinstance(sequence, int) else 0, source, group, inner)

@@ -1,0 +1,187 @@
+"""Questions about exchanges, queues and rights. They change nothing.
+
+AMQP 0-9-1 can only ask whether something exists. The rest is read from refusals: RabbitMQ checks rights first, and its
+answer to a declaration that differs from what exists names the difference. It also logs each refusal.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from functools import partial
+from typing import Any, NamedTuple
+
+import msgspec
+from aiormq.channel import Channel
+from aiormq.exceptions import (
+    ChannelAccessRefused,
+    ChannelLockedResource,
+    ChannelNotFoundEntity,
+    ChannelPreconditionFailed,
+)
+
+from openmessaging.drivers.rabbitmq.link import Link, missing_name
+from openmessaging.drivers.rabbitmq.wire import MAX_SHORT_BYTES
+from openmessaging.model.errors import OMSSecurityException
+from openmessaging.model.url_options import typed
+
+UNKNOWN = ""
+"""The type of an exchange that the account may not configure."""
+_DIFFERENCE = re.compile(
+    r"inequivalent arg '([^']+)'.* but current is (?:none|(?:the value )?'(.*?)'(?: of type '(\w+)')?)\Z", re.DOTALL
+)
+_QUEUE_TYPE = re.compile(r"rabbit_(classic|quorum)_queue")
+_MAX_ARGUMENTS = 20
+_NO_NAME = "oms-probe"
+Act = Callable[[Channel], Coroutine[Any, Any, Any]]
+
+
+class Counts(NamedTuple):
+    """The state of a native queue. Messages that consumers hold are not `ready`."""
+
+    ready: int
+    consumers: int
+
+
+class Facts(msgspec.Struct):
+    """The declaration of a native queue, as far as the account can find it out."""
+
+    kind: str
+    """`classic`, `quorum` or `stream`."""
+    configurable: bool = False
+    durable: bool = True
+    auto_delete: bool = False
+    arguments: dict[str, Any] = {}
+
+    @property
+    def delivery_limit(self) -> int | None:
+        """The number of times that RabbitMQ lets a message come back, if the queue names one."""
+        limit = self.arguments.get("x-delivery-limit")
+        return limit if self.kind == "quorum" and isinstance(limit, int) and limit >= 0 else None
+
+    @property
+    def minds_consumers(self) -> bool:
+        """Whether cancelling a consumer may delete the queue, or make another consumer the active one."""
+        return self.auto_delete or any(map(self.arguments.get, ("x-expires", "x-single-active-consumer")))
+
+
+def fits(native: str) -> bool:
+    """Whether a name is short enough for RabbitMQ."""
+    return len(native.encode()) <= MAX_SHORT_BYTES
+
+
+async def counts_on(channel: Channel, native: str) -> Counts:
+    """Ask for the state of a queue. If it is missing, the channel closes."""
+    found = await channel.queue_declare(native, passive=True)
+    return Counts(found.message_count or 0, found.consumer_count or 0)
+
+
+async def counts(link: Link, native: str) -> Counts | None:
+    """The state of a native queue; None if it is missing. Raises 1403, from 4.2.6, without any right to the name."""
+
+    async def ask(channel: Channel) -> Counts | None:
+        try:
+            return await counts_on(channel, native)
+        except ChannelLockedResource:  # another connection's exclusive queue, which can be sent to
+            return Counts(0, 1)
+        except ChannelNotFoundEntity as failure:
+            if missing_name(failure) is None:
+                raise
+            return None
+
+    return await link.call(f"queue {native}", ask) if fits(native) else None
+
+
+async def has_queue(link: Link, native: str) -> bool:
+    """Whether there is a native queue that the account may see."""
+    with suppress(OMSSecurityException):
+        return await counts(link, native) is not None
+    return False
+
+
+async def has_exchange(link: Link, name: str) -> bool:
+    """Whether there is an exchange that the account may see."""
+    return fits(name) and await refusal(link, lambda channel: channel.exchange_declare(name, passive=True)) is None
+
+
+async def exchange_type(link: Link, name: str) -> str | None:
+    """The type of an exchange, or `UNKNOWN`; None if it is missing."""
+    if not await has_exchange(link, name):
+        return None
+    refused = await refusal(link, lambda channel: channel.exchange_declare(name, exchange_type="fanout", durable=True))
+    if refused is None:
+        return "fanout"
+    found = _DIFFERENCE.search(str(refused))
+    if found is None:
+        return UNKNOWN
+    return found[2] if found[1] == "type" else "fanout"  # the type is compared first
+
+
+async def queue_type(link: Link, native: str) -> str:
+    """The type of an existing native queue. Raises OMSSecurityException 1403 without the right to read it."""
+
+    async def ask(channel: Channel) -> str:
+        await channel.basic_qos(prefetch_count=1)
+        try:
+            await channel.basic_consume(native, ignore, arguments={"x-stream-offset": "next"})
+        except ChannelPreconditionFailed as refused:
+            found = _QUEUE_TYPE.search(str(refused))
+            return found[1] if found else "quorum"
+        return "stream"
+
+    return await link.call(f"queue {native}", ask)
+
+
+async def facts(link: Link, native: str) -> Facts:
+    """Find out how an existing native queue was declared, one difference at a time. Raises as `queue_type`."""
+    found = Facts(await queue_type(link, native))
+    arguments: dict[str, Any] = {} if found.kind == "classic" else {"x-queue-type": found.kind}
+
+    async def declare(channel: Channel) -> None:
+        await channel.queue_declare(native, durable=found.durable, auto_delete=found.auto_delete, arguments=arguments)
+
+    for _ in range(_MAX_ARGUMENTS):
+        refused = await refusal(link, declare)
+        found.configurable = not isinstance(refused, ChannelAccessRefused)
+        difference = _DIFFERENCE.search(str(refused))
+        if difference is None or difference[2] is None:
+            break
+        name, text, kind = difference.groups()
+        if name in ("durable", "auto_delete"):
+            setattr(found, name, text == "true")
+        else:
+            arguments[name] = text if kind == "longstr" else typed(text)
+    found.arguments = arguments
+    return found
+
+
+async def may_configure(link: Link, name: str) -> bool:
+    """Whether the account may declare a queue or an exchange of this name."""
+    invalid: dict[str, Any] = {"x-expires": 0}
+    refused = await refusal(link, lambda channel: channel.queue_declare(name, durable=True, arguments=invalid))
+    return not isinstance(refused, ChannelAccessRefused)
+
+
+async def may_write(link: Link, exchange: str) -> bool:
+    """Whether the account may send to an exchange. It is asked to remove a binding that does not exist."""
+    name = exchange or "amq.default"
+    refused = await refusal(link, lambda channel: channel.exchange_unbind(name, _NO_NAME, _NO_NAME))
+    return not isinstance(refused, ChannelAccessRefused) or f"'{_NO_NAME}'" in str(refused)
+
+
+async def refusal(link: Link, act: Act) -> Exception | None:
+    """Run `act`, and return RabbitMQ's refusal of it, or None. Raises as `Link.call` for other failures."""
+    return await link.call("RabbitMQ", partial(_refusal, act))
+
+
+async def _refusal(act: Act, channel: Channel) -> Exception | None:
+    try:
+        await act(channel)
+    except (ChannelAccessRefused, ChannelLockedResource, ChannelNotFoundEntity, ChannelPreconditionFailed) as refused:
+        return refused
+    return None
+
+
+async def ignore(_: object) -> None:
+    """Drop a delivery."""

@@ -1,0 +1,122 @@
+"""Copies of messages, by which they return to their queue with a delay, or with a count that RabbitMQ cannot set.
+
+exchange and queue oms-delay-for-1600
+                                   holds the retries of all queues that are delayed by 1401 to 1600 ms
+exchange oms-delay-return          routes a copy to the native queue that a header names, so it keeps its routing key
+exchange and queue oms-delay-nowhere
+                                   discards the retries of deleted queues
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Any, NamedTuple, cast
+
+from aiormq.abc import DeliveredMessage
+from aiormq.channel import Channel
+
+from openmessaging.drivers.rabbitmq.link import Link
+from openmessaging.drivers.rabbitmq.messages import BACK_TO, ROUTING_KEY, copy_of
+from openmessaging.drivers.rabbitmq.publisher import Publication, Publisher
+from openmessaging.drivers.rabbitmq.settings import LONGEST_MS, QUORUM
+from openmessaging.drivers.rabbitmq.topology import DELAY, Layout
+from openmessaging.drivers.rabbitmq.wire import MAX_SHORT_BYTES, Header
+from openmessaging.model.errors import OMSRuntimeException
+
+_RETURN = f"{DELAY}return"
+_NOWHERE = f"{DELAY}nowhere"
+_STEPS = (10, 11, 12, 14, 16, 18, 20, 22, 25, 28, 32, 36, 40, 45, 50, 56, 63, 71, 80, 90, 100)
+
+
+class Copy(NamedTuple):
+    """A message that is to be put into a native queue, as one that was delivered `attempts` times."""
+
+    message: DeliveredMessage
+    queue: str
+    attempts: int
+
+
+def delay_ms(seconds: float) -> int:
+    """A delay in ms, rounded up and limited to RabbitMQ's range."""
+    return min(max(int(seconds * 1000 + 0.999), 1), LONGEST_MS)
+
+
+def delay_bucket(milliseconds: int) -> int:
+    """The upper bound in ms of the delay queue for a delay. There are twenty queues per power of ten. A message waits
+    for those ahead of it, so it is late by at most an eighth of its delay."""
+    unit = int(10 ** max(len(str(milliseconds)) - 2, 0))
+    return min(next(step * unit for step in _STEPS if step * unit >= milliseconds), LONGEST_MS)
+
+
+class Copier:
+    """Puts copies of messages at the end of native queues."""
+
+    def __init__(self, link: Link, publisher: Publisher) -> None:
+        self._link = link
+        self._publisher = publisher
+
+    def is_faithful(self, message: DeliveredMessage) -> bool:
+        """Whether a copy would be the same message. RabbitMQ refuses one with the `user_id` of another account."""
+        return message.header.properties.user_id in (None, "", self._link.user)
+
+    async def copy(self, layout: Layout, copies: Sequence[Copy], delay: float) -> list[OMSRuntimeException | None]:
+        """Store copies that arrive after `delay` seconds, and return the error of each, or None.
+
+        Raises OMSSecurityException 1403 if the account may not declare the exchanges that they need.
+        """
+        keys = [_routing_key(layout, copy.message) for copy in copies]
+        exchange, changes = "", dict[str, Any]()
+        if delay > 0 and copies:
+            changes["expiration"] = str(delay_ms(delay))
+            exchange = await self._declare({copy.queue for copy in copies}, delay_bucket(delay_ms(delay)))
+        elif any(key is not None for key in keys):
+            exchange = await self._declare({copy.queue for copy in copies}, None)
+        publications = []
+        for (message, queue, attempts), key in zip(copies, keys, strict=True):
+            headers = layout.route(message.exchange, message.routing_key) or {}
+            if exchange:
+                headers[BACK_TO] = queue
+            user = {} if self.is_faithful(message) else {"user_id": None}
+            properties = copy_of(cast(Header, message.header), attempts, headers, **changes, **user)
+            publications.append(Publication(exchange, queue if key is None else key, properties, message.body))
+        return await self._publisher.publish(publications)
+
+    async def _declare(self, queues: Collection[str], longest_ms: int | None) -> str:
+        """Declare and return the exchange that leads to these native queues, at once or through a delay queue.
+
+        The delay queue never expires: without consumers it counts as unused, and RabbitMQ would delete the waiting
+        messages. Messages for a deleted queue are discarded, or RabbitMQ would retry forever and block those behind.
+        """
+        native = _RETURN if longest_ms is None else f"{DELAY}for-{longest_ms}"
+        arguments = {
+            **QUORUM,
+            "x-message-ttl": longest_ms,
+            "x-dead-letter-exchange": _RETURN,
+            "x-dead-letter-strategy": "at-least-once",
+            "x-overflow": "reject-publish",
+        }
+
+        async def make(channel: Channel) -> None:
+            await channel.exchange_declare(_NOWHERE, exchange_type="fanout", durable=True)
+            await channel.queue_declare(_NOWHERE, durable=True, arguments={**QUORUM, "x-max-length": 0})
+            await channel.queue_bind(_NOWHERE, _NOWHERE)
+            nowhere: dict[str, Any] = {"alternate-exchange": _NOWHERE}
+            await channel.exchange_declare(_RETURN, exchange_type="headers", durable=True, arguments=nowhere)
+            for queue in sorted(queues):
+                await channel.queue_bind(queue, _RETURN, arguments={"x-match": "all", BACK_TO: queue})
+            if longest_ms is not None:
+                await channel.exchange_declare(native, exchange_type="fanout", durable=True, auto_delete=True)
+                await channel.queue_declare(native, durable=True, arguments=arguments)
+                await channel.queue_bind(native, native)
+
+        await self._link.call(f"exchange {native}", make)
+        return native
+
+
+def _routing_key(layout: Layout, message: DeliveredMessage) -> str | None:
+    """The routing key that a copy must keep; None for a plain message."""
+    fields: dict[str, Any] = (
+        layout.route(message.exchange, message.routing_key) or message.header.properties.headers or {}
+    )
+    key = fields.get(ROUTING_KEY)
+    return key if isinstance(key, str) and len(key.encode()) <= MAX_SHORT_BYTES else None

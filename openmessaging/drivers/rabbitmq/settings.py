@@ -1,0 +1,111 @@
+"""The settings of a queue, translated into what is declared in RabbitMQ."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+import msgspec
+
+from openmessaging.model.errors import OMSRuntimeException, error, unsupported
+from openmessaging.model.spi import QueueConfig
+
+QUORUM: dict[str, Any] = {"x-queue-type": "quorum"}
+LONGEST_MS = (1 << 32) - 1
+"""RabbitMQ's longest TTL, 49 days."""
+_SUPPORTED = frozenset(("retention", "retention_age", "retention_bytes", "rabbitmq"))
+_EXCHANGE_TYPES = ("topic", "direct", "fanout", "headers")
+_SMALLEST_SEGMENT, _LARGEST_SEGMENT = 100_000, 20_000_000
+"""A stream drops whole segments only, and only when it begins a new one. RabbitMQ's own have 500 MB."""
+
+
+class Binding(NamedTuple):
+    """A subscription to an exchange, by a routing key or pattern, or by headers."""
+
+    exchange: str
+    key: str
+    headers: dict[str, Any]
+
+
+class Plan(msgspec.Struct):
+    """The parts of a queue that is to be created."""
+
+    partitions: int
+    arguments: dict[str, Any]
+    """Of the main queues."""
+    stream: dict[str, Any] | None = None
+    """The arguments of the streams that keep the messages; None for no streams."""
+    bindings: list[Binding] = []
+    exchange: str | None = None
+    """The type of exchange, if the queue is nothing but that."""
+
+
+def plan_of(partitions: int, config: Mapping[str, Any], streams: bool) -> Plan:
+    """Translate a queue's settings. `streams`: whether it keeps its messages in any case.
+
+    Raises OMSUnsupportException for a setting that RabbitMQ lacks, OMSRuntimeException 1418 for a wrong one.
+    """
+    for name, value in config.items():
+        if name not in _SUPPORTED and value != getattr(QueueConfig(), name, None):
+            step = 'RabbitMQ lacks it. Leave it out, or allow the emulations there are: emulate="all"'
+            raise unsupported(f"the setting {name}", next_step=step)
+    if partitions < 1:
+        raise error(1418, f"partitions: {partitions} is less than 1", next_step="Use 1 or more", field="partitions")
+    plan = Plan(partitions, dict(QUORUM))
+    age, size = config.get("retention_age"), config.get("retention_bytes")
+    stream: dict[str, Any] = {"x-queue-type": "stream"}
+    if age is not None:
+        stream["x-max-age"] = f"{max(round(age), 1)}s"
+        if age * 1000 <= LONGEST_MS:
+            plan.arguments["x-message-ttl"] = max(round(age * 1000), 1)
+    if size is not None:
+        stream["x-max-length-bytes"] = plan.arguments["x-max-length-bytes"] = size
+    if len(stream) > 1:
+        segment = _LARGEST_SEGMENT if size is None else max(size // 4, _SMALLEST_SEGMENT)
+        stream["x-stream-max-segment-size-bytes"] = min(segment, _LARGEST_SEGMENT)
+    _add_own(plan, config.get("rabbitmq") or {})
+    if plan.exchange and (partitions > 1 or plan.arguments != QUORUM or config.get("retention") == "keep"):
+        raise _wrong("an exchange holds no messages", "Leave out partitions, retention and x-… arguments")
+    if plan.bindings and partitions > 1:
+        raise _wrong("a queue with bindings has one partition", "Leave out `partitions`")
+    if not plan.exchange and (streams or config.get("retention") == "keep"):
+        plan.stream = stream
+    return plan
+
+
+def _add_own(plan: Plan, given: object) -> None:
+    if not isinstance(given, Mapping):
+        raise _wrong(f"{given!r} is not a dictionary", 'Write rabbitmq={"x-max-length": 1000}')
+    for name, value in given.items():
+        if name == "bindings":
+            plan.bindings = _bindings(value)
+        elif name == "exchange":
+            if value not in _EXCHANGE_TYPES:
+                raise _wrong(f"exchange: {value!r}", f"There are: {', '.join(_EXCHANGE_TYPES)}")
+            plan.exchange = value
+        elif str(name).startswith("x-") and isinstance(value, str | int):
+            plan.arguments[name] = value
+        else:
+            raise _wrong(f"{name}={value!r}", "There are `bindings`, `exchange`, and x-… with text or a whole number")
+    kind = plan.arguments["x-queue-type"]
+    if kind not in ("quorum", "classic"):
+        raise _wrong(f"x-queue-type: {kind!r}", 'Use quorum or classic; retention="keep" adds a stream')
+    if "x-max-priority" in plan.arguments and kind != "classic":
+        raise _wrong("a quorum queue has no x-max-priority", 'Add "x-queue-type": "classic", which is not replicated')
+
+
+def _bindings(given: object) -> list[Binding]:
+    wrong = _wrong(f"bindings: {given!r}", 'Write {"events": ["order.*", "user.#"]}, or a dictionary for headers')
+    if not isinstance(given, Mapping):
+        raise wrong
+    found = []
+    for exchange, some in given.items():
+        for each in some if isinstance(some, list | tuple) else [some]:
+            if not isinstance(exchange, str) or not isinstance(each, str | Mapping):
+                raise wrong
+            found.append(Binding(exchange, each, {}) if isinstance(each, str) else Binding(exchange, "", dict(each)))
+    return found
+
+
+def _wrong(reason: str, step: str) -> OMSRuntimeException:
+    return error(1418, f"the setting rabbitmq: {reason}", next_step=step, field="rabbitmq")
