@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import http.client
 import json
+import logging
 import os
 import ssl
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar
 from urllib.parse import urljoin
 
@@ -19,6 +21,8 @@ import pulsar
 
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.system.threads import in_thread
+
+logger = logging.getLogger("openmessaging")
 
 CONNECT_TIMEOUT = 5.0
 REPLY_TIMEOUT = 10.0
@@ -100,7 +104,7 @@ class Link:
         self._closed = False
         authentication = None
         if address.key():
-            authentication = pulsar.AuthenticationToken(address.key)
+            authentication = pulsar.AuthenticationToken(partial(_token, address.key))
         elif address.certificate:
             authentication = pulsar.AuthenticationTLS(address.certificate, address.private_key)
         own = {
@@ -218,6 +222,15 @@ class Link:
         """Disconnect."""
         self._closed = True
         await in_thread(self.client.shutdown)
+
+
+def _token(key: Callable[[], str]) -> str:
+    """A token for the client's own thread, which cannot take an exception. Without one, the broker refuses."""
+    try:
+        return key()
+    except Exception as failure:
+        logger.warning("no token for Pulsar: %s", failure)
+        return ""
 
 
 def refused(status: int, text: str) -> OMSRuntimeException:

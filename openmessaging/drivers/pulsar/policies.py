@@ -198,39 +198,38 @@ async def plan(link: Link, path: str, found: Mapping[str, str], config: Mapping[
     account may not make the change, and as `checked`.
     """
     given, before = checked(config), await describe(link, path, found)
-    whole = {**before, **given, "pulsar": {**before.get("pulsar", {}), **given.get("pulsar", {})}}
+    native, marked = given.get("pulsar", {}), _SETTINGS in found
+    foreign = not marked and not await is_released(link, path)
+    if foreign:
+        met = {**msgspec.structs.asdict(QueueConfig()), **before}
+        given = {name: value for name, value in given.items() if name == "pulsar" or met[name] != value}
+    whole = {**before, **given, "pulsar": {**before.get("pulsar", {}), **native}}
     if given.get("retention") == "keep" and "retention_age" not in given:
         whole.pop("retention_age", None)
     wanted = _policies(given, whole)
-    if _SETTINGS in found and wanted.get("retention") == _retention(before):
+    if marked and wanted.get("retention") == _retention(before):
         del wanted["retention"]
-    hashing = given.get("pulsar", {}).get("partitioner")
-    ours = _SETTINGS in found or await is_released(link, path)
-    marks = properties(whole, None) if ours else {PARTITIONER: hashing} if hashing else {}
-    marks = {name: value for name, value in marks.items() if found.get(name) != value}
+    marks = {PARTITIONER: native["partitioner"]} if "partitioner" in native else {}
+    marks = {} if marks.items() <= found.items() else marks
     try:
         differing = {name: value for name, value in wanted.items() if not await _has(link, path, name, value)}
     except OMSRuntimeException as failure:
         if failure.code != Code.FORBIDDEN:
             raise
-        if _SETTINGS not in found:
+        if not marked:
             return Change(warning=f"the account may not read the policies of {path}, so its settings stay as they are")
-        if wanted.items() <= of_new(before).items() and PARTITIONER not in marks:
+        if wanted.items() <= of_new(before).items() and not marks:
             return Change()
-        step = "Have an admin of the tenant change them, or declare the queue as it is"
-        raise error(
-            1403, f"{path} has the settings {before}, which the account may not change", next_step=step
-        ) from None
-    if ours:
-        return Change(differing, marks)
-    if differing.get("compactionThreshold") and before.get("compact"):  # at a threshold of its own
-        differing = {name: value for name, value in differing.items() if name in given.get("pulsar", {})}
-    if implied := {name: value for name, value in differing.items() if name not in given.get("pulsar", {})}:
+        reason = f"{path} has the settings {before}, which the account may not change"
+        raise error(1403, reason, next_step="Have an admin of the tenant do it, or declare them as they are") from None
+    if not (differing or marks):
+        return Change()
+    if foreign and (implied := {name: value for name, value in differing.items() if name not in native}):
         step = f"Declare the queue without them, or change the topic on purpose: pulsar={implied}"
         reason = f"{path} was made by another client, and lacks these settings: {', '.join(given)}"
         raise error(1418, reason, next_step=step, field=next(iter(given)))
-    changed = ", ".join([*differing, *marks])
-    return Change(differing, marks, f"{path}, which another client made, gets a new {changed}" if changed else None)
+    warning = None if marked else f"{path}, which others may use, gets a new {', '.join([*differing, *marks])}"
+    return Change(differing, marks if foreign else properties(whole, None), warning)
 
 
 async def _has(link: Link, path: str, name: str, value: Any) -> bool:
