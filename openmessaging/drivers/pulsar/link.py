@@ -24,7 +24,7 @@ from openmessaging.system.threads import in_thread
 
 logger = logging.getLogger("openmessaging")
 
-CONNECT_TIMEOUT = 5.0
+CONNECT_TIMEOUT = 10.0
 REPLY_TIMEOUT = 10.0
 """The timeout of admin requests and client operations, in seconds."""
 FAILOVER_TIMEOUT = 45.0
@@ -164,7 +164,9 @@ class Link:
                     raise busy.__cause__ or busy from None
             except OMSRuntimeException as failure:
                 first, *others = asked.admin.split(",")
-                if failure.code != Code.SERVICE_NOT_AVAILABLE or failed >= len(others):
+                # A broker that takes over many topics at once answers late.
+                slow = isinstance(failure.__cause__, TimeoutError) and loop.time() < deadline and not self._closed
+                if failure.code != Code.SERVICE_NOT_AVAILABLE or (failed >= len(others) and not slow):
                     raise
                 failed += 1
                 if self.address is asked:
