@@ -18,6 +18,7 @@ from openmessaging.mirror.reader import Taken, after, base_of, begin_at, taken
 from openmessaging.mirror.writer import PATIENCE, State, Writer
 from openmessaging.model.destination import DEFAULT_NAMESPACE, check_name, split_name
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, error
+from openmessaging.model.keys import partition_of_key
 from openmessaging.model.spi import (
     Capability,
     Delivery,
@@ -156,10 +157,21 @@ class _Run:
                     await self._target.create_namespace(namespace)
             await self._target.create_queue(step.queue, step.partitions, {})
             step.is_there = True
-        found = self._target.partition_count(self._queue)
-        step.partitions = found if isinstance(found, int) else await found
-        like = step.partitions == step.source.partitions
-        self._writer = Writer(self._target, self._queue, step.partitions, like)
+            await self._keep_as_long()
+        count = await _partition_count(self._target, self._queue)
+        step.partitions = int(count)
+        like = count == step.source.partitions
+        if like and not _place_alike(count, int(count)):  # later sends must find a key's copies in their partition
+            like = _place_alike(count, await _partition_count(self._source, self._queue))
+        self._writer = Writer(self._target, self._queue, count, like)
+
+    async def _keep_as_long(self) -> None:
+        """Lift the age limit that a system gives its new queues, if the source keeps its messages for ever."""
+        config = self._step.source.config
+        keeps = config.get("retention") == "keep" and not config.get("retention_age")
+        if keeps and (await self._target.describe_queue(self._queue)).config.get("retention_age"):
+            with suppress(OMSUnsupportException):  # the plan says that settings are not copied
+                await self._target.update_queue(self._queue, {"retention": "keep"})
 
     async def copy(self) -> None:
         """Copy until the end that the source has now, or for ever."""
@@ -292,3 +304,13 @@ def _first(failures: BaseExceptionGroup[BaseException]) -> BaseException:
     """The failure that ended a group of tasks."""
     first = failures.exceptions[0]
     return _first(first) if isinstance(first, BaseExceptionGroup) else first
+
+
+async def _partition_count(driver: Driver, queue: str) -> int:
+    found = driver.partition_count(queue)
+    return found if isinstance(found, int) else await found
+
+
+def _place_alike(one: int, other: int) -> bool:
+    """Whether two partition counts have the same partitioner, judged by a sample of keys."""
+    return all(partition_of_key(key, one) == partition_of_key(key, other) for key in map(str, range(64)))

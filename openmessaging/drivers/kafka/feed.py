@@ -51,6 +51,8 @@ class Feed:
         """Pending assignments with their start offsets, and pending revocations."""
         self._read: dict[int, OffsetTracker] = {}
         """The partitions that the client is currently reading."""
+        self.used: set[OffsetTracker] = set()
+        """The partitions that messages were taken from. The member removes those that it has given up."""
         self._polled: list[Message] = []
         """Messages polled by the thread."""
         self._listens = False
@@ -92,6 +94,7 @@ class Feed:
         for partition, run in groupby(messages, Message.partition):
             tracker = self._read.get(partition or 0)
             if tracker is not None and not tracker.lost:
+                self.used.add(tracker)
                 found += _received(tracker, list(run))
         for event in events:  # after the messages, or a commit could pass over them
             self._handle(event)

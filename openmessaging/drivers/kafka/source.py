@@ -30,7 +30,6 @@ COMMIT_WITHIN = 30.0
 """How long a commit is retried while the broker is unreachable, in seconds."""
 _PARKED = 2_000
 """Fetching pauses when this many messages are queued behind their keys."""
-_TRACKER = attrgetter("receipt")
 _ASK_AGAIN = 0.05
 """Seconds between requests to give back a leaving partition's messages, of which some may be on their way."""
 
@@ -60,8 +59,6 @@ class Member:
         self._numbers = count()
         self._key_order: defaultdict[OffsetTracker, KeyOrder] = defaultdict(KeyOrder)
         """The per-key queues of each assigned partition."""
-        self._used: set[OffsetTracker] = set()
-        """The partitions whose messages consumers may have."""
         self._asking: asyncio.TimerHandle | None = None
         reading = {name: value for name, value in settings.items() if name not in GROUP_SETTINGS}
         self._feed = feed = Feed(reading, topic.native, self._signal)
@@ -124,10 +121,10 @@ class Member:
         """Take the waiting messages of leaving and lost partitions out of all buffers."""
         if self._asking is not None:
             self._asking.cancel()
-        gone = {tracker for tracker in self._used if tracker.leaving or tracker.lost}
+        gone = {tracker for tracker in self._feed.used if tracker.leaving or tracker.lost}
         if not gone:
             return
-        self._used -= {tracker for tracker in gone if tracker.lost}
+        self._feed.used -= {tracker for tracker in gone if tracker.lost}
         for tracker in gone & self._key_order.keys():
             tracker.put_aside(self._key_order.pop(tracker).waiting)
         for message in (*self._ready, *[each for _, _, each in self._later]):
@@ -137,7 +134,7 @@ class Member:
         self._later = sorted(each for each in self._later if each[2].receipt not in gone)
         for consumer in self._consumers:
             consumer.give_up(frozenset(tracker.partition for tracker in gone))
-        if self._consumers and not gone.isdisjoint(self._used):
+        if self._consumers and not gone.isdisjoint(self._feed.used):
             self._asking = self._loop.call_later(_ASK_AGAIN, self._give_up)
 
     def _wake(self) -> None:
@@ -164,7 +161,6 @@ class Member:
             fresh = self._feed.take(maximum - len(found))
             if not fresh:
                 break
-            self._used.update(map(_TRACKER, fresh))
             if self._in_order:
                 fresh = [each for each in fresh if self._key_order[each.receipt].arrive(each)]
             found += fresh
@@ -287,7 +283,7 @@ def offsets_of(messages: Iterable[Received]) -> list[int]:
 def by_partition(messages: Iterable[Received]) -> dict[OffsetTracker, list[int]]:
     """Group the offsets of messages by their partitions' trackers."""
     offsets: dict[OffsetTracker, list[int]] = {}
-    for tracker, run in groupby(messages, _TRACKER):
+    for tracker, run in groupby(messages, attrgetter("receipt")):
         offsets.setdefault(tracker, []).extend(offsets_of(run))
     return offsets
 

@@ -7,9 +7,10 @@ from confluent_kafka import Producer
 
 import openmessaging as oms
 from openmessaging.drivers.kafka.partitioners import Stated, in_use
+from openmessaging.mirror import Mirror
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.keys import key_of_bytes, partition_of_key
-from tests.drivers.kafka.conftest import native, opened
+from tests.drivers.kafka.conftest import native, opened, receive
 
 KEYS = [b"a", b"ab", b"abc", b"abcd", b"customer-17", "ü".encode(), b"\0\0\0\7", b"\0\0\0\xc8", b"\xff" * 9, b"a\nb"]
 HOUR = 3_600_000
@@ -51,3 +52,16 @@ async def test_a_topic_with_crc32c_keeps_it(kafka, queue):
         expected = [partition_of_key(key_of_bytes(key), 7) for key in KEYS]
         assert await places(kafka.url, queue, {"partitioners": {queue: "crc32c"}}) == expected
         assert await places(kafka.url, queue) == expected
+
+
+async def test_a_mirror_puts_keys_where_later_sends_go_and_keeps_them(kafka, queue, tmp_path):
+    async with oms.connect(f"memory://{queue}") as source, oms.connect(kafka.url) as target:
+        await source.resource_manager().create_queue(queue, partitions=7, retention="keep")
+        for key in KEYS:
+            await source.send(queue, b"", key=key_of_bytes(key))
+        mirror = Mirror(source, target, name="m", state=tmp_path / "state")
+        await mirror.run(await mirror.plan([queue]), lambda *_: None)
+        async with target.create_pull_consumer(queue, queue) as consumer:
+            copied = {message.key_bytes: message.partition for message in await receive(consumer, len(KEYS))}
+        assert await places(kafka.url, queue) == [copied[key] for key in KEYS]
+        assert (await target.resource_manager().describe_queue(queue)).config["retention_age"] is None

@@ -11,7 +11,8 @@ EARLIER = """
 import json, sys, openmessaging.blocking as oms
 url, queue, group, step = sys.argv[1:]
 with oms.connect(url, {"partitions": 5}) as mq, mq.create_producer() as producer:
-    places = [producer.send(producer.create_message(queue, step.encode(), message_key=key)).partition for key in "abcdef"]
+    messages = [producer.create_message(queue, step.encode(), message_key=key) for key in "abcdef"]
+    places = [producer.send(message).partition for message in messages]
     with mq.create_pull_consumer(queue, group=group) as consumer:
         found = [consumer.receive(timeout=60) for _ in range(6 if step == "first" else 12)]
         for message in found:
