@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from openmessaging.drivers.rocketmq.proxy import CALL_TIMEOUT, NO_GROUP, ConnectionLost, Proxy, ProxyError
+from openmessaging.drivers.rocketmq.proxy import CALL_TIMEOUT, NO_GROUP, ConnectionLost, Proxy, ProxyError, check
 
 _BAD = 40000
 _HEARTBEAT = 10.0
@@ -23,6 +23,8 @@ class Client:
         self.proxy = proxy
         self._on_command = on_command
         self._telemetry: Any = None
+        self._registered_at = -1
+        """The index of the proxy that knows this client."""
         self._reader: asyncio.Task[None] | None = None
         self._registering = asyncio.Lock()
         self.settings = settings
@@ -35,8 +37,13 @@ class Client:
     async def ensure_registered(self) -> None:
         """Register unless already registered. Raises ConnectionLost, ProxyError."""
         async with self._registering:
-            if self._telemetry is None or self._telemetry.done():
+            if self._telemetry is None or self._telemetry.done() or self._registered_at != self.proxy.current:
                 await self._register()
+
+    async def call(self, name: str, request: Any) -> Any:
+        """Make a call that a proxy takes only from a client it knows. Raises ConnectionLost, ProxyError."""
+        await self.ensure_registered()
+        return await self.proxy.call(name, self.name, request)
 
     async def register(self) -> None:
         """Register again with the current settings. Raises ConnectionLost, ProxyError."""
@@ -46,11 +53,13 @@ class Client:
     async def _register(self) -> None:
         import grpc
 
-        telemetry = self.proxy.stream("Telemetry", self.name)
+        used, telemetry = self.proxy.current, self.proxy.stream("Telemetry", self.name)
         try:
             async with asyncio.timeout(CALL_TIMEOUT):
                 await telemetry.write(self.proxy.calls.TelemetryCommand(settings=self.settings))
                 answer = await telemetry.read()
+                if answer.HasField("status"):
+                    check(answer.status)
                 self.fifo = answer.settings.subscription.fifo
                 self.largest = answer.settings.publishing.max_body_size
         except (grpc.RpcError, TimeoutError, asyncio.InvalidStateError, AttributeError) as failure:  # the last: EOF
@@ -58,9 +67,12 @@ class Client:
             if getattr(failure, "code", str)() is grpc.StatusCode.INVALID_ARGUMENT:
                 said: str = failure.details()  # type: ignore[union-attr] # an RpcError
                 raise ProxyError(NO_GROUP if "group not found" in said else _BAD, said) from failure
-            raise ConnectionLost(str(failure)) from failure
+            raise self.proxy.lost(used, failure) from failure
+        except BaseException:
+            telemetry.cancel()
+            raise
         self.disconnect()
-        self._telemetry = telemetry
+        self._telemetry, self._registered_at = telemetry, used
         self._reader = asyncio.get_running_loop().create_task(self._read_commands(telemetry))
 
     async def _read_commands(self, telemetry: Any) -> None:

@@ -5,7 +5,8 @@ message id, keys              the message id, and the key
 message group                 the key, so that its messages are kept in order; type FIFO
 tag                           the property TAGS
 delivery timestamp            when a delayed message is due; type DELAY
-oms-messageKey: alice         the key once more: keys are split at spaces
+oms-messageKey: alice         the key once more, unless it is both the message group and the keys
+rocketmq_keys: a b            a property for the keys, if they are not the key
 service: hello                a property, as `openmessaging.drivers.mapping` writes it
 oms-x-TAGS: a%0Ab             a field that RocketMQ would not take, name and text percent-encoded
 oms-x:empty: true             the body is empty; RocketMQ refuses that, so one byte is sent
@@ -33,7 +34,10 @@ KEY, ESCAPED = f"{PREFIX}messageKey", f"{PREFIX}x-"
 EMPTY, PREPARED = f"{PREFIX}x:empty", f"{PREFIX}x:prepared"
 """Marker properties that cannot collide with a field. The second holds a prepared message's check limit and producer
 id."""
-TAG = "TAGS"
+TAG, KEYS = "TAGS", "rocketmq_keys"
+_OURS = f"{PREFIX}messageId"
+_KEY_BYTES = 1_000
+"""The limit of the keys, by which brokers index a message. They count as properties."""
 _OWN = re.compile(
     r"""1ST_POP_TIME | ARRIVE_TIME | BORN_(HOST|TIMESTAMP) | BUYER_ID | CHECK_IMMUNITY_TIME_IN_SECONDS | CLUSTER | DELAY
     | CONSUME_START_TIME | CORRE(CTION_FLAG|LATION_ID) | DLQ_ORIGIN_\w+ | DUP_INFO | EXTEND_UNIQ_INFO | INNER_\w+
@@ -53,8 +57,11 @@ _NAME = re.compile(r"(?=[^A-Z_]*[a-z])[A-Za-z0-9\-.%:]+(?:[A-Za-z0-9\-.%:_]*)")
 """Names that need no escaping. System properties consist of capitals and underscores."""
 
 
-def to_native(types: Any, topic: str, record: Record, group: str = "") -> Any:
-    """Convert a self-contained record to a RocketMQ message. `group`: its message group, if any."""
+def to_native(types: Any, topic: str, record: Record, group: str = "", repeat_key: bool = True) -> Any:
+    """Convert a self-contained record to a RocketMQ message. `group`: its message group, if any.
+
+    Without `repeat_key`, the key gets no property if it can be read from the keys.
+    """
     headers = record.headers or {}
     born_ms = int(headers["bornTimestamp"])
     system = types.SystemProperties(
@@ -65,9 +72,12 @@ def to_native(types: Any, topic: str, record: Record, group: str = "") -> Any:
     )
     system.born_timestamp.FromMilliseconds(born_ms)
     fields = to_fields(record)
-    if record.message_key is not None:
-        fields.append((KEY, record.message_key))
-        system.keys.extend(part for part in record.message_key.split() if part.isprintable())
+    key, own_keys = record.message_key, record.properties.get(KEYS) if record.properties else None
+    keys = own_keys if isinstance(own_keys, str) else key
+    if keys and len(keys.encode(errors="replace")) <= _KEY_BYTES:
+        system.keys.extend(part for part in keys.split() if part.isprintable())
+    if key is not None and (repeat_key or own_keys is not None or " ".join(system.keys) != key):
+        fields.append((KEY, key))
     if group:
         system.message_type = types.MessageType.FIFO
         system.message_group = group
@@ -77,8 +87,8 @@ def to_native(types: Any, topic: str, record: Record, group: str = "") -> Any:
     system.tag = next((text for name, text in fields if name == TAG and is_tag(text)), "")
     fields = [(name, text) for name, text in fields if name != TAG or not system.tag]
     written = dict(_written(name, text) for name, text in fields)
-    body = record.data
-    if len(written) > _MOST or sum(len(name) + len(text.encode()) for name, text in written.items()) > _LONGEST:
+    body, room = record.data, _LONGEST - len(system.tag.encode())
+    if len(written) > _MOST or sum(len(name) + len(text.encode()) for name, text in written.items()) > room:
         written = {REST: str(len(body))}
         body += msgspec.json.encode(fields)
     elif not body:
@@ -90,7 +100,7 @@ def to_native(types: Any, topic: str, record: Record, group: str = "") -> Any:
 
 def is_tag(text: str) -> bool:
     """Whether RocketMQ takes a text as a tag."""
-    return bool(text.strip()) and text.isprintable() and "|" not in text
+    return bool(text.strip()) and len(text) <= _KEY_BYTES and text.isprintable() and "|" not in text
 
 
 def _written(name: str, text: str) -> tuple[str, str]:
@@ -111,6 +121,8 @@ def from_native(message: Any) -> Record:
             given = dict(_written(name, text) for name, text in more)
             body = body[:end]
     record = from_fields(body, _key(system, given), _fields(system.tag, given))
+    if _OURS not in given and system.keys and (keys := " ".join(system.keys)) != record.message_key:
+        record.properties = {**(record.properties or {}), KEYS: keys}
     own = record.headers if record.headers is not None else {}
     record.headers = own
     own["storeTimestamp"] = system.store_timestamp.ToMilliseconds()
@@ -127,7 +139,9 @@ def _key(system: Any, given: Mapping[str, str]) -> str | None:
     if escaped.startswith("="):
         with suppress(OMSMessageFormatException):
             return from_percent(KEY, escaped[1:])
-    return " ".join(system.keys) or None
+    if _OURS not in given:  # the message group is what other clients keep in order
+        return system.message_group or " ".join(system.keys) or None
+    return None if KEYS in given else " ".join(system.keys) or None
 
 
 def _body(body: bytes, encoding: int) -> bytes:

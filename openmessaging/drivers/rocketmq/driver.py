@@ -2,28 +2,34 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import partial
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import Any, TypeVar
 
-from openmessaging.drivers.consuming import ForeignSubscription
-from openmessaging.drivers.partial import Outcome, PartialDriver, check_partition, check_spec, dead_letter
-from openmessaging.drivers.rocketmq.client import Client
+import msgspec
+
+from openmessaging.drivers.partial import Outcome, PartialDriver, check_partition, check_spec
+from openmessaging.drivers.rocketmq.checking import Checker
+from openmessaging.drivers.rocketmq.delayed import Delayed
 from openmessaging.drivers.rocketmq.filters import expression
 from openmessaging.drivers.rocketmq.groups import Groups
+from openmessaging.drivers.rocketmq.member import Member
+from openmessaging.drivers.rocketmq.partitioner import Partitioner
 from openmessaging.drivers.rocketmq.prepared import Prepared
 from openmessaging.drivers.rocketmq.proxy import Proxy
-from openmessaging.drivers.rocketmq.reader import Reader
+from openmessaging.drivers.rocketmq.reader import Queue, Reader, deliveries_of
 from openmessaging.drivers.rocketmq.remoting import Brokers
 from openmessaging.drivers.rocketmq.sender import Sender
-from openmessaging.drivers.rocketmq.source import RocketmqSource
-from openmessaging.drivers.rocketmq.topics import FIFO, NAMES, NORMAL, Topic, Topics
+from openmessaging.drivers.rocketmq.source import POLL, RocketmqSource
+from openmessaging.drivers.rocketmq.subscription import RocketmqSubscription
+from openmessaging.drivers.rocketmq.topic_admin import TYPE, TopicAdmin, check_type, settings_of
+from openmessaging.drivers.rocketmq.topics import Topics
 from openmessaging.filters import compile_condition
+from openmessaging.model.checking import Problem, Use
 from openmessaging.model.destination import DEFAULT_NAMESPACE, split_name
 from openmessaging.model.errors import error, unsupported
 from openmessaging.model.spi import (
     Capability,
+    DelayedInfo,
     Delivery,
     Durability,
     GroupInfo,
@@ -37,6 +43,7 @@ from openmessaging.model.transaction import InDoubt, Preparation
 _ROOM = 192 << 10
 """The bytes of a message reserved for its fields."""
 _MOST_PARTITIONS = 128
+T = TypeVar("T")
 BY_BROKERS = frozenset((Capability.ADMIN, Capability.BROWSE, Capability.SEEK, Capability.BROADCAST))
 """The capabilities that need a name server."""
 ALWAYS = frozenset(
@@ -53,37 +60,58 @@ ALWAYS = frozenset(
         Capability.PREPARE,
     )
 )
+_BY_SETTING = {"enablePropertyFilter": Capability.FILTER, "recallMessageEnable": Capability.RECALL}
+"""The capabilities that a setting of the brokers turns on."""
+
+
+class Options(msgspec.Struct, frozen=True):
+    """The attributes of an access point that the driver acts on."""
+
+    auto_create: bool
+    sync_flush: bool
+    native_dead_letters: bool
+    partitioner: str
+    secured: bool
+    """Whether it has an account or TLS."""
 
 
 class RocketmqDriver(PartialDriver):
-    """A driver on one gRPC channel to the proxies, with direct access to brokers if a name server is given.
+    """A driver on gRPC channels to the proxies, with direct access to brokers if a name server is given.
 
-    `settings`: the brokers' configuration. `auto_create`: create a topic on first use. `largest`: the maximum message
-    size in bytes.
+    `settings`: the brokers' configuration, as far as it is known. `largest`: the maximum message size in bytes.
     """
 
+    keeps_logs = False
+    """Brokers delete every message after a few days."""
+
     def __init__(
-        self,
-        proxy: Proxy,
-        brokers: Brokers | None,
-        capabilities: frozenset[Capability],
-        durability: Durability,
-        settings: Mapping[str, str],
-        auto_create: bool,
-        largest: int,
+        self, proxy: Proxy, brokers: Brokers | None, settings: Mapping[str, str], options: Options, largest: int
     ) -> None:
         super().__init__()
         self.max_body_bytes = largest - _ROOM
-        self.capabilities = capabilities
+        enabled = {capability for name, capability in _BY_SETTING.items() if settings.get(name) == "true"}
+        self.capabilities = ALWAYS if brokers is None else ALWAYS | BY_BROKERS | enabled
         self._proxy = proxy
         self._brokers = brokers
+        self._options = options
         self._kept = float(settings.get("fileReservedTime", 0)) * 3600
-        self._topics = Topics(proxy, brokers, settings.get("enableMixedMessageType") == "true", auto_create)
-        if brokers is not None:
-            self._reader = Reader(proxy.types, brokers)
-            self._groups = Groups(brokers, self._reader)
-        self._sender = Sender(proxy, self._topics, durability)
+        partitioner = Partitioner(options.partitioner, brokers, options.secured)
+        mixed = settings.get("enableMixedMessageType") == "true"
+        self._topics = Topics(proxy, TopicAdmin(brokers) if brokers else None, partitioner, mixed, options.auto_create)
+        self._groups = Groups(brokers, options.native_dead_letters) if brokers else None
+        self._delayed = Delayed(proxy, brokers, settings) if brokers and Capability.RECALL in enabled else None
+        synced = options.sync_flush or settings.get("flushDiskType") == "SYNC_FLUSH"
+        durability = Durability.FSYNC if synced else Durability.MEMORY
+        self._sender = Sender(proxy, self._topics, durability, self._delayed.sent if self._delayed else None)
         self._prepared = Prepared(proxy, self._topics, brokers)
+        unsynced = bool(settings) and not synced
+        self._checker = Checker(
+            proxy, self._topics, self._groups, self._kept, unsynced, partitioner.guesses, options.native_dead_letters
+        )
+
+    async def check_uses(self, uses: Sequence[Use]) -> list[Problem]:
+        """Return what stands in the way of these uses, or weakens them."""
+        return await self._checker.check(uses)
 
     # ---- sending ---------------------------------------------------------------------------------------------------
 
@@ -94,6 +122,11 @@ class RocketmqDriver(PartialDriver):
     async def partition_count(self, destination: str) -> int:
         """The number of message queues, if the topic accepts message groups (which select one); otherwise 1."""
         return await self._topics.partitions(destination)
+
+    def recent_partition_count(self, destination: str) -> int | None:
+        """The result of `partition_count`, if the topic's route is fresh."""
+        topic = self._topics.recent(destination)
+        return None if topic is None else topic.partitions
 
     async def prepare(self, preparation: Preparation) -> None:
         """Store a half message, invisible until committed."""
@@ -113,98 +146,86 @@ class RocketmqDriver(PartialDriver):
         """Join a consumer group, creating it if needed."""
         able = self.capabilities
         check_spec(spec, order=True, filter=Capability.FILTER in able, broadcast=Capability.BROADCAST in able)
-        by_key = spec.config.order == "key"
-        topic = await self._topics.use(spec.destination, FIFO if by_key else NORMAL)
-        if by_key and not topic.ordered and len(topic.queues) > 1:
-            what = f"{spec.destination} of type {topic.kind} spreads each key over {len(topic.queues)} message queues"
-            step = (
-                f"mqadmin updateTopic -t {topic.native} -a +message.type=FIFO, then send with keys; or leave out order"
-            )
-            raise error(1418, what, next_step=step, field="order")
         condition = compile_condition(spec.config.filter) if spec.config.filter else None
-        types = self._proxy.types
-        settings = types.Settings(client_type=types.ClientType.SIMPLE_CONSUMER, access_point=self._proxy.endpoints)
-        settings.subscription.group.name = NAMES.group(spec.group)
-        settings.subscription.subscriptions.add(
-            topic=types.Resource(name=topic.native), expression=expression(types, condition)
-        )
-        settled: Callable[[int, int], object] | None = None
-        leave: Callable[[], Awaitable[object]] | None = None
-        if self._brokers is not None:
-            await self._groups.join(topic, spec)
-            settled = partial(self._groups.settled, topic.native, NAMES.group(spec.group))
-            leave = partial(self._groups.drop, NAMES.group(spec.group)) if spec.broadcast else None
-        clients = {proxy: Client(proxy, settings) for proxy in topic.proxies}
-        await self._register(spec.destination, clients)
-        if by_key and not any(client.fifo for client in clients.values()):
-            for client in clients.values():
-                await client.close()
-            step = f"mqadmin updateSubGroup -g {NAMES.group(spec.group)} -o true, or use another group"
-            raise error(1418, f"group {spec.group} is not an ordered one", next_step=step, field="order")
-        lease = spec.config.invisible_time
-        brokers = {
-            queue.broker.name: (clients[proxy], queue) for queue, proxy in zip(topic.queues, topic.proxies, strict=True)
-        }
-        source = RocketmqSource(self._proxy, list(brokers.values()), lease, condition, settled, leave)
-        return ForeignSubscription(source, spec, partial(dead_letter, self._sender.put), redelivers=False)
+        selector = expression(self._proxy.types, condition)
+        member = await Member.join(self._proxy, self._topics, self._groups, spec, selector)
+        source = RocketmqSource(member, spec, condition)
+        return RocketmqSubscription(source, spec, self._sender, self._options.native_dead_letters)
 
-    async def _register(self, queue: str, clients: Mapping[Proxy, Client]) -> None:
-        """Register a consumer with its proxies. One success is enough; the others are retried on later polls."""
-        results = await asyncio.gather(
-            *(proxy.retry(queue, client.register) for proxy, client in clients.items()), return_exceptions=True
-        )
-        failures = [each for each in results if each is not None]
-        if len(failures) == len(results):
-            raise failures[0]
+    # ---- delayed messages, browsing and administration, which need a name server ------------------------------------
 
-    # ---- browsing and administration, which need a name server ------------------------------------------------------
+    async def cancel_delayed(self, destination: str, message_id: str) -> bool:
+        """Cancel a delayed message; False if it is too late."""
+        return await _needed(self._delayed).cancel(await self._topics.current(destination), message_id)
+
+    async def reschedule_delayed(self, destination: str, message_id: str, due_ms: int) -> bool:
+        """Change a delayed message's due time; False if it is too late."""
+        topic = await self._topics.current(destination)
+        return await _needed(self._delayed).reschedule(destination, topic, message_id, due_ms)
+
+    async def list_delayed(self, destination: str, maximum: int) -> list[DelayedInfo]:
+        """The messages of a queue that are due next."""
+        return await _needed(self._delayed).listed(destination, await self._topics.current(destination), maximum)
+
+    async def find_delayed(self, destination: str, message_id: str) -> DelayedInfo | None:
+        """A message that is not due yet."""
+        return await _needed(self._delayed).find(destination, await self._topics.current(destination), message_id)
+
+    @property
+    def _reader(self) -> Reader:
+        return Reader(_needed(self._brokers))
 
     async def read(
         self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0
     ) -> list[Delivery]:
         """Read messages from an offset."""
-        topic = await self._topic(destination, partition)
-        return await self._reader.read(destination, topic, partition, offset, max_messages, wait)
+        native, queue = await self._message_queue(destination, partition)
+        found = await self._reader.read(native, queue, offset, max_messages, wait)
+        return deliveries_of(destination, native, partition, found)
 
     async def read_before(self, destination: str, partition: int, offset: int) -> Delivery | None:
         """The message before an offset."""
-        topic = await self._topic(destination, partition)
-        return await self._reader.read_before(destination, topic, partition, offset)
+        native, queue = await self._message_queue(destination, partition)
+        found = await self._reader.read_before(native, queue, offset)
+        return next(iter(deliveries_of(destination, native, partition, found)), None)
 
     async def find_time(self, destination: str, partition: int, timestamp_ms: int) -> int:
         """The first offset stored at or after a time."""
-        topic = await self._topic(destination, partition)
-        return await self._reader.find_time(topic, partition, timestamp_ms)
+        return await self._reader.find_time(*await self._message_queue(destination, partition), timestamp_ms)
 
-    async def _topic(self, queue: str, partition: int) -> Topic:
+    async def _message_queue(self, queue: str, partition: int) -> tuple[str, Queue]:
         topic = await self._topics.use(queue)
         check_partition(queue, partition, len(topic.queues))
-        return topic
+        return topic.native, topic.queues[partition]
 
     async def create_queue(self, name: str, partitions: int, config: dict[str, Any]) -> None:
-        """Create a topic with `partitions` message queues per broker. Raises 1406, OMSUnsupportException for
-        settings."""
-        check_settings(config, self._kept)
+        """Create a topic with `partitions` message queues, and at least one on each of its brokers.
+
+        Raises 1406, 1418, OMSUnsupportException for settings.
+        """
+        settings = settings_of(config, self._kept)
         if not 1 <= partitions <= _MOST_PARTITIONS:
             what = f"{partitions} partitions, 1 to {_MOST_PARTITIONS} are possible"
             raise error(1418, what, next_step="Give another number", field="partitions")
-        await self._topics.create(name, partitions)
+        await self._topics.create(name, partitions, settings)
 
     async def update_queue(self, name: str, config: dict[str, Any]) -> None:
-        """Only validate the settings, because retention is set per broker. Raises 1404, OMSUnsupportException."""
-        check_settings(config, self._kept)
-        await self._topics.find(name)
+        """Change a topic's attributes, but never its type. Raises 1404, 1418, OMSUnsupportException."""
+        settings = settings_of(config, self._kept)
+        topic = await self._topics.find(name)
+        check_type(topic, settings)
+        if settings.attributes:
+            await self._topics.admin.update(topic.native, settings)
 
     async def delete_queue(self, name: str) -> None:
-        """Raises 1404 when missing."""
+        """Delete a topic. Raises 1404 when missing."""
         await self._topics.delete(name)
 
     async def purge_queue(self, name: str) -> int:
         """Delete and recreate the topic, because brokers cannot purge one. This resets its groups. Raises 1404."""
         topic = await self._topics.find(name)
-        spans = [await self._reader.span(topic, partition) for partition in range(len(topic.queues))]
-        await self._topics.delete(name)
-        await self._topics.make(topic.native, topic.queues[-1].id + 1, topic.kind)
+        spans = await self._reader.spans(topic.native, topic.queues)
+        await self._topics.admin.renew(topic.native)
         return sum(end - first for first, end in spans)
 
     async def list_namespaces(self) -> list[str]:
@@ -219,43 +240,44 @@ class RocketmqDriver(PartialDriver):
         return found
 
     async def describe_queue(self, name: str) -> QueueInfo:
-        """Raises 1404 when missing."""
+        """Describe a topic, with the brokers' retention. Raises 1404 when missing."""
         topic = await self._topics.find(name)
-        spans = [await self._reader.span(topic, partition) for partition in range(len(topic.queues))]
+        spans = await self._reader.spans(topic.native, topic.queues)
         messages = sum(end - first for first, end in spans)
-        return QueueInfo(name, len(spans), messages, spans, await self._groups.names(topic), {"retention": "keep"})
+        config = {"retention": "keep", "retention_age": self._kept or None, "rocketmq": {TYPE: topic.kind}}
+        return QueueInfo(name, len(spans), messages, spans, await _needed(self._groups).names(topic), config)
 
     async def list_groups(self, queue: str | None = None) -> list[GroupInfo]:
         """All groups, or those of one queue."""
-        queues = [queue] if queue is not None else await self._topics.names()
-        return [info for name in queues for info in await self._groups.list(name, await self._topics.find(name))]
+        groups, queues = _needed(self._groups), [queue] if queue is not None else await self._topics.names()
+        return [info for name in queues for info in await groups.list(name, await self._topics.find(name))]
 
     async def describe_group(self, queue: str, group: str) -> GroupInfo:
-        """Raises 1404 when missing."""
-        return await self._groups.describe(queue, await self._topics.find(queue), group)
+        """Describe a group. Raises 1404 when missing."""
+        return await _needed(self._groups).describe(queue, await self._topics.find(queue), group)
 
     async def seek_group(self, queue: str, group: str, to: str | Sequence[int | None]) -> None:
         """Seek a group. Raises 1404, 1418."""
-        await self._groups.seek(queue, await self._topics.find(queue), group, to)
+        await _needed(self._groups).seek(queue, await self._topics.find(queue), group, to)
 
     async def delete_group(self, queue: str, group: str) -> None:
-        """Raises 1404 when missing."""
+        """Delete a group. Raises 1404 when missing, 1418 if it reads other queues too."""
         await self._proxy.settle()  # a closed consumer's last poll would recreate the group
-        await self._groups.delete(queue, await self._topics.find(queue), group)
+        await _needed(self._groups).delete(queue, await self._topics.find(queue), group)
 
     async def disconnect(self) -> None:
-        """Disconnect."""
-        await self._prepared.close()
-        await self._proxy.close()
-        if self._brokers is not None:
-            self._brokers.close()
+        """Wait for the last polls of closed consumers, whose messages would stay hidden, and disconnect."""
+        try:
+            await self._prepared.close()
+            await self._proxy.settle(POLL + 2.0)
+        finally:
+            if self._brokers is not None:
+                self._brokers.close()
+            await self._proxy.close()
 
 
-def check_settings(config: dict[str, Any], kept: float) -> None:
-    """Raise OMSUnsupportException for unsupported queue settings. Brokers retain all messages for `kept` seconds, so a
-    shorter `retention_age` is accepted."""
-    for name, value in config.items():
-        allowed = value is None or (name, value) == ("retention", "keep") or (name == "retention_age" and value <= kept)
-        if not allowed:
-            step = f"Brokers keep all messages for {kept / 3600:g} hours; see fileReservedTime"
-            raise unsupported(f"{name}={value!r}", next_step=step)
+def _needed(part: T | None) -> T:
+    if part is None:
+        step = "Give the attribute name_server; to recall delayed messages, set the brokers' recallMessageEnable=true"
+        raise unsupported("this call", next_step=step)
+    return part

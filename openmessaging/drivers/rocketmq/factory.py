@@ -1,33 +1,34 @@
-"""The driver factory for RocketMQ proxies.
-
-| attribute | meaning |
-|---|---|
-| `name_server` | `host:port`, to reach the brokers, which create topics and groups. If not given, the |
-| | first of the variable NAMESRV_ADDR, as for RocketMQ's own tools |
-| `auto_create` | whether the first use of a queue makes its topic (True), where there is a name server |
-| `sync_flush` | True: the brokers run with `flushDiskType=SYNC_FLUSH`. Detected if there is a name server |
-"""
+"""The driver factory for RocketMQ proxies. `docs/how-to/rocketmq.md` lists the attributes."""
 
 from __future__ import annotations
 
+import asyncio
 import os
+import re
+import ssl
+from collections.abc import Callable, Mapping
 from functools import partial
+from pathlib import Path
 from typing import Any
 
-from openmessaging.drivers.connecting import requires
+from openmessaging.drivers.connecting import Servers, requires
+from openmessaging.drivers.rocketmq.accounts import Account
 from openmessaging.drivers.rocketmq.client import Client
-from openmessaging.drivers.rocketmq.driver import ALWAYS, BY_BROKERS, RocketmqDriver
+from openmessaging.drivers.rocketmq.driver import Options, RocketmqDriver
+from openmessaging.drivers.rocketmq.partitioner import CRC, PROXY
 from openmessaging.drivers.rocketmq.proxy import ConnectionLost, Proxy, ProxyError
-from openmessaging.drivers.rocketmq.remoting import Brokers
-from openmessaging.model.access_point import AccessPoint
-from openmessaging.model.errors import error
+from openmessaging.drivers.rocketmq.remoting import DENIED, Brokers
+from openmessaging.model.access_point import DEFAULT_PORTS, AccessPoint
+from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.headers import shown
-from openmessaging.model.spi import Capability, Durability, FactoryDefaults
+from openmessaging.model.spi import FactoryDefaults
 
 CONNECT_TIMEOUT = 5.0
 """The timeout of the first request, in seconds."""
 _RETRY_TIMEOUT = 30.0
 """How long unreachable proxies and brokers are retried, in seconds, unless OPERATION_TIMEOUT is longer."""
+_NAME_SERVER_PORT = 9876
+_SEARCH_TIMEOUT = 1.0
 _SETTINGS = 26
 _LARGEST = 4 << 20
 """The default `maxMessageSize` of proxies and brokers."""
@@ -38,50 +39,125 @@ _OPTIONS = [
     ("grpc.max_send_message_length", -1),
     ("grpc.max_receive_message_length", 256 << 20),  # 32 messages at once
 ]
+_FLAGS = {"true": True, "1": True, "yes": True, "false": False, "0": False, "no": False}
 
 
 class RocketmqFactory(FactoryDefaults):
     """Opens drivers on proxies."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> RocketmqDriver:
-        """Connect. Raises OMSRuntimeException 10000 when no host answers, 1418 for an attribute that cannot be used."""
+        """Connect. Raises OMSRuntimeException 10000 when no host answers, 1401 if the account is refused, 1418 for an
+        attribute that cannot be used."""
         with requires(access_point, "rocketmq-python-client", "rocketmq"):
-            import grpc.aio
+            import grpc.aio  # noqa: F401 - checks that it is installed
             import rocketmq.grpc_protocol  # noqa: F401 - checks that it is installed
-        if access_point.account_id or attributes.get("ACCOUNT_KEY") or attributes.get("TLS"):
-            step = "Reach a proxy that asks for neither, over a network that you trust"
-            raise error(1418, "accounts and TLS are not offered for RocketMQ yet", next_step=step, field="ACCOUNT_KEY")
-        names = attributes.get("name_server", os.environ.get("NAMESRV_ADDR", "").partition(";")[0])
-        synced, created = attributes.get("sync_flush", False), attributes.get("auto_create", True)
-        host, _, port = str(names).rpartition(":")
-        if names and not (host and port.isdecimal()):
-            raise error(1418, f"name_server: {shown(names)} is not host:port", next_step="For example: 127.0.0.1:9876")
-        for name, value in (("sync_flush", synced), ("auto_create", created)):
-            if type(value) is not bool:
-                raise error(1418, f"{name}: {shown(value)} cannot be used", next_step="Give True or False", field=name)
-        targets = ",".join(f"{host}:{port}" for host, port in access_point.addresses)
+        servers = Servers.of(access_point, attributes)
+        account = _account(servers, attributes)
+        options = _options(attributes, secured=account is not None or servers.tls is not None)
+        names = attributes.get("name_server", os.environ.get("NAMESRV_ADDR") or None)
+        tls = servers.tls if _flag(attributes, "broker_tls", True) else None
+        brokers = _brokers(names, account, tls, str(attributes.get("cluster") or ""))
         patience = max(float(attributes.get("OPERATION_TIMEOUT", 0)) / 1000, _RETRY_TIMEOUT)
-        dial = partial(grpc.aio.insecure_channel, options=_OPTIONS)
-        proxy = Proxy(dial, f"ipv4:{targets}" if "," in targets else targets, *access_point.addresses[0], patience)
-        brokers = Brokers(host, int(port)) if names else None
+        proxy = Proxy(_dialer(servers, attributes), servers.addresses, patience, account)
         try:
             await proxy.ping(CONNECT_TIMEOUT)
+            host, port = servers.addresses[0]
+            if names is None and port == DEFAULT_PORTS["rocketmq"] and not options.secured:
+                brokers = await brokers_beside(proxy, host, _NAME_SERVER_PORT)
             settings = await _settings(brokers) if brokers is not None else {}
             largest = min(await _largest(proxy), int(settings.get("maxMessageSize", _LARGEST)))
+        except BaseException as cause:
+            await proxy.close()
             if brokers is not None:
-                brokers.patience = patience
-        except ConnectionLost as cause:
-            await proxy.close()
-            raise error(10000, f"{access_point.url}: {cause}", next_step="Start the proxy: mqproxy") from cause
-        except BaseException:
-            await proxy.close()
-            raise
-        able = set(BY_BROKERS) if brokers is not None else set()
-        if settings.get("enablePropertyFilter") == "true":
-            able.add(Capability.FILTER)
-        synced = synced or settings.get("flushDiskType") == "SYNC_FLUSH"
-        durability = Durability.FSYNC if synced else Durability.MEMORY
-        return RocketmqDriver(proxy, brokers, ALWAYS | able, durability, settings, created, largest)
+                brokers.close()
+            if not isinstance(cause, ConnectionLost):
+                raise
+            raise error(10000, f"{access_point.url}: {cause}", next_step=_step_for(cause, servers)) from cause
+        if brokers is not None:
+            brokers.patience = patience
+        return RocketmqDriver(proxy, brokers, settings, options, largest)
+
+
+def _flag(attributes: Mapping[str, Any], name: str, default: bool) -> bool:
+    given = attributes.get(name, default)
+    if str(given).lower() not in _FLAGS:
+        raise error(1418, f"{name}: {shown(given)} cannot be used", next_step="Give True or False", field=name)
+    return _FLAGS[str(given).lower()]
+
+
+def _options(attributes: Mapping[str, Any], secured: bool) -> Options:
+    partitioner = attributes.get("partitioner") or ""
+    if partitioner not in ("", PROXY, CRC):
+        what = f"partitioner: {shown(partitioner)} cannot be used"
+        raise error(1418, what, next_step=f"Give {PROXY} or {CRC}", field="partitioner")
+    return Options(
+        auto_create=_flag(attributes, "auto_create", True),
+        sync_flush=_flag(attributes, "sync_flush", False),
+        native_dead_letters=_flag(attributes, "native_dead_letters", False),
+        partitioner=partitioner,
+        secured=secured,
+    )
+
+
+def _account(servers: Servers, attributes: Mapping[str, Any]) -> Account | None:
+    name = servers.user or str(attributes.get("ACCOUNT_ID") or "")
+    if not name and not attributes.get("ACCOUNT_KEY"):
+        return None
+    if not (name.isascii() and name and attributes.get("ACCOUNT_KEY")):
+        step = "Give the access key in the URL, rocketmq://NAME@HOST, and the secret key as ACCOUNT_KEY"
+        raise error(1418, "an account needs an ASCII name and a key", next_step=step, field="ACCOUNT_KEY")
+    return Account(name, servers.key)
+
+
+def _brokers(names: object, account: Account | None, tls: ssl.SSLContext | None, cluster: str) -> Brokers | None:
+    given = ";".join(map(str, names)) if isinstance(names, list | tuple) else str(names or "")
+    addresses = [each for each in re.split(r"[;,\s]+", given) if each]
+    for address in addresses:
+        host, _, port = address.rpartition(":")
+        if not (host and port.isdecimal() and int(port) < 1 << 16):
+            what = f"name_server: {shown(address)} is not host:port"
+            raise error(1418, what, next_step="For example: a:9876;b:9876", field="name_server")
+    if not addresses:
+        return None
+    host, _, port = addresses[0].rpartition(":")
+    return Brokers(host, int(port), addresses[1:], account=account, tls=tls, cluster=cluster)
+
+
+def _dialer(servers: Servers, attributes: Mapping[str, Any]) -> Callable[[str], Any]:
+    """The function that opens a gRPC channel to a target."""
+    import grpc
+
+    if servers.tls is None:
+        return partial(grpc.aio.insecure_channel, options=_OPTIONS)
+    if isinstance(attributes.get("TLS"), ssl.SSLContext):
+        step = "Give True, or the files of TLS_AUTHORITY, TLS_CERTIFICATE and TLS_KEY"
+        raise error(1418, "TLS: gRPC takes no ssl.SSLContext", next_step=step, field="TLS")
+    certificate = attributes.get("TLS_CERTIFICATE")
+    authority = attributes.get("TLS_AUTHORITY") or ssl.get_default_verify_paths().cafile
+    files = (authority, certificate and (attributes.get("TLS_KEY") or certificate), certificate)
+    credentials = grpc.ssl_channel_credentials(*(Path(file).read_bytes() if file else None for file in files))
+    return partial(grpc.aio.secure_channel, credentials=credentials, options=_OPTIONS)
+
+
+def _step_for(cause: ConnectionLost, servers: Servers) -> str:
+    if servers.tls is not None and re.search("ssl|tls|handshake|certificate", str(cause), re.IGNORECASE):
+        return "Give the proxy a certificate for this host name, and its authority as TLS_AUTHORITY"
+    return "Give the gRPC address of a proxy (port 8081), not a name server or a broker; mqproxy starts one"
+
+
+async def brokers_beside(proxy: Proxy, host: str, port: int) -> Brokers | None:
+    """The brokers of a name server on the proxy's host, if they can be reached and are those that the proxy serves."""
+    brokers = Brokers(host, port)
+    try:
+        async with asyncio.timeout(_SEARCH_TIMEOUT):
+            masters = await brokers.masters()
+            await brokers.ask_all(_SETTINGS, {})
+            # Each broker has a topic of its own name.
+            await proxy.call("QueryRoute", "routes", proxy.route_request(next(iter(masters))))
+    except (TimeoutError, OMSRuntimeException, ProxyError, ConnectionLost):
+        brokers.close()
+        return None
+    return brokers
 
 
 async def _largest(proxy: Proxy) -> int:
@@ -99,9 +175,13 @@ async def _largest(proxy: Proxy) -> int:
 
 
 async def _settings(brokers: Brokers) -> dict[str, str]:
-    """The settings that all brokers share."""
+    """The settings that all brokers share, and the shortest retention; none if the account may not read them."""
     found = [
-        {line.partition("=")[::2] for line in answer.body.decode(errors="replace").splitlines()}
-        for answer in (await brokers.ask_all(_SETTINGS, {})).values()
+        dict(line.partition("=")[::2] for line in answer.body.decode(errors="replace").splitlines())
+        for answer in (await brokers.ask_all(_SETTINGS, {}, accept=(DENIED,))).values()
     ]
-    return dict(set.intersection(*found))
+    shared = {name: value for name, value in found[0].items() if all(each.get(name) == value for each in found)}
+    for name in ("fileReservedTime", "maxMessageSize"):
+        if all(name in each for each in found):
+            shared[name] = min((each[name] for each in found), key=int)
+    return shared

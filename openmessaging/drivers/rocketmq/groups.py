@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
+import logging
 import time
 from collections import deque
 from collections.abc import Sequence
@@ -10,153 +10,218 @@ from typing import Any
 
 import msgspec
 
-from openmessaging.drivers.rocketmq.reader import Reader
-from openmessaging.drivers.rocketmq.remoting import BrokerError, Brokers
-from openmessaging.drivers.rocketmq.topics import NAMES, Topic, translate_error
+from openmessaging.drivers.naming import in_use
+from openmessaging.drivers.rocketmq.dead_letters import DLQ
+from openmessaging.drivers.rocketmq.names import NAMES
+from openmessaging.drivers.rocketmq.reader import Queue, Reader
+from openmessaging.drivers.rocketmq.remoting import DENIED, NO_GROUP, NO_TOPIC, NOT_FOUND, Brokers, together
+from openmessaging.drivers.rocketmq.route import Topic
+from openmessaging.drivers.rocketmq.source import SPARE_ATTEMPTS
 from openmessaging.model.dead_letter import queue_of
-from openmessaging.model.errors import error
+from openmessaging.model.destination import DEFAULT_NAMESPACE
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import GroupConfig, GroupInfo, SubscriptionSpec
 
-_MAKE, _DELETE, _OF_TOPIC, _TOPICS, _OFFSET, _MOVE = 200, 207, 300, 343, 14, 222
-_SETTINGS, _NO_GROUP = 352, 26
-_DEFAULTS = {"consumeMessageOrderly": False, "retryMaxTimes": 16}
+logger = logging.getLogger("openmessaging")
+
+ORDERLY, RETRIES = "consumeMessageOrderly", "retryMaxTimes"
+_MAKE, _ALL, _DELETE, _SETTINGS, _OF_TOPIC, _TOPICS = 200, 201, 207, 352, 300, 343
+_OFFSET, _COMMIT, _MOVE = 14, 15, 222
+_DEFAULTS = {ORDERLY: False, RETRIES: 16}
 _COUNTED_WITHIN = 5.0
 
 
-class Groups:
-    """The consumer groups of all brokers."""
+class Found(msgspec.Struct):
+    """A group as the brokers show it to this account."""
 
-    def __init__(self, brokers: Brokers, reader: Reader) -> None:
+    visible: bool
+    topics: set[str] = set()
+    """The topics in which it has offsets."""
+    settings: dict[str, dict[str, Any]] = {}
+    """By the brokers that have it."""
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether it was never used or configured. Any question about a group may create such a one."""
+        return self.visible and not self.topics and all(_DEFAULTS.items() <= s.items() for s in self.settings.values())
+
+
+class Groups:
+    """The consumer groups of all brokers. `native_dead_letters`: whether their dead letters go to `%DLQ%GROUP`."""
+
+    def __init__(self, brokers: Brokers, native_dead_letters: bool) -> None:
         self._brokers = brokers
-        self._reader = reader
-        self._recent: dict[tuple[str, str], deque[tuple[float, int, int]]] = {}
+        self._reader = Reader(brokers)
+        self._native_dead_letters = native_dead_letters
+        self._recent: dict[tuple[str, str], deque[tuple[float, Queue, int]]] = {}
         """This process's recent acks by topic and group, because brokers count them with a delay."""
 
-    def settled(self, topic: str, native: str, partition: int, offset: int) -> None:
+    def settled(self, topic: str, native: str, queue: Queue, offset: int) -> None:
         """Record an ack."""
         now = time.monotonic()
         recent = self._recent.setdefault((topic, native), deque())
-        recent.append((now, partition, offset))
+        recent.append((now, queue, offset))
         while recent[0][0] < now - _COUNTED_WITHIN:
             recent.popleft()
 
-    async def join(self, topic: Topic, spec: SubscriptionSpec) -> None:
-        """Create a subscription's group unless it was used or configured before, and set its start position."""
-        group = NAMES.group(spec.group)
-        read = await self._brokers.ask_all(_TOPICS, {"group": group})
-        topics = {name for answer in read.values() for name in msgspec.json.decode(answer.body).get("topicList") or ()}
-        settings = await self._settings(group) if not topics else None
-        if settings is not None:
-            config = {
-                **settings,
-                "groupName": group,
-                "consumeMessageOrderly": spec.config.order == "key",
-                # One above our limit, so that the driver dead-letters poison messages itself, with a reason.
-                "retryMaxTimes": spec.config.backoff.max_delivery + 1,
-            }
-            await self._brokers.ask_all(_MAKE, {}, msgspec.json.encode(config))
-        if topic.native not in topics:
-            await self.move(topic, group, spec.config.start)
+    async def native(self, group: str) -> str:
+        """The name of a group in RocketMQ."""
 
-    async def _settings(self, group: str) -> dict[str, Any] | None:
-        """A group's settings if they are still the defaults, otherwise None. The request auto-creates the group."""
+        async def exists(native: str) -> bool:
+            return bool((await self.look_up(native)).settings)
+
+        return await in_use(NAMES.group_spellings(group), exists)
+
+    async def look_up(self, native: str) -> Found:
+        """Find a group without creating it, as asking a broker for its settings would."""
+        answers = await self._brokers.ask_all(_TOPICS, {"group": native}, accept=(DENIED,))
+        if any(answer.code for answer in answers.values()):
+            return Found(visible=False)
+        topics = {name: answer.json().get("topicList") or () for name, answer in answers.items()}
+
+        async def settings(broker: str) -> dict[str, Any] | None:
+            if not topics[broker]:
+                listed = await self._brokers.ask_broker(broker, _ALL, {}, accept=(DENIED,))
+                if not listed.code:
+                    return dict(listed.json()["subscriptionGroupTable"]).get(native)
+            answer = await self._brokers.ask_broker(broker, _SETTINGS, {"group": native}, accept=(NO_GROUP,))
+            return None if answer.code else dict(answer.json())
+
+        found = zip(topics, await together(map(settings, topics)), strict=True)
+        return Found(True, {name for each in topics.values() for name in each}, {b: s for b, s in found if s})
+
+    async def join(self, topic: Topic, native: str, spec: SubscriptionSpec) -> None:
+        """Create a group on the brokers that lack it, and give it an offset in each message queue that has none."""
+        await self._make(native, spec, Found(visible=True) if spec.broadcast else await self.look_up(native))
+        running = await self._brokers.masters()
+        queues = [queue for queue in topic.queues if queue[0] in running]
+        offsets = await together(self._committed(topic.native, native, queue, (DENIED, NO_TOPIC)) for queue in queues)
+        missing = [queue for queue, offset in zip(queues, offsets, strict=True) if offset is None]
+        # Brokers would start an added message queue at its end, and skip what was sent to it so far.
+        start = spec.config.start if missing == queues else "earliest"
+        await together(self._begin(topic.native, native, queue, start) for queue in missing)
+
+    async def extend(self, topic: Topic, native: str, spec: SubscriptionSpec) -> None:
+        """Join the brokers and message queues that a topic gained."""
+        config = msgspec.structs.replace(spec.config, start="earliest")
+        await self.join(topic, native, msgspec.structs.replace(spec, config=config))
+
+    async def _make(self, native: str, spec: SubscriptionSpec, found: Found) -> None:
+        if not found.visible:
+            return
+        ordered, old = spec.config.order == "key", next(iter(found.settings.values()), None)
+        brokers = (await self._brokers.masters()).keys() - found.settings.keys()
+        # One above our limit, so that the driver dead-letters poison messages itself, with a reason.
+        retries = spec.config.backoff.max_delivery + 1 + (SPARE_ATTEMPTS if ordered else 0)
+        settings = {**(old or {ORDERLY: ordered, RETRIES: retries}), "groupName": native}
+        converts = old is not None and ordered and found.is_blank
+        if converts:
+            settings, brokers = {**settings, ORDERLY: True, RETRIES: retries}, brokers | found.settings.keys()
+        settings["attributes"] = {f"+{name}": text for name, text in (settings.get("attributes") or {}).items()}
+        body = msgspec.json.encode(settings)
+        answers = await together(self._brokers.ask_broker(each, _MAKE, {}, body, (DENIED,)) for each in brokers)
+        if converts and not any(answer.code for answer in answers):
+            logger.warning("the unused group %s is now an ordered one, as order='key' needs", native)
+
+    async def _begin(self, topic: str, native: str, queue: Queue, start: str) -> None:
         try:
-            answers = await self._brokers.ask_all(_SETTINGS, {"group": group})
-        except BrokerError as refusal:
-            if refusal.code != _NO_GROUP:
-                raise translate_error(refusal, f"group {group}") from refusal
-            return {}
-        found: list[dict[str, Any]] = [msgspec.json.decode(each.body) for each in answers.values()]
-        return found[0] if all(_DEFAULTS.items() <= each.items() for each in found) else None
+            offset = await self._position(topic, queue, start)
+        except OMSRuntimeException as failure:
+            if failure.code != Code.FORBIDDEN or start != "earliest":
+                raise
+            offset = 0  # brokers move on to the oldest message that they have
+        fields = {"consumerGroup": native, "topic": topic, "queueId": queue[1], "commitOffset": offset}
+        # The proxy reports a missing group or right, in the same words with and without a name server.
+        await self._brokers.ask_broker(queue[0], _COMMIT, fields, accept=(NO_GROUP, NO_TOPIC, DENIED))
 
     async def seek(self, queue: str, topic: Topic, group: str, to: str | Sequence[int | None]) -> None:
-        """Seek a group. Raises 1404, 1418 for an invalid position."""
-        await self.describe(queue, topic, group)
-        await self.move(topic, NAMES.group(group), to)
+        """Reset a group's offsets. Raises 1404, 1418 for an invalid position."""
+        native = await self._existing(queue, topic, group)
+        positions = [to] * len(topic.queues) if isinstance(to, str) else to
+        for each, position in zip(topic.queues, positions, strict=False):
+            if position is not None:
+                offset = await self._position(topic.native, each, position)
+                fields = {"group": native, "topic": topic.native, "queueId": each[1], "offset": offset}
+                await self._brokers.ask_broker(each[0], _MOVE, {**fields, "timestamp": 0, "isForce": "true"})
+        self._recent.pop((topic.native, native), None)
 
-    async def move(self, topic: Topic, native: str, to: str | Sequence[int | None]) -> None:
-        """Reset a group's offsets. Raises OMSRuntimeException 1418."""
-        offsets = await self._offsets(topic, to)
-        for partition, offset in enumerate(offsets):
-            if offset is None:
-                continue
-            queue = topic.queues[partition]
-            fields = {
-                "group": native,
-                "topic": topic.native,
-                "queueId": queue.id,
-                "offset": offset,
-                "timestamp": 0,
-                "isForce": "true",
-            }
-            try:
-                await self._brokers.ask_broker(queue.broker.name, _MOVE, fields)
-            except BrokerError as refusal:
-                raise translate_error(refusal, f"group {native}") from refusal
-
-    async def _offsets(self, topic: Topic, to: str | Sequence[int | None]) -> list[int | None]:
-        spans = [await self._reader.span(topic, partition) for partition in range(len(topic.queues))]
-        if not isinstance(to, str):
-            return [None if each is None else _within(each, span) for each, span in zip(to, spans, strict=False)]
+    async def _position(self, topic: str, queue: Queue, to: str | int) -> int:
+        if isinstance(to, int):
+            return _within(to, await self._reader.span(topic, queue))
         kind, _, number = to.partition(":")
         if to in ("earliest", "latest"):
-            return [span[to == "latest"] for span in spans]
+            return (await self._reader.span(topic, queue))[to == "latest"]
         if number.isascii() and number.isdigit():
             if kind == "offset":
-                return [_within(int(number), span) for span in spans]
+                return await self._position(topic, queue, int(number))
             if kind == "ts":
-                return [await self._reader.find_time(topic, at, int(number)) for at in range(len(spans))]
+                return await self._reader.find_time(topic, queue, int(number))
         step = "Give earliest, latest, offset:<n> or ts:<ms>"
         raise error(1418, f"{to!r} is not a valid position", next_step=step, field="position")
 
+    async def origin(self, topic: str, broker: str, message_id: str) -> str:
+        """The topic that a message of `%DLQ%GROUP` came from, which proxies do not tell; empty if it is not found."""
+        found = await self._reader.by_id(topic, broker, message_id)
+        return found[0].origin if found else ""
+
     async def names(self, topic: Topic) -> list[str]:
         """The groups that read a topic."""
+        return sorted({NAMES.group_of(name) for name in await self._natives(topic)})
+
+    async def _natives(self, topic: Topic) -> set[str]:
         answers = await self._brokers.ask_all(_OF_TOPIC, {"topic": topic.native})
-        found = {name for each in answers.values() for name in msgspec.json.decode(each.body).get("groupList") or ()}
-        return sorted(NAMES.group_of(name) for name in found)
+        return {name for each in answers.values() for name in each.json().get("groupList") or ()}
+
+    async def _existing(self, queue: str, topic: Topic, group: str) -> str:
+        natives = await self._natives(topic)
+        for native in NAMES.group_spellings(group):
+            if native in natives:
+                return native
+        raise error(1404, f"group {group!r} of {queue!r} does not exist", next_step="List the groups")
 
     async def describe(self, queue: str, topic: Topic, group: str) -> GroupInfo:
-        """Raises 1404 when missing."""
-        if group not in await self.names(topic):
-            raise error(1404, f"group {group!r} of {queue!r} does not exist", next_step="List the groups")
-        spans = [await self._reader.span(topic, partition) for partition in range(len(topic.queues))]
-        floors = [await self._floor(topic, at, NAMES.group(group), span) for at, span in enumerate(spans)]
-        recent = {(at, offset) for _, at, offset in self._recent.get((topic.native, NAMES.group(group)), ())}
+        """Describe a group. Raises 1404 when missing."""
+        native = await self._existing(queue, topic, group)
+        spans = await self._reader.spans(topic.native, topic.queues)
+        offsets = await together(self._committed(topic.native, native, each) for each in topic.queues)
+        floors = [_within(offset or 0, span) for offset, span in zip(offsets, spans, strict=True)]
+        recent = {(topic.numbers.get(at), offset) for _, at, offset in self._recent.get((topic.native, native), ())}
         lag = sum(end - floor for floor, (_, end) in zip(floors, spans, strict=True))
+        own = f"{DEFAULT_NAMESPACE}://{DLQ}{native}"
         return GroupInfo(
             group,
             queue,
-            lag=lag - sum(offset >= floors[at] for at, offset in recent),
+            lag=max(lag - sum(at is not None and offset >= floors[at] for at, offset in recent), 0),
             in_flight=0,
             retrying=0,
             floors=floors,
-            dead_letter_queue=queue_of(queue, group),
+            dead_letter_queue=own if self._native_dead_letters else queue_of(queue, group),
             oldest_ms=None,
             config=GroupConfig(),
         )
 
-    async def _floor(self, topic: Topic, partition: int, native: str, span: tuple[int, int]) -> int:
-        queue = topic.queues[partition]
-        fields: dict[str, Any] = {"consumerGroup": native, "topic": topic.native, "queueId": queue.id}
-        fields["setZeroIfNotFound"] = "false"
-        try:
-            answer = await self._brokers.ask_broker(queue.broker.name, _OFFSET, fields)
-        except BrokerError:
-            return span[0]
-        return _within(int(answer.fields["offset"]), span)
+    async def _committed(self, topic: str, native: str, queue: Queue, accept: Sequence[int] = ()) -> int | None:
+        fields = {"consumerGroup": native, "topic": topic, "queueId": queue[1], "setZeroIfNotFound": "false"}
+        answer = await self._brokers.ask_broker(queue[0], _OFFSET, fields, accept=(NOT_FOUND, *accept))
+        return None if answer.code else int(answer.fields["offset"])
 
     async def delete(self, queue: str, topic: Topic, group: str) -> None:
-        """Delete a group with its offsets in all queues. Raises 1404."""
-        await self.describe(queue, topic, group)
-        await self.drop(NAMES.group(group))
+        """Delete a group. Raises 1404; 1418 if it reads other topics too, because it would lose its place in all."""
+        native = await self._existing(queue, topic, group)
+        others = sorted(name for name in (await self.look_up(native)).topics - {topic.native} if name[0] != "%")
+        if others:
+            step = f"To delete it for all topics: mqadmin deleteSubGroup -g {native} -r true"
+            raise error(1418, f"group {group} also reads {', '.join(others[:5])}", next_step=step, field="group")
+        await self.drop(native)
 
     async def drop(self, native: str) -> None:
         """Delete a group without checking that it exists."""
         await self._brokers.ask_all(_DELETE, {"groupName": native, "cleanOffset": "true"})
+        self._recent = {key: recent for key, recent in self._recent.items() if key[1] != native}
 
     async def list(self, queue: str, topic: Topic) -> list[GroupInfo]:
         """The groups of a queue."""
-        return list(await asyncio.gather(*(self.describe(queue, topic, each) for each in await self.names(topic))))
+        return await together(self.describe(queue, topic, each) for each in await self.names(topic))
 
 
 def _within(offset: int, span: tuple[int, int]) -> int:

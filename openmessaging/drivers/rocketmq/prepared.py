@@ -19,11 +19,13 @@ import msgspec
 
 from openmessaging.drivers.mapping import unpacked
 from openmessaging.drivers.rocketmq.client import Client
-from openmessaging.drivers.rocketmq.codec import PREPARED, from_native, to_native
+from openmessaging.drivers.rocketmq.codec import PREPARED, from_native
+from openmessaging.drivers.rocketmq.names import NAMES
 from openmessaging.drivers.rocketmq.proxy import ConnectionLost, Proxy, ProxyError
 from openmessaging.drivers.rocketmq.remoting import Brokers
-from openmessaging.drivers.rocketmq.sender import CLIENT
-from openmessaging.drivers.rocketmq.topics import NAMES, TRANSACTION, Topics
+from openmessaging.drivers.rocketmq.route import TRANSACTION
+from openmessaging.drivers.rocketmq.sender import CLIENT, native_for
+from openmessaging.drivers.rocketmq.topics import Topics
 from openmessaging.model.batch import encode_own
 from openmessaging.model.errors import transaction_error
 from openmessaging.model.transaction import InDoubt, Preparation
@@ -73,9 +75,9 @@ class Prepared:
             self._noted.add(place)
         await self._register_topic(topic.native)
         (record,) = unpacked(batch)
-        message = to_native(
-            self._proxy.types, topic.native, record, topic.group(record.message_key, batch.partition or 0)
-        )
+        partition = batch.partition or 0
+        group = topic.group(record.message_key, partition) if partition in topic.places else ""
+        message = native_for(self._proxy.types, topic, record, group, TRANSACTION)
         system = message.system_properties
         system.message_type = self._proxy.types.MessageType.TRANSACTION
         system.orphaned_transaction_recovery_duration.FromSeconds(max(math.ceil(check.first), 1))
@@ -174,8 +176,7 @@ class Prepared:
 
     def _doubt(self, transaction_id: str, half: _HalfMessage, producer: str, record: Any) -> None:
         now_ms = time.time_ns() // 1_000_000
-        found = NAMES.full(half.topic)
-        queue = found[0] if found else half.topic
+        queue = NAMES.queue_of(half.topic) or half.topic
         prepared_ms = int((record.headers or {}).get("storeTimestamp") or now_ms)
         batch = encode_own([record], now_ms)
         self._doubts.setdefault(producer, {})[transaction_id] = InDoubt(

@@ -3,23 +3,27 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import secrets
 import time
-from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.drivers.rocketmq.accounts import Account, refusal
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 
 CALL_TIMEOUT = 10.0
 """The call timeout in seconds."""
 _PAUSE = 0.2
 _SERVER_ERROR_TIMEOUT = 8.0
-"""How long server errors are retried, in seconds; if one broker is restarting, a retry reaches another. Shorter than
-typical caller timeouts, so that callers see the cause."""
+"""How long server errors are retried, in seconds. Shorter than typical timeouts, so that callers see the cause."""
+_TIMED_OUT = 50400
 _PERMANENT = frozenset((50100, 50500, 50501, 50502))
 """Permanent server errors: the call is not supported."""
 OK, NO_MESSAGE, NO_TOPIC, NO_GROUP, OTHER_TYPE, BUSY = 20000, 40401, 40402, 40403, 40014, 42900
+DENIED = 40100
+_UNREACHABLE = re.compile(r"Remoting(Connect|SendRequest|Timeout)|connect to \S+ failed|no (writ|read)able queue")
+"""The words with which a proxy reports a broker that does not answer."""
 _CODES = {
     NO_TOPIC: 1404,
     NO_GROUP: 1404,
@@ -27,7 +31,6 @@ _CODES = {
     41301: 1413,  # its body
     43101: 1411,  # its properties
     40007: 1411,
-    40100: 1401,
     40300: 1403,
     BUSY: 1502,
 }
@@ -50,66 +53,102 @@ class ConnectionLost(Exception):
 
 
 class ProxyError(Exception):
-    """An error status from the proxy."""
+    """An error status from the proxy. `entries` has the status of each part of the request, if they have their own."""
 
-    def __init__(self, code: int, text: str) -> None:
+    def __init__(self, code: int, text: str, entries: Sequence[Any] = ()) -> None:
         super().__init__(text)
+        self.entries = entries
         self.code = code
 
     @property
     def retriable(self) -> bool:
         """Whether a retry may succeed."""
-        return self.code >= 50000 and self.code not in _PERMANENT
+        return (self.code >= 50000 and self.code not in _PERMANENT) or self.unreachable
+
+    @property
+    def unreachable(self) -> bool:
+        """Whether a broker did not answer the proxy."""
+        return self.code == _TIMED_OUT or _UNREACHABLE.search(self.args[0]) is not None
 
     def translate_error(self, about: str) -> OMSRuntimeException:
         """Convert to an OMS error."""
+        text = self.args[0].splitlines()[0]
+        if self.code == DENIED:
+            return refusal(about, text)
+        if self.unreachable:
+            return error(1503, f"{about}: {text}", next_step="Check whether the brokers run, then try again")
         code = _CODES.get(self.code, 1418 if self.code < 50000 else 1500)
         step = _OWN_STEPS.get(self.code) or _STEPS.get(code, "Check the proxy's log")
-        return error(code, f"{about}: {self.args[0].splitlines()[0]} ({self.code})", next_step=step)
+        return error(code, f"{about}: {text} ({self.code})", next_step=step)
 
 
 class Proxy:
-    """A gRPC channel to the proxies, with the API's message types. `dial` opens a channel to a target. `patience`: how
-    long unreachable proxies are retried, in seconds."""
+    """gRPC channels to equivalent proxies, of which one is used until it fails, and the API's message types.
 
-    def __init__(self, dial: Callable[[str], Any], target: str, host: str, port: int, patience: float) -> None:
+    `dial` opens a channel to a target. `patience`: how long unreachable servers are retried, in seconds.
+    """
+
+    def __init__(
+        self,
+        dial: Callable[[str], Any],
+        addresses: Sequence[tuple[str, int]],
+        patience: float,
+        account: Account | None = None,
+    ) -> None:
         from rocketmq.grpc_protocol import definition_pb2, service_pb2, service_pb2_grpc
 
         self.types: Any = definition_pb2
         self.calls: Any = service_pb2
         self.patience = patience
+        self.account = account
         self._dial = dial
-        self._channel = dial(target)
+        hosts = [(host.strip("[]"), port) for host, port in addresses]
+        self._channels = [dial(f"[{host}]:{port}" if ":" in host else f"{host}:{port}") for host, port in hosts]
+        self._stubs: list[Any] = [service_pb2_grpc.MessagingServiceStub(channel) for channel in self._channels]
+        self.current = 0
+        """The index of the proxy in use."""
         self._working: set[asyncio.Task[object]] = set()
         self._others: dict[tuple[str, int], Proxy] = {}
-        self._stub: Any = service_pb2_grpc.MessagingServiceStub(self._channel)
-        address = self.types.Address(host=host, port=port)
+        address = self.types.Address(host=hosts[0][0], port=hosts[0][1])
         self.endpoints = self.types.Endpoints(scheme=self.types.AddressScheme.IPv4, addresses=[address])
 
     def at(self, endpoints: Any) -> Proxy:
         """The proxy at a route's endpoints. It shares this proxy's background tasks and closes with it."""
-        host, port = endpoints.addresses[0].host, endpoints.addresses[0].port
-        if (host, port) not in self._others:
-            target = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-            other = self._others[host, port] = Proxy(self._dial, target, host, port, self.patience)
+        address = endpoints.addresses[0].host, endpoints.addresses[0].port
+        if address not in self._others:
+            other = self._others[address] = Proxy(self._dial, [address], self.patience, self.account)
             other._working = self._working
-        return self._others[host, port]
+        return self._others[address]
 
     def metadata(self, client: str) -> list[tuple[str, str]]:
-        """The gRPC metadata that identifies the client."""
-        return [
+        """The gRPC metadata that identifies the client and its account."""
+        date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+        metadata = [
             ("x-mq-client-id", client),
             ("x-mq-language", "PYTHON"),
             ("x-mq-client-version", "5.1.2"),
             ("x-mq-protocol", "v2"),
-            ("x-mq-date-time", time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())),
+            ("x-mq-date-time", date),
             ("x-mq-request-id", secrets.token_hex(8)),
         ]
+        if self.account is not None:
+            metadata.append(("authorization", self.account.authorization(date)))
+        return metadata
 
     async def ping(self, timeout: float) -> None:
-        """Check that a proxy responds. Raises ConnectionLost."""
-        with suppress(ProxyError):  # "no such topic" is a response too
-            await self.call("QueryRoute", "greeter", self.route_request("x"), timeout)
+        """Find a proxy that responds. Raises ConnectionLost; OMSRuntimeException 1401 if it refuses the account."""
+        for left in reversed(range(len(self._stubs))):
+            try:
+                await self.call("QueryRoute", "greeter", self.route_request("x"), timeout)
+            except ProxyError as refused:  # "no such topic" is a response too
+                failure = refused.translate_error("the proxy")
+                if failure.code == Code.UNAUTHORIZED:
+                    raise failure from refused
+            except ConnectionLost:
+                if left:
+                    continue
+                raise
+            return
 
     def route_request(self, topic: str) -> Any:
         """Build the route query for a topic."""
@@ -119,16 +158,25 @@ class Proxy:
         """Create a unary call. Raises ConnectionLost, ProxyError."""
         import grpc
 
+        used = self.current
         try:
-            answer = await getattr(self._stub, name)(request, metadata=self.metadata(client), timeout=timeout)
+            answer = await getattr(self._stubs[used], name)(request, metadata=self.metadata(client), timeout=timeout)
         except grpc.RpcError as failure:
-            raise _lost(failure) from failure
-        check(answer.status)
+            raise self.lost(used, failure) from failure
+        if answer.status.code != OK:
+            raise ProxyError(answer.status.code, answer.status.message or "refused", getattr(answer, "entries", ()))
         return answer
 
     def stream(self, name: str, client: str, *request: Any, timeout: float | None = None) -> Any:
-        """Start a streaming call; its reads raise `grpc.RpcError`."""
-        return getattr(self._stub, name)(*request, metadata=self.metadata(client), timeout=timeout)
+        """Start a streaming call at the current proxy; its reads raise `grpc.RpcError`."""
+        return getattr(self._stubs[self.current], name)(*request, metadata=self.metadata(client), timeout=timeout)
+
+    def lost(self, used: int, failure: Any) -> ConnectionLost:
+        """Turn to the proxy after the one that failed, and return the error to raise."""
+        if self.current == used:
+            self.current = (used + 1) % len(self._stubs)
+        details = failure.details() if hasattr(failure, "details") else ""
+        return ConnectionLost(f"the proxy: {details or str(failure) or 'no answer'}")
 
     async def retry(self, about: str, act: Callable[[], Awaitable[T]]) -> T:
         """Retry an idempotent call until it gets a response. Raises OMSRuntimeException, 1503 on a timeout."""
@@ -139,13 +187,14 @@ class Proxy:
             try:
                 return await act()
             except ProxyError as refused:
-                if not refused.retriable or loop.time() >= begun + _SERVER_ERROR_TIMEOUT:
+                until = deadline if refused.unreachable else begun + _SERVER_ERROR_TIMEOUT
+                if not refused.retriable or loop.time() >= until:
                     raise refused.translate_error(about) from refused
                 await asyncio.sleep(_PAUSE)
             except ConnectionLost as cause:
                 if loop.time() >= deadline:
-                    step = "Check whether it runs, then try again"
-                    raise error(1503, f"{about}: the proxy: {cause}", next_step=step) from cause
+                    step = "Check whether proxy and brokers run, then try again"
+                    raise error(1503, f"{about}: {cause}", next_step=step) from cause
                 await asyncio.sleep(_PAUSE)
 
     def spawn(self, work: Coroutine[Any, Any, object]) -> None:
@@ -154,10 +203,10 @@ class Proxy:
         self._working.add(task)
         task.add_done_callback(self._worked)
 
-    async def settle(self) -> None:
+    async def settle(self, timeout: float | None = None) -> None:
         """Wait for the current background tasks."""
         if self._working:
-            await asyncio.wait(list(self._working))
+            await asyncio.wait(list(self._working), timeout=timeout)
 
     def _worked(self, task: asyncio.Task[object]) -> None:
         self._working.discard(task)
@@ -168,15 +217,11 @@ class Proxy:
         for task in self._working:
             task.cancel()
         for each in (self, *self._others.values()):
-            await each._channel.close()
+            for channel in each._channels:
+                await channel.close()
 
 
 def check(status: Any) -> None:
     """Raises ProxyError for a status that is not OK."""
     if status.code != OK:
         raise ProxyError(status.code, status.message or "refused")
-
-
-def _lost(failure: Any) -> ConnectionLost:
-    details = failure.details() if hasattr(failure, "details") else ""
-    return ConnectionLost(details or str(failure))

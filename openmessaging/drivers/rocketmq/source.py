@@ -10,43 +10,58 @@ flight. A failed one is retried locally, because the broker would also redeliver
 from __future__ import annotations
 
 import asyncio
+import logging
 import secrets
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
-from typing import Any
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from openmessaging.drivers.consuming import KeyOrder, Received
 from openmessaging.drivers.rocketmq.client import Client
 from openmessaging.drivers.rocketmq.codec import from_native
+from openmessaging.drivers.rocketmq.dead_letters import DLQ, describe_letter
 from openmessaging.drivers.rocketmq.proxy import (
     BUSY,
     CALL_TIMEOUT,
     NO_MESSAGE,
+    NO_TOPIC,
+    OK,
     ConnectionLost,
-    Proxy,
     ProxyError,
     check,
 )
+from openmessaging.drivers.rocketmq.topics import ROUTE_AGE
 from openmessaging.filters import Condition
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.spi import SubscriptionSpec
 from openmessaging.model.timing import due_ms
+
+if TYPE_CHECKING:
+    from openmessaging.drivers.rocketmq.member import Member
+
+logger = logging.getLogger("openmessaging")
 
 POLL = 5.0
 """The long-poll timeout in seconds; the proxies' minimum."""
 MAX_BATCH = 32
 """The broker's limit of messages per receive."""
-SHORTEST_LEASE = 10.0
-"""The proxies' minimum invisible time, in seconds."""
+SHORTEST_LEASE, LONGEST_LEASE = 10.0, 43_200.0
+"""The proxies' limits of the invisible time, in seconds."""
+SPARE_ATTEMPTS = 16
+"""Deliveries beyond `max_delivery` in a FIFO group. Brokers count one for each message that was fetched, also if it
+waited behind another and was given back unhandled."""
 _PAUSE = 0.3
 _IDLE = 3.0
 """Seconds after which unpulled messages are released. A poll outlives its pull, because brokers would still deliver to
 a cancelled one."""
 _CLOSE_WAIT = 0.2
 """How long `close` waits for messages in transit, in seconds."""
-_GONE = frozenset((30000, 40013, 40401))
+_GONE = frozenset((40013, 40401))
 """Statuses for an expired handle: the message was redelivered or is already settled."""
 
 
@@ -60,46 +75,37 @@ class Handle(msgspec.Struct, eq=False):
     """Loop time at which the brokers redeliver the message."""
     client: Client
     """The client that received the message."""
+    broker: str
+    queue_id: int
+    renewing: asyncio.Task[None] | None = None
+    """Its renewal, during which `text` is about to become invalid."""
 
 
 class RocketmqSource:
-    """A `Source` that long-polls each broker.
+    """A `Source` that long-polls each broker; a poll covers all of that broker's message queues."""
 
-    `brokers`: a client and one message queue per broker; a poll covers all of that broker's message queues. `settled`
-    is called with the partition and offset of each ack. `leave` deletes a broadcast consumer's group on close.
-    """
-
-    def __init__(
-        self,
-        proxy: Proxy,
-        brokers: Sequence[tuple[Client, Any]],
-        lease: float,
-        condition: Condition | None,
-        settled: Callable[[int, int], object] | None = None,
-        leave: Callable[[], Awaitable[object]] | None = None,
-    ) -> None:
-        self._proxy = proxy
-        client = brokers[0][0]
-        self._clients = {client: None for client, _ in brokers}
-        self._brokers = brokers
-        self._lease = max(lease, SHORTEST_LEASE)
+    def __init__(self, member: Member, spec: SubscriptionSpec, condition: Condition | None) -> None:
+        self._member = member
+        self._proxy = member.proxy
+        self._spec = spec
+        self._lease = min(max(spec.config.invisible_time, SHORTEST_LEASE), LONGEST_LEASE)
         self._condition = condition
-        self._settled = settled
-        self._on_close = leave
-        subscription = client.settings.subscription
+        self.group, self.fifo = member.group, member.fifo
+        subscription = member.settings.subscription
         self._group = subscription.group
         self._topic, self._filter = subscription.subscriptions[0].topic, subscription.subscriptions[0].expression
+        self._reads_dead_letters = self._topic.name.startswith(DLQ)
         self._about = f"group {self._group.name} of {self._topic.name}"
         self._loop = asyncio.get_running_loop()
-        self._key_order: KeyOrder | None = KeyOrder() if any(each.fifo for each in self._clients) else None
-        self._polls: dict[int, asyncio.Task[None]] = {}
+        self._key_order: KeyOrder | None = KeyOrder() if self.fifo else None
+        self._polls: dict[str, asyncio.Task[None]] = {}
         self._ready: deque[Received] = deque()
         self._held: dict[Received, None] = {}
         self._woken = asyncio.Event()
         self._failure: Exception | None = None
         self._wanted = False
         self._idle_timer: asyncio.TimerHandle | None = None
-        self._renewing = self._loop.create_task(self._renew())
+        self._chores = [self._loop.create_task(self._renew()), self._loop.create_task(self._follow())]
         self._closed = False
 
     async def pull(self, maximum: int, wait: float) -> Sequence[Received]:
@@ -111,9 +117,9 @@ class RocketmqSource:
                 if self._failure is not None:
                     failure, self._failure = self._failure, None
                     raise failure
-                for number in range(len(self._brokers)):
-                    if number not in self._polls:
-                        self._polls[number] = self._loop.create_task(self._poll(number, maximum))
+                for broker in self._member.brokers:
+                    if broker not in self._polls:
+                        self._polls[broker] = self._loop.create_task(self._poll(broker, maximum))
                 self._woken.clear()
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(deadline):
@@ -136,39 +142,63 @@ class RocketmqSource:
             unwanted, self._ready = list(self._ready), deque()
             self._proxy.spawn(self.nack(unwanted, 0.0, False))
 
-    async def _poll(self, number: int, maximum: int) -> None:
-        """Poll one broker, retrying errors that a restart may cause."""
+    async def _follow(self) -> None:
+        """Poll the brokers that the topic gains, and no longer those that it loses."""
+        while True:
+            await asyncio.sleep(ROUTE_AGE)
+            try:
+                await self._member.follow()
+            except OMSRuntimeException as failure:  # the polls report what matters
+                logger.debug("%s keeps its brokers: %s", self._about, failure)
+            self._woken.set()
+
+    async def _poll(self, broker: str, maximum: int) -> None:
+        """Poll one broker, retrying errors that a restart may cause. One that is down does not stop the others."""
         begun = self._loop.time()
-        client, queue = self._brokers[number]
         attempt = secrets.token_hex(16)  # lets a FIFO group recover a lost response
         try:
-            while True:
+            while not self._closed and (client := self._member.brokers.get(broker)) is not None:
                 try:
                     await client.ensure_registered()
-                    most = MAX_BATCH if self._key_order is not None else min(maximum, MAX_BATCH)
-                    await self._receive(client, queue, most, attempt)
-                    return
-                except (ConnectionLost, ProxyError) as failure:
-                    retriable = isinstance(failure, ConnectionLost) or failure.retriable or failure.code == BUSY
-                    client.disconnect()  # the proxy may have dropped the registration
-                    if self._closed or not retriable or self._loop.time() - begun > self._proxy.patience:
-                        self._failure = (
-                            failure.translate_error(self._about) if isinstance(failure, ProxyError) else None
+                    if not self._closed:
+                        await self._receive(
+                            client, broker, MAX_BATCH if self.fifo else min(maximum, MAX_BATCH), attempt
                         )
+                    return
+                except ConnectionLost:
+                    client.disconnect()
+                except ProxyError as failure:
+                    if not failure.unreachable:
+                        client.disconnect()  # the proxy may have dropped the registration
+                    patient = self._loop.time() - begun < self._proxy.patience
+                    patient = patient or (failure.unreachable and len(self._member.topic.shares) > 1)
+                    if failure.code == NO_TOPIC and await self._has_left(broker):
                         return
-                    await asyncio.sleep(_PAUSE)
+                    if not (patient and (failure.retriable or failure.code == BUSY)):
+                        self._failure = failure.translate_error(self._about)
+                        return
+                except OMSRuntimeException as failure:  # of the function that gives the account's key
+                    self._failure = failure
+                    return
+                await asyncio.sleep(_PAUSE)
         finally:
-            del self._polls[number]
+            del self._polls[broker]
             self._woken.set()
             if not self._closed:
                 self._restart_idle_timer()
 
-    async def _receive(self, client: Client, queue: Any, maximum: int, attempt: str) -> None:
+    async def _has_left(self, broker: str) -> bool:
+        with suppress(OMSRuntimeException):
+            await self._member.follow(at_once=True)
+        return broker not in self._member.brokers
+
+    async def _receive(self, client: Client, broker: str, maximum: int, attempt: str) -> None:
         import grpc
 
+        types = self._proxy.types
         request = self._proxy.calls.ReceiveMessageRequest(
             group=self._group,
-            message_queue=queue,
+            message_queue=types.MessageQueue(topic=self._topic, broker=types.Broker(name=broker)),
             filter_expression=self._filter,
             batch_size=maximum,
             auto_renew=False,
@@ -177,23 +207,37 @@ class RocketmqSource:
         request.invisible_duration.FromMilliseconds(int(self._lease * 1000))
         request.long_polling_timeout.FromMilliseconds(int(POLL * 1000))
         until = self._loop.time() + self._lease
+        used = client.proxy.current
         call = client.proxy.stream("ReceiveMessage", client.name, request, timeout=POLL + CALL_TIMEOUT)
         try:
             async for answer in call:
                 if answer.WhichOneof("content") == "message":
-                    self._arrived(client, answer.message, until)
+                    if self._reads_dead_letters:
+                        letter = answer.message.system_properties
+                        origin = letter.dead_letter_queue.topic or await self._member.origin(broker, letter.message_id)
+                        letter.dead_letter_queue.topic = origin
+                    self._arrived(client, broker, answer.message, until)
                 elif answer.WhichOneof("content") == "status" and answer.status.code != NO_MESSAGE:
                     check(answer.status)
         except grpc.RpcError as failure:
-            raise ConnectionLost(str(failure)) from failure
+            raise client.proxy.lost(used, failure) from failure
         finally:
             call.cancel()
 
-    def _arrived(self, client: Client, message: Any, until: float) -> None:
+    def _arrived(self, client: Client, broker: str, message: Any, until: float) -> None:
         system = message.system_properties
         record = from_native(message)
-        handle = Handle(system.message_id, system.receipt_handle, system.queue_offset, until, client)
-        received = Received(record, handle, max(system.delivery_attempt, 1), system.queue_id)
+        topic = self._member.topic
+        if self._reads_dead_letters:
+            describe_letter(record, topic.native, system.dead_letter_queue.topic)
+        handle = Handle(
+            system.message_id, system.receipt_handle, system.queue_offset, until, client, broker, system.queue_id
+        )
+        attempt = system.delivery_attempt or 1
+        if attempt > 1 and self.fifo:
+            last = self._spec.config.backoff.max_delivery
+            attempt = min(attempt, last) if attempt <= last + SPARE_ATTEMPTS else attempt
+        received = Received(record, handle, attempt, topic.numbers.get((broker, system.queue_id), 0))
         self._held[received] = None
         headers = record.headers or {}
         if self._condition is not None and not self._matches(received):
@@ -229,22 +273,51 @@ class RocketmqSource:
                     self._deliver(following)
 
     async def _ack(self, messages: Sequence[Received]) -> None:
-        entry = self._proxy.calls.AckMessageEntry
-        entries: dict[Client, list[Any]] = {}
+        self._untrack(messages)
+        handles: dict[Client, list[Handle]] = {}
         for each in messages:
-            made = entry(message_id=each.receipt.message_id, receipt_handle=each.receipt.text)
-            entries.setdefault(each.receipt.client, []).append(made)
-        requests = {
-            client: self._proxy.calls.AckMessageRequest(group=self._group, topic=self._topic, entries=of_client)
-            for client, of_client in entries.items()
-        }
-        try:
-            await asyncio.gather(*(self._settle(each, "AckMessage", request) for each, request in requests.items()))
-        finally:
-            self._untrack(messages)
+            handles.setdefault(each.receipt.client, []).append(each.receipt)
+            if each.receipt.renewing is not None:
+                await asyncio.wait([each.receipt.renewing])
+        await asyncio.gather(*(self._ack_at(client, of_client) for client, of_client in handles.items()))
         for each in messages:
-            if self._settled is not None and each.attempt == 1:  # redeliveries come from the retry topic
-                self._settled(each.partition, each.receipt.offset)
+            if each.attempt == 1:  # redeliveries come from the retry topic
+                self._member.settled(each.receipt.broker, each.receipt.queue_id, each.receipt.offset)
+
+    async def _ack_at(self, client: Client, handles: list[Handle]) -> None:
+        """Ack messages at their proxy, which answers for each. Those that fail for the moment are tried again."""
+        calls = self._proxy.calls
+        entries = [calls.AckMessageEntry(message_id=each.message_id, receipt_handle=each.text) for each in handles]
+
+        async def act() -> None:
+            request = calls.AckMessageRequest(group=self._group, topic=self._topic, entries=entries)
+            try:
+                await client.proxy.call("AckMessage", client.name, request)
+            except ProxyError as refused:
+                failed = [each for each in refused.entries if each.status.code != OK and each.status.code not in _GONE]
+                if failed:
+                    left = {each.receipt_handle for each in failed}
+                    entries[:] = [each for each in entries if each.receipt_handle in left] or entries
+                    check(failed[0].status)
+                if not refused.entries and refused.code not in _GONE:
+                    raise
+
+        await client.proxy.retry(self._about, act)
+
+    async def forward(self, message_ids: Collection[str]) -> None:
+        """Copy held messages to the group's own dead-letter queue."""
+        for each in [each for each in self._held if (each.record.headers or {}).get("messageId") in message_ids]:
+            handle = each.receipt
+            request = self._proxy.calls.ForwardMessageToDeadLetterQueueRequest(
+                group=self._group,
+                topic=self._topic,
+                receipt_handle=handle.text,
+                message_id=handle.message_id,
+                delivery_attempt=each.attempt,
+                max_delivery_attempts=each.attempt,
+            )
+            send = partial(handle.client.call, "ForwardMessageToDeadLetterQueue", request)
+            await handle.client.proxy.retry(self._about, send)
 
     def _untrack(self, messages: Sequence[Received]) -> None:
         for each in messages:
@@ -267,14 +340,25 @@ class RocketmqSource:
         while True:
             await asyncio.sleep(self._lease / 5)
             soon = self._loop.time() + self._lease / 2
-            aging = [each for each in self._held if each.receipt.until < soon]
-            await asyncio.gather(
-                *(self._set_invisible(each, self._lease, False) for each in aging), return_exceptions=True
-            )
+            for each in self._held:
+                if each.receipt.until < soon and each.receipt.renewing is None:
+                    each.receipt.renewing = self._loop.create_task(self._renew_one(each.receipt))
+
+    async def _renew_one(self, handle: Handle) -> None:
+        try:
+            await self._change(handle, self._lease, False)
+        except OMSRuntimeException as failure:
+            logger.debug("a message of %s may come again: %s", self._about, failure)
+        finally:
+            handle.renewing = None
 
     async def _set_invisible(self, message: Received, seconds: float, uncounted: bool) -> None:
-        """Set a message's invisible time to `seconds` from now."""
-        handle = message.receipt
+        """Give a message back for delivery in `seconds` from now."""
+        if message.receipt.renewing is not None:
+            await asyncio.wait([message.receipt.renewing])
+        await self._change(message.receipt, min(seconds, LONGEST_LEASE), uncounted)
+
+    async def _change(self, handle: Handle, seconds: float, uncounted: bool) -> None:
         request = self._proxy.calls.ChangeInvisibleDurationRequest(
             group=self._group,
             topic=self._topic,
@@ -284,48 +368,50 @@ class RocketmqSource:
         )
         request.invisible_duration.FromMilliseconds(max(int(seconds * 1000), 1))
         until = self._loop.time() + seconds
-        answer = await self._settle(handle.client, "ChangeInvisibleDuration", request)
-        if answer is not None:
-            handle.text, handle.until = answer.receipt_handle or handle.text, until
 
-    async def _settle(self, client: Client, name: str, request: Any) -> Any:
-        async def act() -> Any:
+        async def act() -> None:
             try:
-                return await client.proxy.call(name, client.name, request)
+                answer = await handle.client.call("ChangeInvisibleDuration", request)
             except ProxyError as refused:
-                if refused.code in _GONE:
-                    return None
-                raise
+                if refused.code not in _GONE:
+                    raise
+            else:
+                handle.text, handle.until = answer.receipt_handle or handle.text, until
 
-        return await client.proxy.retry(self._about, act)
+        await handle.client.proxy.retry(self._about, act)
 
     async def close(self) -> None:
         """Release held messages and end a waiting pull."""
         self._closed = True
         self._woken.set()
-        self._renewing.cancel()
+        for chore in self._chores:
+            chore.cancel()
         if self._idle_timer is not None:
             self._idle_timer.cancel()
-        if self._on_close is not None:  # a broadcast group has no other consumers
+        if self._spec.broadcast:  # its group has no other consumers
             for poll in self._polls.values():
                 poll.cancel()
-            await self._unregister()
-            await self._on_close()
+            await self._member.leave()
             return
-        if self._polls:
-            await asyncio.wait(self._polls.values(), timeout=_CLOSE_WAIT)
-        await self._release_all()
-        self._proxy.spawn(self._finish_polls())
+        try:
+            if self._polls:
+                await asyncio.wait(self._polls.values(), timeout=_CLOSE_WAIT)
+            await self._release_all()
+        finally:
+            self._proxy.spawn(self._finish_polls())
 
     async def _finish_polls(self) -> None:
-        """Wait for the last polls and unregister. A broker would still deliver to a cancelled poll."""
-        if self._polls:
-            await asyncio.wait(self._polls.values())
-        await self._release_all()
-        await self._unregister()
-
-    async def _unregister(self) -> None:
-        await asyncio.gather(*(client.close() for client in self._clients))
+        """Release what the last polls bring, and unregister. A broker would still deliver to a cancelled poll."""
+        try:
+            while self._polls or self._held:
+                if not self._held:
+                    await asyncio.wait(self._polls.values(), return_when=asyncio.FIRST_COMPLETED)
+                await self._release_all()
+            await self._member.leave()
+        finally:
+            for poll in self._polls.values():
+                poll.cancel()
+            self._member.disconnect()
 
     async def _release_all(self) -> None:
         held, self._held = self._held, {}

@@ -1,188 +1,117 @@
-"""Queues as topics: routes from the proxy, administration through the brokers, and the choice of message queue.
+"""Queues as topics: their names, and their routes, which are asked of the proxy again every few seconds.
 
 Proxies refuse messages that do not match a topic's type. New topics are MIXED, which accepts normal, FIFO, delayed and
 transactional messages, if the brokers allow it (`enableMixedMessageType`). Otherwise the first use decides. A message
 with a key or a partition gives FIFO, the only type that keeps key order across several message queues.
-
-Senders cannot name a message queue; proxies hash the message group. So each key gets a group that hashes to its
-partition. Source: RocketMQ's `SendMessageActivity`, which uses Java's `String.hashCode` and Guava's
-`Hashing.consistentHash`.
 """
 
 from __future__ import annotations
 
 import asyncio
-import hashlib
-from functools import lru_cache
-from itertools import count
+import time
+from collections import Counter
+from contextlib import suppress
 from typing import Any
 
-import msgspec
-
-from openmessaging.drivers.naming import Naming
-from openmessaging.drivers.rocketmq.codec import ESCAPED
+from openmessaging.drivers.naming import in_use
+from openmessaging.drivers.rocketmq.dead_letters import DLQ
+from openmessaging.drivers.rocketmq.names import LONGEST_TOPIC, NAMES
+from openmessaging.drivers.rocketmq.partitioner import CRC, Partitioner
 from openmessaging.drivers.rocketmq.proxy import NO_TOPIC, ConnectionLost, Proxy, ProxyError
-from openmessaging.drivers.rocketmq.remoting import BrokerError, Brokers
-from openmessaging.model.errors import OMSRuntimeException, error, unsupported
+from openmessaging.drivers.rocketmq.route import FIFO, MIXED, NORMAL, Share, Topic
+from openmessaging.drivers.rocketmq.topic_admin import TopicAdmin, TopicSettings
+from openmessaging.model.errors import Code, OMSRuntimeException, error, unsupported
 
-NAMES = Naming()
-NORMAL, FIFO, DELAY, TRANSACTION, MIXED = "NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"
-_LONGEST_NAME = 127
-_CREATE, _CONFIG, _ALL = 17, 351, 206
-_DELETE_IN_BROKER, _DELETE_IN_NAMES = 215, 216
-_MISSING = 17
+ROUTE_AGE = 5.0
+"""Seconds after which a route is asked for again. Proxies themselves ask every 20 s."""
 _MASTER = 0
 _REGISTERED_WITHIN = 30.0
-_OWN = (
-    "%",
-    "rmq_sys_",
-    "RMQ_SYS_",
-    "SCHEDULE_TOPIC_",
-    "TBW102",
-    "SELF_TEST_TOPIC",
-    "BenchmarkTest",
-    "OFFSET_MOVED_EVENT",
-)
-"""The name prefixes of system topics."""
-LONGEST = 63
-"""The longest message group, in bytes."""
-_ROOM = 4
-"""The bytes reserved for a numeric suffix."""
-
-
-class Topic(msgspec.Struct):
-    """A topic's route and type."""
-
-    native: str
-    queues: list[Any]
-    """The message queues reported by the proxy."""
-    proxies: list[Proxy]
-    """The proxy of each message queue. They differ only in local mode, where each broker has its own."""
-    kind: str
-    """Its type."""
-    places: list[tuple[int, int]] = []
-    """For each message queue, its index among its proxy's message queues, and their number."""
-
-    def __post_init__(self) -> None:
-        near: dict[int, list[int]] = {}
-        for at, proxy in enumerate(self.proxies):
-            near.setdefault(id(proxy), []).append(at)
-        self.places = [(near[id(proxy)].index(at), len(near[id(proxy)])) for at, proxy in enumerate(self.proxies)]
-
-    @property
-    def ordered(self) -> bool:
-        """Whether it accepts message groups, which select a message queue."""
-        return self.kind in (FIFO, MIXED)
-
-    @property
-    def local_mode(self) -> bool:
-        """Whether its brokers have proxies of their own."""
-        return self.proxies[0] is not self.proxies[-1]
-
-    @property
-    def partitions(self) -> int:
-        """Message queues that senders can choose among."""
-        return len(self.queues) if self.ordered else 1
-
-    def group(self, key: str | None, partition: int) -> str:
-        """The message group of a message for a partition; empty for none."""
-        place, places = self.places[partition]
-        if not self.ordered or (self.kind == MIXED and key is None and places == 1):
-            return ""
-        group = message_group(key) if key else f"{ESCAPED}{partition}"
-        return leading_to(group, place, places) if places > 1 else group
+_UNSPECIFIED = "MESSAGE_TYPE_UNSPECIFIED"
 
 
 class Topics:
-    """Topic lookup and administration. `brokers` is None without a name server. `mixed`: whether the brokers allow the
-    type MIXED."""
+    """The topics of queues. `admin` is None without a name server. `mixed`: whether the brokers allow that type."""
 
-    def __init__(self, proxy: Proxy, brokers: Brokers | None, mixed: bool, auto_create: bool) -> None:
+    def __init__(
+        self, proxy: Proxy, admin: TopicAdmin | None, partitioner: Partitioner, mixed: bool, auto_create: bool
+    ) -> None:
         self._proxy = proxy
-        self._brokers = brokers
-        self._mixed = mixed
-        self._auto_create = auto_create
-        self._known: dict[str, Topic] = {}
+        self._admin = admin
+        self._partitioner = partitioner
+        self.mixed = mixed
+        self.creates = auto_create and admin is not None
+        """Whether the first use of a queue creates its topic."""
+        self._known: dict[str, tuple[Topic, float]] = {}
+        """By queue, with the time until which it is fresh."""
+        self._locks: dict[str, asyncio.Lock] = {}
+
+    @property
+    def admin(self) -> TopicAdmin:
+        """The brokers' topics. Raises OMSUnsupportException without a name server: proxies cannot manage topics."""
+        if self._admin is None:
+            raise unsupported("managing queues without a name server", next_step="Give the attribute name_server")
+        return self._admin
+
+    def recent(self, queue: str) -> Topic | None:
+        """A queue's topic if its route is fresh. Thread-safe."""
+        topic, until = self._known.get(queue, (None, 0.0))
+        return topic if time.monotonic() < until else None
 
     async def use(self, queue: str, kind: str = NORMAL) -> Topic:
         """Return a queue's topic (full name), auto-creating it for messages of type `kind` if possible. Raises 1404."""
-        native = native_name(queue)
-        found = self._known.get(native)
-        if found is None:
-            if self._brokers is not None and not await self.exists(native):
-                if not self._auto_create:
-                    raise missing(queue)
-                await self.make(native, 1, MIXED if self._mixed else kind)
-            queues = await self._routed(queue, native)
-            found = self._known[native] = Topic(native, queues, self._proxies_of(queues), self._kind(queues[0]))
-        return found
+        return self.recent(queue) or await self._load(queue, MIXED if self.mixed else kind)
 
-    def _proxies_of(self, queues: list[Any]) -> list[Proxy]:
-        """The proxy of each message queue. In cluster mode, every route names the address that was queried."""
-        if len({each.broker.endpoints.SerializeToString() for each in queues}) == 1:
-            return [self._proxy] * len(queues)
-        return [self._proxy.at(each.broker.endpoints) for each in queues]
+    async def current(self, queue: str) -> Topic:
+        """Return a queue's topic without creating it. Raises 1404."""
+        return self.recent(queue) or await self._load(queue, None)
 
-    def _kind(self, queue: Any) -> str:
-        takes = queue.accept_message_types
-        return MIXED if len(takes) > 1 else str(self._proxy.types.MessageType.Name(takes[0]))
+    async def find(self, queue: str) -> Topic:
+        """The topic of an existing queue. Raises 1404."""
+        if not await self.exists(await self.native(queue)):
+            self.forget(queue)
+            raise self.missing(queue)
+        return await self._load(queue, None, again=True)
 
-    async def partitions(self, queue: str) -> int:
-        """The number of selectable message queues. If the first message will decide the topic's type, assumes that it
-        has a key."""
-        if self._mixed or self._brokers is None or await self.exists(native_name(queue)):
-            return (await self.use(queue)).partitions
-        return len(await self._brokers.masters())
+    async def _load(self, queue: str, kind: str | None, again: bool = False) -> Topic:
+        async with self._locks.setdefault(queue, asyncio.Lock()):
+            topic = None if again else self.recent(queue)
+            if topic is None:
+                known = self._known.get(queue)
+                topic = (await self._refreshed(known[0]) if known else None) or await self._first(queue, kind)
+                self._known[queue] = (topic, time.monotonic() + ROUTE_AGE)
+            return topic
 
-    @property
-    def _admin(self) -> Brokers:
-        """The brokers. Raises OMSUnsupportException without a name server, because proxies cannot manage topics."""
-        if self._brokers is None:
-            step = "Connect with the attribute name_server"
-            raise unsupported("looking up, making and deleting queues", next_step=step)
-        return self._brokers
-
-    async def exists(self, native: str) -> bool:
-        """Whether the brokers have a topic. Checked before asking a proxy, which would cache a miss for 20 s."""
+    async def _refreshed(self, before: Topic) -> Topic | None:
+        """A topic with its current route, or as it was if the proxy does not tell. None if the route is gone."""
         try:
-            await self._admin.ask_all(_CONFIG, {"topic": native})
-        except BrokerError as refusal:
-            if refusal.code != _MISSING:
-                raise translate_error(refusal, native) from refusal
-            return False
-        return True
+            queues = await self._route(before.native)
+        except (ConnectionLost, ProxyError):
+            return before
+        if not queues:  # deleted, or its brokers are down
+            if self._admin is None:
+                return before
+            if await self._admin.has_all(before):
+                return None
+            away = [share._replace(writable=0, readable=False) for share in before.shares]
+            return Topic(before.native, before.kind, away, before.by_crc, before)
+        kind, shares = self._kind(queues), self._shares(queues, before)
+        if kind in (before.kind, _UNSPECIFIED) and shares == before.shares:
+            return before
+        topic = Topic(before.native, before.kind if kind == _UNSPECIFIED else kind, shares, before.by_crc, before)
+        return topic if len(before.queues) > 1 else await self._partitioner.applied(topic)
 
-    async def make(self, native: str, count: int, kind: str) -> None:
-        """Create a topic of type `kind` with `count` message queues on each broker."""
-        brokers = self._admin
-        fields = {
-            "topic": native,
-            "defaultTopic": "TBW102",
-            "readQueueNums": count,
-            "writeQueueNums": count,
-            "perm": 6,
-            "topicFilterType": "SINGLE_TAG",
-            "topicSysFlag": 0,
-            "order": "false",
-            "attributes": f"+message.type={kind}",
-        }
-        try:
-            await brokers.ask_all(_CREATE, fields)
-            await brokers.wait_for(native)
-        except BrokerError as refusal:
-            raise translate_error(refusal, native) from refusal
-
-    async def _routed(self, queue: str, native: str) -> list[Any]:
-        """A topic's message queues. For a new topic, waits until the proxy knows it."""
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + (_REGISTERED_WITHIN if self._brokers is not None else 0.0)
-        while True:
-            found = await self._proxy.retry(queue, lambda: self._route(native))
-            if found:
-                return found
-            if loop.time() >= deadline:
-                raise ProxyError(NO_TOPIC, f"there is no topic {native}").translate_error(queue)
+    async def _first(self, queue: str, kind: str | None) -> Topic:
+        native = await self.native(queue)
+        if self._admin is not None and not await self._admin.exists(native):
+            if kind is None or not self.creates:
+                raise self.missing(queue)
+            await self._admin.make(native, 1, TopicSettings(kind))
+        deadline = time.monotonic() + (_REGISTERED_WITHIN if self._admin is not None else 0.0)
+        while not (queues := await self._proxy.retry(queue, lambda: self._route(native))):
+            if time.monotonic() >= deadline:
+                raise self.missing(queue)
             await asyncio.sleep(0.2)
+        return await self._partitioner.applied(Topic(native, self._kind(queues), self._shares(queues, None)))
 
     async def _route(self, native: str) -> list[Any]:
         try:
@@ -191,89 +120,102 @@ class Topics:
             if refused.code == NO_TOPIC:
                 return []
             raise
-        # A slave has the message queues of its master, and takes no messages.
-        found = [each for each in answer.message_queues if each.broker.id == _MASTER]
-        if answer.message_queues and not found:
-            raise ConnectionLost(f"all master brokers of {native} are unreachable")
-        return sorted(found, key=lambda each: (each.broker.name, each.id))
+        return list(answer.message_queues)
 
-    async def find(self, queue: str) -> Topic:
-        """The topic of an existing queue. Raises 1404."""
-        native = native_name(queue)
-        if not await self.exists(native):
-            self._known.pop(native, None)
-            raise missing(queue)
-        return await self.use(queue)
+    def _kind(self, queues: list[Any]) -> str:
+        takes = queues[0].accept_message_types
+        return MIXED if len(takes) > 1 else str(self._proxy.types.MessageType.Name(takes[0])) if takes else NORMAL
 
-    async def create(self, queue: str, count: int) -> None:
-        """Raises 1406 if it exists."""
-        native = native_name(queue)
-        if await self.exists(native):
-            raise error(1406, f"the queue {queue} already exists", next_step="Use it, or another name")
-        await self.make(native, count, MIXED if self._mixed else FIFO)
+    def _shares(self, queues: list[Any], before: Topic | None) -> list[Share]:
+        """The brokers' parts of a route. A slave is listed with the message queues of its master, and serves none."""
+        rights = self._proxy.types.Permission
+        masters = [each for each in queues if each.broker.id == _MASTER]
+        endpoints = {each.broker.name: each.broker.endpoints for each in masters}
+        # In cluster mode, every route names the address that was queried.
+        local = len({each.SerializeToString() for each in endpoints.values()}) > 1
+        local = local or (before is not None and any(share.proxy is not self._proxy for share in before.shares))
+        writable = Counter(each.broker.name for each in masters if each.permission in (rights.WRITE, rights.READ_WRITE))
+        readable = {each.broker.name for each in masters if each.permission in (rights.READ, rights.READ_WRITE)}
+        sizes = Counter(name for name, _ in dict.fromkeys((each.broker.name, each.id) for each in queues))
+        return [
+            Share(
+                name,
+                self._proxy.at(endpoints[name]) if local and name in endpoints else self._proxy,
+                size,
+                writable[name],
+                name in readable,
+            )
+            for name, size in sizes.items()
+        ]
+
+    async def partitions(self, queue: str) -> int:
+        """The number of selectable message queues. If the first message will decide the topic's type, assumes that it
+        has a key, and places keys as that topic will."""
+        native = await self.native(queue)
+        if self.mixed or queue in self._known or not self.creates or await self.exists(native):
+            return (await self.use(queue)).partitions
+        shares = [Share(broker, self._proxy, 1, 1, True) for broker in await self.admin.brokers()]
+        return Topic(native, FIFO, shares, self._partitioner.chosen == CRC).partitions
+
+    async def native(self, queue: str) -> str:
+        """The name of a queue's topic. Raises OMSRuntimeException 1418 if it is too long for RocketMQ."""
+        known = self._known.get(queue)
+        native = known[0].native if known else await in_use(NAMES.spellings(queue), self._is_visible)
+        if len(native) > LONGEST_TOPIC and not native.startswith(DLQ):
+            raise error(1418, f"topic {native!r} has over {LONGEST_TOPIC} characters", next_step="Use a shorter name")
+        return native
+
+    async def _is_visible(self, native: str) -> bool:
+        try:
+            return len(native) <= LONGEST_TOPIC and await self.exists(native)
+        except OMSRuntimeException as failure:
+            if failure.code != Code.FORBIDDEN:
+                raise
+            return False
+
+    async def exists(self, native: str) -> bool:
+        """Whether a topic exists. A proxy is asked only without a name server, because it caches a miss for 20 s."""
+        if self._admin is not None:
+            return await self._admin.exists(native)
+        return bool(await self._proxy.retry(native, lambda: self._route(native)))
+
+    async def create(self, queue: str, count: int, settings: TopicSettings) -> None:
+        """Create a topic with `count` message queues. Raises 1406 if it exists."""
+        async with self._locks.setdefault(queue, asyncio.Lock()):
+            native = await self.native(queue)
+            if await self.exists(native):
+                raise error(1406, f"the queue {queue} already exists", next_step="Use it, or another name")
+            self.forget(queue)
+            await self.admin.make(
+                native, count, settings._replace(kind=settings.kind or (MIXED if self.mixed else FIFO))
+            )
 
     async def delete(self, queue: str) -> None:
-        """Raises 1404 when missing."""
-        topic = await self.find(queue)
-        await self._admin.ask_all(_DELETE_IN_BROKER, {"topic": topic.native})
-        await self._admin.ask_names(_DELETE_IN_NAMES, {"topic": topic.native})
+        """Delete a topic. Raises 1404 when missing."""
+        native = await self.native(queue)
+        if not await self.exists(native):
+            raise self.missing(queue)
+        await self.admin.delete(native)
+        with suppress(OMSRuntimeException):
+            await self._partitioner.forget(native)
         self.forget(queue)
 
     async def names(self) -> list[str]:
         """Full names of all queues, sorted."""
-        answer = await self._admin.ask_names(_ALL, {})
-        natives = msgspec.json.decode(answer.body).get("topicList") or ()
-        found = [NAMES.full(native) for native in natives if not native.startswith(_OWN)]
-        return sorted(each[0] for each in found if each is not None and each[1] is None)
+        return sorted({queue for native in await self.admin.names() if (queue := NAMES.queue_of(native))})
+
+    def expire(self, queue: str) -> None:
+        """Ask for a topic's route again at its next use."""
+        if queue in self._known:
+            self._known[queue] = (self._known[queue][0], 0.0)
 
     def forget(self, queue: str) -> None:
         """Drop a topic from the cache."""
-        self._known.pop(native_name(queue), None)
+        self._known.pop(queue, None)
 
-
-def missing(queue: str) -> OMSRuntimeException:
-    """The error for a missing queue."""
-    return error(1404, f"the queue {queue} does not exist", next_step="Create it, or check the spelling")
-
-
-def translate_error(refusal: BrokerError, about: str) -> OMSRuntimeException:
-    """Convert a broker error to an OMS error."""
-    return error(1500, f"{about}: {refusal} ({refusal.code})", next_step="Check the broker's log")
-
-
-def native_name(queue: str) -> str:
-    """The topic of a queue (full name). Raises OMSRuntimeException 1418 for a name that is too long for RocketMQ."""
-    native = NAMES.native(queue)
-    if len(native) > _LONGEST_NAME:
-        raise error(1418, f"topic {native!r} has over {_LONGEST_NAME} characters", next_step="Use a shorter name")
-    return native
-
-
-def message_group(key: str) -> str:
-    """The message group of a key: itself, or its hash where RocketMQ would not take it."""
-    if len(key.encode(errors="replace")) <= LONGEST - _ROOM and key.isprintable() and key.strip():
-        return key
-    return ESCAPED + hashlib.sha256(key.encode(errors="replace")).hexdigest()[:40]
-
-
-@lru_cache(10_000)
-def leading_to(group: str, queue: int, queues: int) -> str:
-    """Add a numeric suffix to a message group, if needed, so that it hashes to message queue `queue`."""
-    tried = (f"{group}~{number}" if number else group for number in count())
-    return next(each for each in tried if bucket(each, queues) == queue)
-
-
-def bucket(group: str, queues: int) -> int:
-    """The message queue that a proxy takes for a message group."""
-    code = 0
-    units = group.encode("utf-16-be", "surrogatepass")
-    for at in range(0, len(units), 2):
-        code = (31 * code + int.from_bytes(units[at : at + 2], "big")) & 0xFFFFFFFF
-    state = code - (1 << 32) if code >> 31 else code
-    chosen = 0
-    while True:
-        state = (2862933555777941757 * state + 1) & 0xFFFFFFFFFFFFFFFF
-        following = int((chosen + 1) / (((state >> 33) + 1) / 2**31))
-        if not 0 <= following < queues:
-            return chosen
-        chosen = following
+    def missing(self, queue: str) -> OMSRuntimeException:
+        """The error for a missing queue."""
+        step = "Create it, or check the spelling"
+        if self._admin is None:
+            step = "A proxy cannot create topics: add ?name_server=HOST:9876 to the URL, or run mqadmin updateTopic"
+        return error(1404, f"the queue {queue} does not exist", next_step=step)

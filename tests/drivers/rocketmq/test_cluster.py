@@ -11,9 +11,9 @@ import pytest
 from openmessaging.drivers.rocketmq.remoting import Brokers
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.testing.servers import Rocketmq, free_port
-from tests.drivers.rocketmq.conftest import connect, taken
+from tests.drivers.rocketmq.conftest import connect, make_topic, taken
 
-_REGISTER, _SET, _CREATE, _CONFIG, _MAKE_GROUP, _GROUP = 103, 25, 17, 351, 200, 352
+_REGISTER, _SET, _CONFIG, _MAKE_GROUP, _GROUP = 103, 25, 351, 200, 352
 """Requests to name servers and brokers."""
 
 
@@ -135,10 +135,7 @@ def test_keys_keep_their_order_with_settings_as_shipped(server: Rocketmq, queue:
 async def set_up(server: Rocketmq, queue: str) -> None:
     async with brokers(server) as found, connect(server) as access_point:
         for name, type_of_topic in ((queue, "NORMAL"), (f"{queue}-steps", "FIFO")):
-            numbers = {"readQueueNums": 3, "writeQueueNums": 3, "perm": 6, "topicSysFlag": 0, "order": "false"}
-            names = {"topic": name, "defaultTopic": "TBW102", "topicFilterType": "SINGLE_TAG"}
-            await found.ask_all(_CREATE, {**names, **numbers, "attributes": f"+message.type={type_of_topic}"})
-            await found.wait_for(name)
+            await make_topic(server, name, type_of_topic, 3)
         with pytest.raises(OMSRuntimeException, match=r"message\.type=FIFO") as refused:
             await access_point.create_pull_consumer(queue, group=queue, order="key").startup()
         assert refused.value.code == 1418

@@ -88,3 +88,21 @@ def test_more_fields_than_it_takes_follow_the_body() -> None:
 def test_compressed_bodies_of_other_clients_are_read(compress: Any) -> None:
     system = types.SystemProperties(message_id="theirs", body_encoding=types.Encoding.GZIP)
     assert from_native(types.Message(system_properties=system, body=compress(b"long"))).data == b"long"
+
+
+def test_the_message_group_of_another_client_is_the_key_and_its_keys_go_on() -> None:
+    system = types.SystemProperties(message_id="theirs", keys=["order-7"], message_group="alice")
+    record = from_native(types.Message(system_properties=system, body=b"b"))
+    assert (record.message_key, record.properties) == ("alice", {"rocketmq_keys": "order-7"})
+    again = to_native(types, "next", record, "alice", repeat_key=False)
+    assert list(again.system_properties.keys) == ["order-7"]
+    assert (from_native(again).message_key, from_native(again).properties) == ("alice", record.properties)
+
+
+@pytest.mark.parametrize("key", ["alice", "a b", "a  b", "\0\0\0\7", "\uf780", "x" * 9_000, "x" * 40_000], ids=len)
+def test_a_key_comes_back_within_the_limit_of_properties(key: str) -> None:
+    record = Record(b"b", key, None, {"messageId": "0192", "bornTimestamp": 1})
+    native = to_native(types, "orders", record, "group", repeat_key=False)
+    texts = [*native.user_properties, *native.user_properties.values(), *native.system_properties.keys]
+    assert len("".join(texts).encode()) <= 16 << 10
+    assert from_native(native).message_key == key

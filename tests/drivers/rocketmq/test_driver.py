@@ -7,11 +7,12 @@ from typing import Any
 import pytest
 
 import openmessaging as oms
+from openmessaging.drivers.rocketmq.placing import bucket, own_group
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
-from openmessaging.model.message import partition_of_key
 from openmessaging.model.spi import Backoff, Capability, Durability
 from openmessaging.testing.servers import Rocketmq, free_port
-from tests.drivers.rocketmq.conftest import connect, taken
+from tests.drivers.rocketmq.conftest import connect, make_topic, taken
+from tests.waiting import until_async
 
 PROPERTIES: dict[str, Any] = {
     "s": "größe",
@@ -152,20 +153,29 @@ def test_attributes_and_dead_ports() -> None:
     begun = time.monotonic()
     assert asyncio.run(code_of({})) == 10000
     assert time.monotonic() - begun < 10
-    for wrong in ({"name_server": "x"}, {"sync_flush": 1}, {"ACCOUNT_KEY": "k"}):
+    for wrong in ({"name_server": "x"}, {"sync_flush": 2}, {"ACCOUNT_KEY": "k"}, {"partitioner": "md5"}):
         assert asyncio.run(code_of(wrong)) == 1418
 
 
 async def typed(server: Rocketmq, queue: str) -> None:
     """Topics that somebody made with a type of their own."""
-    for kind in ("NORMAL", "FIFO", "DELAY"):
-        await asyncio.to_thread(server.create_topic, f"{queue}-{kind}", kind)
+    for kind in ("NORMAL", "FIFO", "DELAY", "TRANSACTION"):
+        await make_topic(server, f"{queue}-{kind}", kind)
     async with connect(server) as access_point, access_point.create_producer() as producer:
         await producer.send(producer.create_message(f"{queue}-NORMAL", b"x", message_key="k"))
         await producer.send([producer.create_message(f"{queue}-FIFO", b"x") for _ in range(2)])
         await producer.send(producer.create_message(f"{queue}-DELAY", b"x", delay=1.0))
         with pytest.raises(OMSRuntimeException, match=r"message\.type=MIXED"):
             await producer.send(producer.create_message(f"{queue}-NORMAL", b"x", delay=1.0))
+        with pytest.raises(OMSRuntimeException, match="takes no ordinary messages"):
+            await producer.send(producer.create_message(f"{queue}-TRANSACTION", b"x"))
+        await producer.send(producer.create_message(f"{queue}-DELAY", b"at once"))
+        manager = access_point.resource_manager()
+        await until_async(lambda: browsed(manager, f"{queue}-DELAY"), lambda found: b"at once" in found)
+
+
+async def browsed(manager: Any, queue: str) -> list[bytes]:
+    return [message.data async for message in manager.browse(queue)]
 
 
 def test_topics_of_other_types_take_what_they_can(server: Rocketmq, queue: str) -> None:
@@ -184,7 +194,7 @@ async def spreading(server: Rocketmq, queue: str) -> None:
             await producer.send(producer.create_message(queue, b"here", partition=2))
         found = {message.data: message.partition async for message in manager.browse(queue)}
     assert found.pop(b"here") == 2
-    assert found == {key.encode(): partition_of_key(key, 3) for key in keys}
+    assert found == {key.encode(): bucket(own_group(key), 3) for key in keys}
 
 
 def test_a_key_has_its_partition(server: Rocketmq, queue: str) -> None:

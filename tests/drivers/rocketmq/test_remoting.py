@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from openmessaging.drivers.rocketmq.remoting import BrokerError, Brokers
+from openmessaging.drivers.rocketmq.remoting import Brokers
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.testing.servers import free_port
 
@@ -27,7 +27,7 @@ class Names:
             size = int.from_bytes(frame[:4], "big")
             asked = json.loads(frame[4 : 4 + size])
             self.asked.append(asked["code"])
-            known = f'{{"a":{{"brokerAddrs":{{0:"127.0.0.1:{self.port}"}},"brokerName":"a"}}}}'
+            known = f'{{"brokerAddrTable":{{"a":{{"brokerAddrs":{{0:"127.0.0.1:{self.port}"}},"cluster":"c"}}}}}}'
             body = known.encode() if len(self.asked) > 2 else b"{}"
             code = 17 if asked["code"] == 351 else 0
             header = json.dumps({"code": code, "opaque": asked["opaque"], "remark": "no such topic"}).encode()
@@ -40,7 +40,7 @@ class Names:
 
 async def asking() -> None:
     names = Names()
-    brokers = Brokers("127.0.0.1", names.port)
+    brokers = Brokers("127.0.0.1", free_port(), [f"127.0.0.1:{names.port}"])  # the first never answers
     with pytest.raises(OMSRuntimeException, match="1503"):
         await brokers.masters()  # nobody is there
     brokers.patience = 20.0
@@ -48,9 +48,10 @@ async def asking() -> None:
     await asyncio.sleep(0)
     async with await asyncio.start_server(names.answer, "127.0.0.1", names.port):
         assert await asyncio.wait_for(waiting, 10) == {"a": f"127.0.0.1:{names.port}"}
-        with pytest.raises(BrokerError) as refused:
+        with pytest.raises(OMSRuntimeException, match="no such topic") as refused:
             await brokers.ask_broker("a", 351, {"topic": "t"})
-        assert refused.value.code == 17
+        assert refused.value.code == 1404
+        assert (await brokers.ask_broker("a", 351, {"topic": "t"}, accept=(17,))).code == 17
         answers = await asyncio.gather(*(brokers.ask_all(26, {}) for _ in range(10)))
         assert len(answers) == 10
         brokers.close()

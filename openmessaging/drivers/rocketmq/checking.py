@@ -1,0 +1,205 @@
+"""`Driver.check_uses` for RocketMQ.
+
+An account cannot read its own rights. Proxies check them before a request's content, so a request that is refused
+either way, a message without an id or an acknowledgement of nothing, shows them and changes nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from openmessaging.drivers.rocketmq.dead_letters import DLQ
+from openmessaging.drivers.rocketmq.groups import ORDERLY, RETRIES, Groups
+from openmessaging.drivers.rocketmq.member import check_order, native_group, not_ordered
+from openmessaging.drivers.rocketmq.proxy import DENIED, ConnectionLost, Proxy, ProxyError
+from openmessaging.drivers.rocketmq.route import MIXED, TRANSACTION, Topic
+from openmessaging.drivers.rocketmq.sender import CLIENT
+from openmessaging.drivers.rocketmq.source import LONGEST_LEASE
+from openmessaging.drivers.rocketmq.topic_admin import check_type, how_long, settings_of
+from openmessaging.drivers.rocketmq.topics import Topics
+from openmessaging.model.checking import Problem, Use
+from openmessaging.model.dead_letter import queue_of
+from openmessaging.model.errors import Code, OMSRuntimeException
+
+_WITHIN = 10.0
+"""Seconds after which the checks that still wait for a server are given up."""
+
+
+class Checker(msgspec.Struct):
+    """The checks of one access point."""
+
+    proxy: Proxy
+    topics: Topics
+    groups: Groups | None
+    kept: float
+    """Seconds for which brokers keep messages; 0 if unknown."""
+    unsynced: bool
+    """Whether brokers are known to confirm messages before they are on disk."""
+    guesses_partitioner: bool
+    native_dead_letters: bool
+
+    async def check(self, uses: Sequence[Use]) -> list[Problem]:
+        """Return what stands in the way of these uses, or weakens them."""
+        found: list[list[Problem]] = [[] for _ in uses]
+        declared = {use.queue for use in uses if use.settings is not None}
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_WITHIN):
+                await asyncio.gather(*(self._check(use, own, declared) for use, own in zip(uses, found, strict=True)))
+        problems = [problem for each in found for problem in each] + _mixed_groups(uses)
+        if self.unsynced and any(use.sends for use in uses):
+            reason = "the brokers confirm messages before they are on disk, so a power cut can lose the last ones"
+            problems.append(Problem(reason, "Set flushDiskType=SYNC_FLUSH on the brokers", fatal=False))
+        return list(dict.fromkeys(problems))
+
+    async def _check(self, use: Use, found: list[Problem], declared: set[str]) -> None:
+        topic = None
+        with _Collecting(found):
+            topic = await self._topic(use, found, declared)
+        if use.settings is not None:
+            with _Collecting(found):
+                self._settings(use, topic, found)
+        if use.sends:
+            with _Collecting(found):
+                await self._sending(use, topic, found)
+        if use.group is not None:
+            with _Collecting(found):
+                await self._receiving(use, use.group, topic, found)
+            with _Collecting([]):
+                await self._dead_letters(use, use.group, found)
+
+    async def _topic(self, use: Use, found: list[Problem], declared: set[str]) -> Topic | None:
+        native = await self.topics.native(use.queue)
+        if await self.topics.exists(native):
+            return await self.topics.find(use.queue)
+        if self.groups is None or not (self.topics.creates or use.queue in declared):
+            raise self.topics.missing(use.queue)
+        if self.proxy.account is not None and not await self.topics.admin.may_create(native):
+            reason = f"the queue {use.queue} does not exist, and the account may not create it"
+            found.append(Problem(reason, f"Run mqadmin updateTopic -t {native}, or grant Create on Topic:{native}"))
+        return None
+
+    def _settings(self, use: Use, topic: Topic | None, found: list[Problem]) -> None:
+        given = use.settings or {}
+        if given.get("retention") == "keep" and given.get("retention_age") is None:
+            reason = f"{use.queue} has retention='keep', but brokers delete all messages after {how_long(self.kept)}"
+            step = "Raise the brokers' fileReservedTime, or copy the queue elsewhere with `oms mirror`"
+            found.append(Problem(reason, step, fatal=False))
+        settings = settings_of(given, self.kept)
+        if topic is not None:
+            check_type(topic, settings)
+        elif settings.kind == MIXED and self.kept and not self.topics.mixed:
+            found.append(Problem(f"{use.queue} cannot have the type MIXED", "Set enableMixedMessageType=true"))
+
+    async def _sending(self, use: Use, topic: Topic | None, found: list[Problem]) -> None:
+        native = await self.topics.native(use.queue)
+        if not await self._may_send(native):
+            found.append(Problem(f"the account may not send to {use.queue}", f"Grant Pub on Topic:{native}"))
+        if topic is None:
+            return
+        if topic.kind == TRANSACTION:
+            reason = f"{use.queue} is a topic of type TRANSACTION, which takes only prepared messages"
+            found.append(Problem(reason, "Send with producer.prepare, or to another queue", fatal=False))
+        if self.guesses_partitioner and topic.partitions > 1:
+            reason = f"the keys of {use.queue} go where releases up to 0.2 put them, and not where other clients do"
+            step = (
+                "Give name_server; or partitioner=proxy, if no such release has messages there; or partitioner=crc32c"
+            )
+            found.append(Problem(reason, step, fatal=False))
+
+    async def _receiving(self, use: Use, group: str, topic: Topic | None, found: list[Problem]) -> None:
+        config, types = use.config, self.proxy.types
+        native, name = await native_group(self.groups, group), await self.topics.native(use.queue)
+        request = self.proxy.calls.AckMessageRequest(group=types.Resource(name=native), topic=types.Resource(name=name))
+        if not config.broadcast and not await self._is_allowed("AckMessage", request):
+            reason = f"the account may not receive from {use.queue} in the group {group}"
+            found.append(Problem(reason, f"Grant Sub on Topic:{name} and on Group:{native}"))
+        if config.backoff.delay(config.backoff.max_delivery - 1, 0.5) > LONGEST_LEASE and config.order != "key":
+            reason = f"retries of the group {group} wait for {LONGEST_LEASE / 3600:g} hours at most"
+            found.append(Problem(reason, "Lower the maximum of its back-off", fatal=False))
+        if config.order == "key" and topic is not None:
+            with _Collecting(found):
+                check_order(use.queue, topic)
+        if self.groups is None:
+            if config.start != "earliest":
+                reason = f"start={config.start!r} of the group {group} has no effect without a name server"
+                found.append(Problem(reason, "Give the attribute name_server", fatal=False))
+            return
+        existing = await self.groups.look_up(native)
+        settings = existing.settings.values()
+        if any(not each.get("consumeEnable", True) for each in settings):
+            found.append(Problem(f"the group {group} is disabled", f"Run mqadmin updateSubGroup -g {native} -s true"))
+        attempts = min((each[RETRIES] + 1 for each in settings), default=config.backoff.max_delivery)
+        if attempts < config.backoff.max_delivery:
+            reason = f"the group {group} allows {attempts} attempts, and then moves messages to {DLQ}{native}"
+            step = f"Lower max_delivery, or run mqadmin updateSubGroup -g {native} -r {config.backoff.max_delivery + 1}"
+            found.append(Problem(reason, step, fatal=False))
+        if config.order == "key" and settings and not existing.is_blank and not any(s[ORDERLY] for s in settings):
+            raise not_ordered(native)
+
+    async def _dead_letters(self, use: Use, group: str, found: list[Problem]) -> None:
+        if self.native_dead_letters or use.config.broadcast:
+            return
+        queue = queue_of(use.queue, group)
+        try:
+            native = await self.topics.native(queue)
+        except OMSRuntimeException as failure:
+            if failure.code != Code.BAD_PARAMETER:
+                raise
+            step = "Use shorter names for the queue and the group"
+        else:
+            if await self._may_send(native) and (await self._may_create(native) or await self.topics.exists(native)):
+                return
+            step = f"Create the topic {native} and grant Pub on it"
+        reason = f"dead letters of the group {group} cannot go to {queue}, so they go to {DLQ}{group} without a reason"
+        found.append(Problem(reason, f"{step}; or accept that with native_dead_letters=true", fatal=False))
+
+    async def _may_create(self, native: str) -> bool:
+        return self.topics.creates and (self.proxy.account is None or await self.topics.admin.may_create(native))
+
+    async def _may_send(self, native: str) -> bool:
+        message = self.proxy.types.Message(topic=self.proxy.types.Resource(name=native))
+        return await self._is_allowed("SendMessage", self.proxy.calls.SendMessageRequest(messages=[message]))
+
+    async def _is_allowed(self, call: str, request: Any) -> bool:
+        if self.proxy.account is not None:
+            try:
+                await self.proxy.call(call, CLIENT, request)
+            except (ConnectionLost, ProxyError) as failure:
+                return not isinstance(failure, ProxyError) or failure.code != DENIED
+        return True
+
+
+class _Collecting:
+    """A block whose refusals become problems. What could not be found out is none."""
+
+    def __init__(self, found: list[Problem]) -> None:
+        self._found = found
+
+    def __enter__(self) -> None:
+        return
+
+    def __exit__(self, _kind: object, failure: BaseException | None, _trace: object) -> bool:
+        if not isinstance(failure, OMSRuntimeException):
+            return False
+        if failure.code < 1500 and failure.code != Code.REQUEST_TIMEOUT:
+            self._found.append(Problem(failure.reason, failure.next_step))
+        return True
+
+
+def _mixed_groups(uses: Sequence[Use]) -> list[Problem]:
+    """The problems of groups that keep the order of keys in some queues only."""
+    ordered = {use.group for use in uses if use.config.order == "key"}
+    return [
+        Problem(
+            f"the group {use.group} has order='key' for some queues only, but RocketMQ orders all or none",
+            "Give the listeners with order='key' a group of their own",
+            fatal=False,
+        )
+        for use in uses
+        if use.group is not None and use.group in ordered and use.config.order != "key"
+    ]
