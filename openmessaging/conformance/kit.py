@@ -285,7 +285,10 @@ class Kit:
         group = None if arguments.get("broadcast") else arguments.get("group")
         for queue in dict.fromkeys(queues):
             await self.system.provide(
-                queue, arguments.get("partitions", 1), group or self._groups.get(arguments.get("consumer", ""))
+                queue,
+                arguments.get("partitions", 1),
+                group or self._groups.get(arguments.get("consumer", "")),
+                ordered=arguments.get("order") == "key",
             )
         return operation == "createQueue"
 

@@ -79,7 +79,7 @@ class System:
         """Kill the system and restart it on the same data."""
         raise NotImplementedError
 
-    async def provide(self, queue: str, partitions: int = 1, group: str | None = None) -> None:
+    async def provide(self, queue: str, partitions: int = 1, group: str | None = None, ordered: bool = False) -> None:
         """Make a queue, and a group of it, as another team would. Only called if `is_guest`."""
         raise NotImplementedError
 
@@ -211,7 +211,7 @@ class Guest(Real):
         account = await asyncio.to_thread(self._cluster.guest, PREFIX)
         self._url, self._attributes = account.url, {**account.attributes, **self._given}
 
-    async def provide(self, queue: str, partitions: int = 1, group: str | None = None) -> None:
+    async def provide(self, queue: str, partitions: int = 1, group: str | None = None, ordered: bool = False) -> None:
         """Make what does not exist yet: the queue, the group, and the group's dead-letter queue."""
         wanted: list[tuple[str, str | None]] = [(queue, None)]
         if group is not None:
@@ -222,7 +222,8 @@ class Guest(Real):
                     if of is None:
                         await asyncio.to_thread(self._cluster.make_queue, name, partitions if name == queue else 1)
                     else:
-                        await asyncio.to_thread(self._cluster.make_group, name, of)
+                        make = self._cluster.make_ordered_group if ordered else self._cluster.make_group
+                        await asyncio.to_thread(make, name, of)
                     self._made.add((name, of))
 
 

@@ -99,12 +99,14 @@ class Journey:
                 raise
 
     async def kill_halfway(self, cluster: Cluster, queue: str) -> None:
-        """Kill the queue's leader, for good, when half of the flights have arrived."""
+        """Kill the queue's leader when half of the flights have arrived; for good, if others take over."""
         while len(self.seen) < len(self.flights) // 2:
             self._moved.clear()
             await self._moved.wait()
         self.node_killed = True
         await asyncio.to_thread(cluster.kill_node, queue)
+        if not cluster.fails_over:
+            await asyncio.to_thread(cluster.start)
 
 
 async def read_until(victim: asyncio.subprocess.Process, word: bytes, note: Callable[[str, bytes], None]) -> None:

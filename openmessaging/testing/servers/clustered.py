@@ -26,6 +26,8 @@ class Cluster(Server):
     """
 
     ready_within: ClassVar[float] = 180.0
+    fails_over: ClassVar[bool] = True
+    """Whether other nodes take over the messages of a killed one. If not, these wait until it is back."""
 
     def __init__(self, folder: Path | None = None) -> None:
         super().__init__(folder)
@@ -42,6 +44,10 @@ class Cluster(Server):
     @abstractmethod
     def make_group(self, queue: str, group: str) -> None:
         """Create a consumer group with the system's own client. It begins with the queue's first message."""
+
+    def make_ordered_group(self, queue: str, group: str) -> None:
+        """Create a consumer group for `order="key"`, which in most systems is like any other."""
+        self.make_group(queue, group)
 
     @abstractmethod
     def guest(self, prefix: str) -> Account:

@@ -7,6 +7,8 @@ import secrets
 from pathlib import Path
 from typing import Any, ClassVar
 
+from openmessaging.drivers.rocketmq.names import NAMES
+from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.testing.servers.clustered import Account, Cluster
 from openmessaging.testing.servers.rocketmq.node import (
     PROXY,
@@ -117,6 +119,7 @@ class RocketmqCluster(Cluster):
     name: ClassVar[str] = "rocketmq-cluster"
     driver: ClassVar[str] = "rocketmq"
     ready_within: ClassVar[float] = 300.0
+    fails_over: ClassVar[bool] = False
 
     def __init__(self, folder: Path | None = None, tls: tuple[Path, Path] | None = None) -> None:
         super().__init__(folder)
@@ -151,18 +154,27 @@ class RocketmqCluster(Cluster):
 
     def leader_of(self, queue: str | None) -> Server:
         """The first master that has the topic."""
-        route = ask_route(self.names.port, queue) if queue else b""
+        route = ask_route(self.names.port, _topic(queue)) if queue else b""
         return next((each for each in self.masters if each.broker_name.encode() in route), self.masters[0])
 
     def make_queue(self, queue: str, partitions: int = 1, kind: str = "FIFO") -> None:
         """Create a topic whose message queues are dealt out to the masters."""
+        queue = _topic(queue)
         used = self.masters[:partitions]
         for at, master in enumerate(used):
             update_topic(master.port, queue, kind, len(range(at, partitions, len(used))), self.admin)
         wait_for(lambda: ask_route(self.names.port, queue).count(b'"perm"') >= len(used), self.ready_within)
 
-    def make_group(self, queue: str, group: str, ordered: bool = False) -> None:
+    def make_group(self, queue: str, group: str) -> None:
         """Create a consumer group. It begins with the first message of the topic, if that exists."""
+        self._make_group(queue, group, ordered=False)
+
+    def make_ordered_group(self, queue: str, group: str) -> None:
+        """Create a consumer group that is an ordered one."""
+        self._make_group(queue, group, ordered=True)
+
+    def _make_group(self, queue: str, group: str, ordered: bool) -> None:
+        queue, group = _topic(queue), NAMES.group_spellings(group)[-1]
         route = ask_route(self.names.port, queue)
         for master in self.masters:
             update_group(master.port, group, self.admin, consumeMessageOrderly=ordered)
@@ -191,6 +203,11 @@ def _with_accounts(admin: User) -> dict[str, object]:
         "authorizationProvider": f"{_AUTH}.authorization.provider.DefaultAuthorizationProvider",
         "innerClientAuthenticationCredentials": json.dumps({"accessKey": admin[0], "secretKey": admin[1]}),
     }
+
+
+def _topic(queue: str) -> str:
+    """The topic of a queue. That of a dead-letter queue is escaped, because RocketMQ allows no dots."""
+    return NAMES.spellings(queue if "://" in queue else f"{DEFAULT_NAMESPACE}://{queue}")[-1]
 
 
 def _has_ended(node: Server) -> bool:
