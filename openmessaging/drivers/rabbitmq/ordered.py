@@ -6,6 +6,7 @@ and keeps a message that failed until its retry, since RabbitMQ would put it beh
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Sequence
 from functools import partial
@@ -40,7 +41,7 @@ class OrderedSource(RabbitmqSource):
         self._counts_exactly = False
         self._locks = {queue: Lock(self._link, queue) for queue in self.queues}
         self._waiting_since: dict[str, float] = {}
-        self._next_look: Any = None
+        self._next_look: asyncio.TimerHandle | None = None
 
     @property
     def retrying(self) -> int:
@@ -105,9 +106,9 @@ class OrderedSource(RabbitmqSource):
     async def _leave(self) -> None:
         """Do nothing: the closing channel requeues all messages in their order."""
 
-    async def _detach(self) -> None:
+    async def _part(self, tasks: Sequence[asyncio.Task[None]]) -> None:
         try:
-            await super()._detach()
+            await super()._part(tasks)
         finally:
             for lock in self._locks.values():
                 await lock.drop()

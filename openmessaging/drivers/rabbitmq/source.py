@@ -165,7 +165,7 @@ class RabbitmqSource(PushedSource):
                         if before is not None:  # after the new one has begun, so that the queue always has one
                             await self._ask(Channel.basic_cancel, before.tag)
                 if no_wait and not self._ready:
-                    await (self._until_quiet() if begun else self._round_trip())
+                    await (self._until_quiet(or_any=True) if begun else self._round_trip())
             except OMSRuntimeException:
                 raise
             except LOST:
@@ -236,7 +236,7 @@ class RabbitmqSource(PushedSource):
         consumer = self._consumers[queue] = _Consumer(queue, prefetch)
 
         async def take(message: DeliveredMessage) -> None:
-            if channel is self._channel is not None:
+            if channel is not None and channel is self._channel:
                 self._on_message(Receipt(channel, message.delivery_tag or 0, message, consumer), partition)
 
         consumer.tag = str((await self._ask(Channel.basic_consume, queue, take)).consumer_tag)
@@ -254,13 +254,14 @@ class RabbitmqSource(PushedSource):
                         self._consumers.pop(queue, None)
                         await self._ask(Channel.basic_cancel, consumer.tag)
 
-    async def _until_quiet(self) -> None:
-        """Wait until each consumer is full or its queue empty, and nothing more arrives. Needs the flow lock."""
+    async def _until_quiet(self, or_any: bool = False) -> None:
+        """Wait until each consumer is full or its queue empty, and nothing more arrives; with `or_any`, at most until
+        there is a message to pull. Needs the flow lock."""
         deadline = self._loop.time() + _QUIET_WITHIN
         seen = None
         while hungry := [queue for queue, consumer in self._consumers.items() if not consumer.is_full]:
             empty = not any([(await self._counts(queue)).ready for queue in hungry])
-            if (empty and seen == len(self._unsettled)) or self._loop.time() > deadline:
+            if (or_any and self._ready) or (empty and seen == len(self._unsettled)) or self._loop.time() > deadline:
                 return
             seen = len(self._unsettled) if empty else None
             await asyncio.sleep(SETTLE_WAIT)
@@ -473,8 +474,11 @@ class RabbitmqSource(PushedSource):
             self.preparing.cancel()
         for timer in self._postponed.values():
             timer.cancel()
+        await asyncio.shield(self._start(self._part(list(self._tasks))))  # it goes on if the caller gives up
+
+    async def _part(self, tasks: Sequence[asyncio.Task[None]]) -> None:
         try:
-            await asyncio.gather(*self._tasks, return_exceptions=True)
+            await asyncio.gather(*tasks, return_exceptions=True)
             if self._on_close is None and self._channel is not None and not self._channel.is_closed:
                 await self._leave()
         finally:

@@ -95,13 +95,14 @@ class Streams:
         shows which messages of the stream have reached it by themselves."""
         key = binding_key(layout, partition)
         witness = Lock(self._link, f"{queue}__bound")
-        direct: set[str | None] = set()
+        direct: set[tuple[str, int]] = set()
 
         async def note(message: DeliveredMessage) -> None:
-            direct.add(message.header.properties.message_id)
+            if message.header.properties.message_id:
+                direct.add(_identity(message))
 
         async def copy_missing(found: Sequence[DeliveredMessage]) -> None:
-            copies = [Copy(each, queue, 0) for each in found if (each.header.properties.message_id or "") not in direct]
+            copies = [Copy(each, queue, 0) for each in found if _identity(each) not in direct]
             for failure in filter(None, await self._copier.copy(layout, copies, 0.0)):
                 raise failure
 
@@ -174,6 +175,10 @@ class Streams:
 def _no_stream(layout: Layout) -> OMSUnsupportException:
     step = 'Create it with retention="keep", or with the attribute `streams` on'
     return unsupported(f"reading {layout.name} by offset, which has no stream", next_step=step)
+
+
+def _identity(message: DeliveredMessage) -> tuple[str, int]:
+    return message.header.properties.message_id or "", hash(message.body)
 
 
 def _offset(message: DeliveredMessage) -> int:

@@ -39,7 +39,7 @@ for _method in (
     *(Basic.Publish, Basic.Consume, Exchange.Declare, Exchange.Delete, Exchange.Bind, Exchange.Unbind),
     *(Queue.Declare, Queue.Delete, Queue.Bind, Queue.Unbind, Queue.Purge),
 ):
-    _method.validate = lambda _: None  # type: ignore[method-assign, assignment]
+    _method.validate = lambda _: None  # type: ignore[method-assign]
 
 
 class Connection(aiormq.Connection):

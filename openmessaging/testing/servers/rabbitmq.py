@@ -263,11 +263,16 @@ class RabbitmqCluster(Cluster):
             self.manage("POST", "bindings", "/", "e", queue, "q", name, body={"routing_key": str(number)})
 
     def guest(self, prefix: str) -> Account:
-        """Create a user who may read and write the names with this prefix, and declare nothing."""
+        """Create a user who may read and write the names with this prefix, and declare only locks and mailboxes."""
         user, password = f"user-{secrets.token_hex(4)}", secrets.token_hex(8)
         own = f"^{re.escape(prefix)}"
         self.manage("PUT", "users", user, body={"password": password, "tags": ""})
-        rights = {"configure": "^$", "write": rf"{own}|^amq\.default$", "read": own}
+        mailboxes = r"^oms-mailbox\."
+        rights = {
+            "configure": f"{own}.*__(lock|services)$|{mailboxes}",
+            "write": rf"{own}|{mailboxes}|^amq\.default$",
+            "read": f"{own}|{mailboxes}",
+        }
         self.manage("PUT", "permissions", "/", user, body=rights)
         return Account(self.url.replace("://", f"://{user}@"), {"ACCOUNT_KEY": password})
 

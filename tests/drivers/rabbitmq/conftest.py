@@ -1,5 +1,7 @@
 """The session's RabbitMQ for the tests of its driver."""
 
+import secrets
+
 import pytest
 
 from openmessaging.testing.servers.rabbitmq import Rabbitmq
@@ -8,3 +10,8 @@ from openmessaging.testing.servers.rabbitmq import Rabbitmq
 @pytest.fixture
 def rabbit(rabbitmq_server: Rabbitmq) -> Rabbitmq:
     return rabbitmq_server
+
+
+@pytest.fixture
+def name() -> str:
+    return f"q{secrets.token_hex(4)}"
