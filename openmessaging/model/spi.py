@@ -668,6 +668,7 @@ EMULATIONS = frozenset(
         Capability.TRANSACTIONS,
         Capability.UNIQUE,
         Capability.SCHEDULE,
+        Capability.ROUTING,
     )
 )
 """Capabilities that the client can emulate; see `docs/how-to/emulate.md` for how, and the trade-offs."""

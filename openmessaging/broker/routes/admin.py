@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from openmessaging.broker.draft import queue_named
@@ -10,7 +10,6 @@ from openmessaging.broker.engine import Engine
 from openmessaging.broker.replay.admin import ReplayAdmin
 from openmessaging.broker.routes import decisions
 from openmessaging.broker.routes.output import changed_record
-from openmessaging.broker.routes.state import StoredRoute
 from openmessaging.broker.state import State
 from openmessaging.filters import compile_condition
 from openmessaging.model.batch import decode, with_own
@@ -73,47 +72,59 @@ def explain(state: State, now_ms: int, queue: str, message: bytes) -> list[Expla
     """
     queue_named(state, queue)
     header, shared, records = decode(message)
-    return _explain(state, now_ms, queue, with_own(header, shared, records[0], 0))
+    return explained(
+        lambda source: [(route.definition, route.seen) for route in state.routes.of_queue(source)],
+        lambda source: state.queues[source].config.get("filter"),
+        now_ms,
+        queue,
+        with_own(header, shared, records[0], 0),
+    )
 
 
-def _explain(state: State, now_ms: int, queue: str, record: Record) -> list[Explanation]:
+def explained(
+    routes_of: Callable[[str], Iterable[tuple[Route, Mapping[bytes, int]]]],
+    filter_of: Callable[[str], str | None],
+    now_ms: int,
+    queue: str,
+    record: Record,
+) -> list[Explanation]:
+    """Dry-run a self-contained record, given each queue's filter, and its routes with the digests they have seen."""
     found: list[Explanation] = []
-    for route in state.routes.of_queue(queue):
+    for route, seen in routes_of(queue):
         subject = _subject(queue, now_ms, record)
-        steps = _queue_filter(state, queue, subject)
-        for number, operator in enumerate(route.definition.operators):
+        steps = _queue_filter(filter_of(queue), subject)
+        for number, operator in enumerate(route.operators):
             if steps and steps[-1].verdict == "drops":
                 break
-            steps.append(_verdict(route, operator, number, subject, now_ms))
+            steps.append(_verdict(seen, operator, number, subject, now_ms))
             if isinstance(operator, Transform):
                 break
         dropped = bool(steps) and steps[-1].verdict == "drops"
-        targets = [] if dropped else list(route.definition.targets)
+        targets = [] if dropped else list(route.targets)
         then: list[Explanation] = []
-        if not route.definition.functions:
+        if not route.functions:
             for target in targets:
-                then += _explain(state, now_ms, target, changed_record(record, subject))
-        found.append(Explanation(route.definition.name, queue, steps, targets, then))
+                then += explained(routes_of, filter_of, now_ms, target, changed_record(record, subject))
+        found.append(Explanation(route.name, queue, steps, targets, then))
     return found
 
 
-def _queue_filter(state: State, queue: str, subject: Subject) -> list[Verdict]:
+def _queue_filter(text: str | None, subject: Subject) -> list[Verdict]:
     """The verdict of the queue's own filter, as a first step."""
-    text = state.queues[queue].config.get("filter")
     if not text:
         return []
     good = compile_condition(text).matches(subject.properties, subject.header)
     return [Verdict(f"filter of the queue: {text}", "passes" if good else "drops")]
 
 
-def _verdict(route: StoredRoute, operator: Operator, number: int, subject: Subject, now_ms: int) -> Verdict:
+def _verdict(seen: Mapping[bytes, int], operator: Operator, number: int, subject: Subject, now_ms: int) -> Verdict:
     text, step = show_operator(operator), step_of(operator, number)
     if step is None:
         return Verdict(text, "unknown", "the function decides, where it runs; then follow the operators behind it")
     if isinstance(operator, Sample) and not subject.text(operator.by):
         return Verdict(text, "unknown", "the id decides, which the message gets when it is sent")
     before = subject.key, dict(subject.properties or {})
-    if not step(subject, _seen(route, now_ms)):
+    if not step(subject, _seen(seen, now_ms)):
         return Verdict(text, "drops")
     if isinstance(operator, Assign):
         return _changes(text, operator, before, subject)
@@ -132,9 +143,9 @@ def _shown(value: Any) -> str:
     return "nothing" if value is None else repr(value)
 
 
-def _seen(route: StoredRoute, now_ms: int) -> Seen:
+def _seen(digests: Mapping[bytes, int], now_ms: int) -> Seen:
     def seen(digest: bytes, window: float) -> bool:
-        return near(route.seen.get(digest), now_ms, window)
+        return near(digests.get(digest), now_ms, window)
 
     return seen
 

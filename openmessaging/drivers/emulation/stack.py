@@ -5,6 +5,7 @@ from __future__ import annotations
 from openmessaging.drivers.emulation.deduplication import DeduplicationLayer
 from openmessaging.drivers.emulation.driver import EmulatingDriver
 from openmessaging.drivers.emulation.layer import Layer
+from openmessaging.drivers.emulation.routes import RoutingLayer
 from openmessaging.drivers.emulation.schedules import ScheduleLayer
 from openmessaging.drivers.emulation.transactions import TransactionLayer
 from openmessaging.model.errors import OMSUnsupportException
@@ -16,6 +17,7 @@ LAYERS: tuple[type[Layer], ...] = (
     EmulatingDriver,
     DeduplicationLayer,
     ScheduleLayer,
+    RoutingLayer,
 )
 
 

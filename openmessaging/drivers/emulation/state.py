@@ -287,8 +287,13 @@ class SharedState:
                 except OMSRuntimeException as failure:
                     if failure.code != Code.DESTINATION_ALREADY_EXISTS:
                         raise failure.located(f"the emulations need the queue {self.queue}") from failure
-                await self._load()
-            assert self._replica is not None
+            deadline = asyncio.get_running_loop().time() + _TIMEOUT
+            while self._replica is None:
+                await self._catch_up()
+                if self._replica is None:  # not every node knows of a new queue at once
+                    if asyncio.get_running_loop().time() > deadline:
+                        raise error(1503, f"the queue {self.queue} was created, but cannot be found")
+                    await asyncio.sleep(0.1)
             return self._replica
 
     async def _propose(self, view: View) -> bool:

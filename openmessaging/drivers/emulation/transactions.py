@@ -82,6 +82,8 @@ class TransactionLayer(Layer):
     """Adds TRANSACTIONS."""
 
     provides = frozenset((Capability.TRANSACTIONS,))
+    shares_commits = False
+    """Concurrent commits may send in any order."""
 
     def __init__(self, inner: Driver, adds: frozenset[Capability]) -> None:
         super().__init__(inner, adds)

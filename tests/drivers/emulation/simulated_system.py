@@ -9,7 +9,7 @@ from openmessaging.drivers.consuming import ForeignSubscription, Received
 from openmessaging.drivers.emulation.stack import stacked
 from openmessaging.drivers.emulation.state import STATE_QUEUES, SharedState
 from openmessaging.drivers.mapping import packed, unpacked
-from openmessaging.model.errors import error
+from openmessaging.model.errors import error, unsupported
 from openmessaging.model.spi import Capability, DriverDefaults, Durability, Placement, QueueInfo
 
 EMULATED = frozenset((Capability.TRANSACTIONS, Capability.UNIQUE, Capability.SCHEDULE))
@@ -75,7 +75,7 @@ class Client(DriverDefaults):
         self.system = system
         self.steps = 0
         self.dead = asyncio.Event()
-        self._dies_at, self._stalls_at, self._stall = dies_at, stalls_at, stall
+        self.dies_at, self._stalls_at, self._stall = dies_at, stalls_at, stall
         self._stalled_until = 0.0
         self._shared_states = {
             queue: SharedState(self, queue, MAX_BODY_BYTES, lambda: now_ms() + skew_ms, snapshot_after_bytes=4_000)
@@ -90,7 +90,7 @@ class Client(DriverDefaults):
             self._stalled_until = now + self._stall
         if may_stall and now < self._stalled_until:
             await asyncio.sleep(self._stalled_until - now)
-        if self.steps == self._dies_at:
+        if self.steps == self.dies_at:
             self.dead.set()
         if self.dead.is_set():
             await asyncio.Event().wait()
@@ -118,6 +118,9 @@ class Client(DriverDefaults):
     async def describe_queue(self, name):
         await self.step()
         return QueueInfo(name, 1, 0, [(self.system.first[name], len(self._queue(name)))], [], {})
+
+    async def describe_group(self, queue, group):
+        raise unsupported("describe_group")
 
     async def trim_before(self, queue, offset):
         await self.step()

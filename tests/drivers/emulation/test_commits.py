@@ -34,11 +34,11 @@ def numbers(count):
     return [b"%d" % number for number in range(count)]
 
 
-async def fill(system, bodies):
+async def fill(system, bodies, queue="in"):
     faults, system.faults = system.faults, 0.0
     client, _ = system.connect()
-    client.partition_count("in")
-    await client.send([batch("in", *bodies)])
+    client.partition_count(queue)
+    await client.send([batch(queue, *bodies)])
     system.faults = faults
 
 

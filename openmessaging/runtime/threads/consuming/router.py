@@ -142,7 +142,8 @@ class Serving:
         self._counts = counts
         self._stages: list[Step | str] = []
         """The operators in order; a string names a function."""
-        for number, operator in behind_filter(route.operators):
+        is_emulated = Capability.ROUTING in driver.emulated  # then its group has no filter
+        for number, operator in enumerate(route.operators) if is_emulated else behind_filter(route.operators):
             step = step_of(operator, number)
             self._stages.append(operator.function if isinstance(operator, Transform) else step)  # type: ignore[arg-type]
         self._functions = functions
