@@ -113,6 +113,7 @@ nav:
       - how-to/mqtt.md
       - how-to/amqp.md
       - how-to/emulate.md
+      - how-to/emulate-transactions.md
       - how-to/mirror.md
       - how-to/real-servers.md
       - explanation/driver-costs.md
@@ -162,6 +163,7 @@ nav:
           - design/dashboard.md
           - design/dependencies.md
           - design/drivers.md
+          - design/shared-state.md
           - design/engine.md
           - design/filters.md
           - design/http-binding.md

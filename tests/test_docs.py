@@ -31,7 +31,7 @@ PROSE = [*PAGES, ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md"]
 BLOCK = re.compile(r"^( *)```(\S*)[^\n]*\n(.*?)^\1```$", re.MULTILINE | re.DOTALL)
 LANGUAGES = {"python", "console", "text", "sh", "json", "toml", "yaml"}
 SAVED = re.compile(r"# (\w+\.(?:py|yaml))\n")
-WITH_SYSTEM = {"amqp": "artemis", "mqtt": "mosquitto", "real-servers": "nats"}
+WITH_SYSTEM = {"amqp": "artemis", "mqtt": "mosquitto", "real-servers": "nats", "emulate-transactions": "nats"}
 WITH_SYSTEM |= {name: name for name in ("nats", "rabbitmq", "redis")}
 """The guides whose programs start a real system, and which."""
 

@@ -62,7 +62,7 @@ class Stored(msgspec.Struct, frozen=True, array_like=True):
 
     def duplicate(self) -> Placement:
         """Return the placement of a duplicate."""
-        return Placement(*self.place or msgspec.structs.astuple(UNKNOWN)[:4], original=self.original)
+        return msgspec.structs.replace(Placement(*self.place) if self.place else UNKNOWN, original=self.original)
 
     def placed(self, at: Placement) -> Stored:
         """Return the record with the batch's location."""

@@ -303,7 +303,8 @@ class RoutingLayer(Layer):
         group = defined.route.source, defined.route.group
         forwarder = self._forwarders.get(defined.id)
         if group in self._routed or (forwarder is not None and forwarder.trouble_changed):
-            ours = Progress(self._routed.pop(group, 0), self._dropped.pop(group, 0), forwarder and forwarder.trouble)
+            trouble = forwarder.trouble if forwarder else None
+            ours = Progress(self._routed.pop(group, 0), self._dropped.pop(group, 0), trouble)
             if forwarder is not None:
                 forwarder.trouble_changed = False
             await self._state.update(partial(_add, defined, ours))

@@ -89,7 +89,7 @@ class ScheduleLayer(Layer):
         def decide(view: View) -> Kept:
             found = self._find(view, spec.name)
             count = 0 if found else len(view.scan(_PREFIX))
-            if not rules.is_new(spec, found and found.schedule, replace, count, Limits().max_schedules):
+            if not rules.is_new(spec, found.schedule if found else None, replace, count, Limits().max_schedules):
                 assert found is not None
                 return found
             return _put(view, Kept(rules.begun(spec, view.now_ms, drawn)))

@@ -303,7 +303,8 @@ class SharedState:
             text = f"a change of {len(data):,} bytes to the emulations' state, the limit is {self.record_bytes:,}"
             raise error(1418, text, next_step="Acknowledge fewer messages at once", kind=ErrorKind.TOO_LARGE)
         loop = asyncio.get_running_loop()
-        outcome = self._outcomes[change.id] = loop.create_future()
+        outcome: asyncio.Future[bool] = loop.create_future()
+        self._outcomes[change.id] = outcome
         self._unsent.append((change.id, data))
         if self._writer is None or self._writer.done():
             self._writer = loop.create_task(self._write_all())

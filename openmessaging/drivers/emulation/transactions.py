@@ -100,7 +100,8 @@ class TransactionLayer(Layer):
         """Return what keeps a program that receives and sends from committing."""
         if not any(use.sends for use in uses) or not any(use.group for use in uses):
             return []
-        return await self.commits.state.problems(self.native)
+        problems = await self.commits.state.problems(self.native)
+        return [msgspec.structs.replace(each, fatal=False) for each in problems]  # it may commit nothing
 
     async def subscribe(self, spec: SubscriptionSpec) -> Subscription:
         """Join a consumer group."""
