@@ -94,6 +94,7 @@ class RabbitmqAdmin(PartialDriver):
 
     async def create_queue(self, name: str, partitions: int, config: dict[str, Any]) -> None:
         """Create a queue. Raises 1406 if it exists, and as `plan_of`."""
+        self._topology.forget(name)
         _, new = await self._topology.create(name, plan_of(partitions, config, self._options.streams))
         if not new:
             raise error(1406, f"queue {name} already exists", next_step="Use it, or delete it first")

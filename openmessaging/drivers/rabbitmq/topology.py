@@ -185,7 +185,7 @@ class Topology:
         queues = [] if plan.exchange else _partitions(native, plan.partitions) if plan.partitions > 1 else [native]
         layout = Layout(native, plan.exchange or ("direct" if plan.partitions > 1 else "fanout"), queues)
         async with self._turn(name):
-            if (found := await self._find(name)) is not None:
+            if (found := self.known(name) or await self._find(name)) is not None:
                 return found, False
             if not probes.fits(layout.group_queues("--")[-1]):
                 reason = f"{name}: its name in RabbitMQ, {native[:40]}…, has {len(native.encode())} bytes"

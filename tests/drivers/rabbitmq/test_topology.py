@@ -112,6 +112,15 @@ async def test_a_group_keeps_its_queue_however_it_is_joined(rabbit: Rabbitmq) ->
                 assert found is not None or group == "first"
 
 
+async def test_sends_that_wait_for_a_queue_share_one_lookup(rabbit: Rabbitmq, name: str, monkeypatch) -> None:
+    async with oms.connect(rabbit.url) as access_point:
+        driver, looks = await access_point.get_driver(), []
+        find = driver._topology._find
+        monkeypatch.setattr(driver._topology, "_find", lambda queue: looks.append(queue) or find(queue))
+        assert await asyncio.gather(*(driver.partition_count(f"default://{name}") for _ in range(50))) == [1] * 50
+        assert len(looks) == 1
+
+
 async def test_counts_of_partitions_are_found(rabbit: Rabbitmq) -> None:
     async with oms.connect(rabbit.url) as access_point, oms.connect(rabbit.url) as other:
         for count in (1, 2, 3, 4, 7, 8):
