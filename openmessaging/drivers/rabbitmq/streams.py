@@ -53,9 +53,7 @@ class Streams:
 
     async def read_before(self, name: str, layout: Layout, partition: int, offset: int) -> Delivery | None:
         """The message before an offset; None at the beginning."""
-        if offset <= 0:
-            return None
-        found = await self._read(layout, partition, offset - 1, 1)
+        found = await self._read(layout, partition, max(offset - 1, 0), 1)
         found = found or (await self._read(layout, partition, "last", _MAX_PREFETCH))[-1:]
         return _delivery(name, layout, partition, found) if found and _offset(found[0]) < offset else None
 
