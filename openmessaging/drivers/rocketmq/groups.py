@@ -201,9 +201,10 @@ class Groups:
         )
 
     async def _committed(self, topic: str, native: str, queue: Queue, accept: Sequence[int] = ()) -> int | None:
+        """A group's offset in a message queue. None only if it certainly has none; 0 for a code in `accept`."""
         fields = {"consumerGroup": native, "topic": topic, "queueId": queue[1], "setZeroIfNotFound": "false"}
         answer = await self._brokers.ask_broker(queue[0], _OFFSET, fields, accept=(NOT_FOUND, *accept))
-        return None if answer.code else int(answer.fields["offset"])
+        return None if answer.code == NOT_FOUND else int(answer.fields.get("offset", 0))
 
     async def delete(self, queue: str, topic: Topic, group: str) -> None:
         """Delete a group. Raises 1404; 1418 if it reads other topics too, because it would lose its place in all."""

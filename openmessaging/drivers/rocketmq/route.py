@@ -72,8 +72,8 @@ class Topic:
         return len(self._near) > 1
 
     def _partition_of(self, key: str) -> int:
-        if not self.writable:
-            return 0
+        if len(self.writable) < 2:
+            return self.writable[0] if self.writable else 0
         if self.by_crc:
             partition = partition_of_key(key, len(self.queues))
             if partition in self.places:
