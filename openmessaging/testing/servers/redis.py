@@ -88,7 +88,7 @@ class _Replicated(Cluster):
         import redis
 
         password = self._password if node in self.data_nodes else None
-        connection = redis.Connection("127.0.0.1", node.port, password=password, protocol=2, socket_timeout=30)
+        connection = redis.Connection("127.0.0.1", node.port, password=password, protocol=2, socket_timeout=30)  # type: ignore[no-untyped-call]
         try:
             connection.send_command(*command)  # type: ignore[no-untyped-call]
             return connection.read_response()
@@ -136,8 +136,8 @@ class _Replicated(Cluster):
 
     def _is_replicating(self, masters: int) -> bool:
         roles = [self.ask(node, "ROLE") for node in self.data_nodes]
-        following = sum(role[0] == b"slave" and role[3] == b"connected" for role in roles)
-        return following == len(roles) - masters == sum(len(role[2]) for role in roles if role[0] == b"master")
+        following: int = sum(role[0] == b"slave" and role[3] == b"connected" for role in roles)
+        return following == len(roles) - masters == int(sum(len(role[2]) for role in roles if role[0] == b"master"))
 
 
 class RedisSentinel(_Replicated):
