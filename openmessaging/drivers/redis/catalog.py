@@ -268,6 +268,7 @@ class Catalog:
     async def _delete(self, queue: Queue) -> None:
         keys = queue.keys
         used = [keys.registry, keys.config, *queue.streams, *map(keys.of, METADATA)]
+        used += map(keys.tombstones, queue.streams)
         retries, kept = keys.retry("", "").removesuffix("/"), _EPOCH_KEPT * self.link.topology.sharded
         await self.link.write(script(scripts.DELETE, used, keys.queue, retries, len(queue.streams), kept))
 

@@ -13,7 +13,7 @@ from openmessaging.drivers.redis.catalog import Catalog, Queue, trimming
 from openmessaging.drivers.redis.failures import RIGHTS
 from openmessaging.drivers.redis.link import Link, script
 from openmessaging.drivers.redis.node import Command, as_dict
-from openmessaging.drivers.redis.plain import MORE_RIGHTS
+from openmessaging.drivers.redis.plain import MORE_RIGHTS, harmless_add
 from openmessaging.model import dead_letter
 from openmessaging.model.checking import Problem, Use
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
@@ -65,14 +65,14 @@ async def _of_use(catalog: Catalog, use: Use, declared: bool) -> AsyncIterator[P
     if queue is None and not declared and catalog.default_partitions is None:
         yield Problem(f"there is no queue {use.queue}", "Create it, or turn auto_create on", use.group is not None)
     stream = catalog.spellings(use.queue)[-1].native if queue is None else queue.streams[0]
-    commands: list[Command] = [_adding(stream)] if use.sends else []
+    commands: list[Command] = [harmless_add(stream)] if use.sends else []
     if use.group is not None:
         commands += await _receiving(catalog, queue, stream, use.group)
     if refused := await _refused(catalog.link, commands):
         yield Problem(f"the account may not run {refused} on {stream}, for {use.queue}", RIGHTS)
     if use.group is not None:
         buried = catalog.spellings(dead_letter.queue_of(use.queue, use.group))[-1].native
-        if await _refused(catalog.link, [_adding(buried)]):
+        if await _refused(catalog.link, [harmless_add(buried)]):
             text = f"the account may not run XADD on {buried}, where the group {use.group} puts its dead letters"
             yield Problem(text, RIGHTS, fatal=False)
 
@@ -81,14 +81,8 @@ def _problem(use: Use, failure: OMSRuntimeException, fatal: bool) -> Problem:
     return Problem(f"{use.queue}: {failure.reason}", failure.next_step or RIGHTS, fatal)
 
 
-# Redis checks rights before arguments, so a command with an invalid id shows the first and does nothing.
-
-
-def _adding(stream: str) -> Command:
-    return ("XADD", stream, "NOMKSTREAM", "0-0", "f", "v")
-
-
 async def _receiving(catalog: Catalog, queue: Queue | None, stream: str, group: str) -> list[Command]:
+    """A consumer's commands, with invalid arguments so that they do nothing."""
     commands: list[Command] = [
         ("XINFO", "GROUPS", stream),
         ("XREADGROUP", "GROUP", group, "c", "STREAMS", stream, "none"),

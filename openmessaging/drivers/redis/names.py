@@ -72,6 +72,10 @@ class Keys(msgspec.Struct, frozen=True):
         """The field of `config` with the settings that releases up to 0.2 would refuse."""
         return f"{self.queue}/options"
 
+    def tombstones(self, stream: str) -> str:
+        """The keys of a compacted partition whose newest entry has no body, sorted by its time in ms."""
+        return f"{self.prefix}tombstones/{stream}"
+
     def retry(self, stream: str, group: str) -> str:
         """The retry set: entry ids sorted by the time of their next attempt, in ms since the epoch."""
         return f"{self.prefix}retry/{stream}/{group}"

@@ -32,6 +32,11 @@ _PROBED = 16
 _PAGE = 1_000
 
 
+def harmless_add(stream: str) -> Command:
+    """An XADD that shows whether the account may send, and adds nothing: Redis checks rights before the id."""
+    return ("XADD", stream, "NOMKSTREAM", "0-0", "f", "v")
+
+
 class PlainCatalog(Catalog):
     """Queues and groups without metadata. The setting `redis` of a queue lasts as long as this object."""
 
@@ -45,7 +50,9 @@ class PlainCatalog(Catalog):
         command = ("XINFO", "GROUPS", keys.native)
         (found,) = await self.link.replies(command)
         if isinstance(found, NoPermissionError) and keys == self.spellings(keys.queue)[-1]:
-            partitions = 1  # the account may be one that only sends; if not, its next command says so
+            if isinstance((await self.link.replies(harmless_add(keys.native)))[0], NoPermissionError):
+                checked([command], [found])
+            partitions = 1  # the account only sends, and cannot know more
         elif is_missing(found):
             partitions = await self._partitions(keys)
         else:
@@ -95,6 +102,7 @@ class PlainCatalog(Catalog):
 
     async def create(self, name: str, partitions: int, config: Mapping[str, Any], keys: Keys | None = None) -> Queue:
         """Create a queue. Raises 1406 if it exists, and as `accepted`."""
+        self.accepted(config, 1, None)
         if await self.find(name) is not None:
             raise translate_error(f"OMSTHERE {name}")
         return await super().create(name, partitions, config, keys)

@@ -88,6 +88,21 @@ local function replace(batch, arguments, id)
   local older = redis.call('HGET', newest, key)
   if older and older ~= id then redis.call('XDEL', KEYS[batch.stream], older) end
   redis.call('HSET', newest, key, id)
+  if ARGV[arguments + 2] == '' then
+    redis.call('ZADD', KEYS[batch.compact.tombstones], now(), key)
+  elseif older then
+    redis.call('ZREM', KEYS[batch.compact.tombstones], key)
+  end
+end
+
+local function drop_tombstones(batch)
+  local newest, tombstones = KEYS[batch.compact.newest], KEYS[batch.compact.tombstones]
+  local due = now() - batch.compact.age - 1
+  for _, key in ipairs(redis.call('ZRANGE', tombstones, '-inf', due, 'BYSCORE', 'LIMIT', 0, batch.arguments)) do
+    redis.call('XDEL', KEYS[batch.stream], redis.call('HGET', newest, key) or '0-1')
+    redis.call('HDEL', newest, key)
+    redis.call('ZREM', tombstones, key)
+  end
 end
 
 local function add(batch)
@@ -104,6 +119,7 @@ local function add(batch)
       next = stop_one + 1
     end
   end
+  if batch.compact then drop_tombstones(batch) end
   if batch.maxlen then redis.call('XTRIM', stream, 'MAXLEN', batch.maxlen) end
   if batch.numbers then number_stored(batch.numbers, first .. ' ' .. batch.origin) end
   if batch.once then key_stored(batch.once, first .. ' ' .. batch.origin) end

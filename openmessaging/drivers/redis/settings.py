@@ -12,7 +12,9 @@ from openmessaging.model.settings import QueueConfig
 
 FOREIGN = {"retention": "keep"}
 """The settings of a stream that another program made."""
-_LONGEST_WINDOW = 1e9
+_COMMON = ("deduplication_window", "compact", "tombstone_age")
+"""The options that are settings of every system."""
+_LONGEST = 1e9
 
 
 class _Native(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
@@ -31,13 +33,12 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True):
     maxlen: int | None = None
     fields: bool = False
     compact: bool = False
+    tombstone_age: float = QueueConfig().tombstone_age
 
     @classmethod
     def of(cls, settings: Mapping[str, Any]) -> Options:
         """Pick them from checked settings."""
-        return cls(
-            settings.get("deduplication_window"), compact=settings.get("compact", False), **settings.get("redis", {})
-        )
+        return cls(**{name: settings[name] for name in _COMMON if name in settings}, **settings.get("redis", {}))
 
     @classmethod
     def read(cls, text: str) -> Options:
@@ -52,8 +53,9 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def settings(self) -> dict[str, Any]:
         """Those that are set, as `create_queue` takes them."""
-        native: dict[str, Any] = msgspec.to_builtins(self)
-        common = {name: native.pop(name) for name in ("deduplication_window", "compact") if name in native}
+        plain = Options()
+        native = {name: value for name, value in msgspec.structs.asdict(self).items() if value != getattr(plain, name)}
+        common = {name: native.pop(name) for name in _COMMON if name in native}
         return common | ({"redis": native} if native else {})
 
 
@@ -75,9 +77,9 @@ def checked_config(config: Mapping[str, Any], before: Mapping[str, Any]) -> dict
         native = msgspec.convert({**before.get("redis", {}), **(config.get("redis") or {})}, _Native, strict=False)
     except msgspec.ValidationError as cause:
         raise error(1418, f"redis: {cause}", next_step="There are maxlen and fields", field="redis") from cause
-    window = whole.deduplication_window
-    if window is not None and not 0 <= window <= _LONGEST_WINDOW:
-        raise error(1418, f"deduplication_window: {window}", next_step="Give seconds", field="deduplication_window")
+    for name in ("deduplication_window", "tombstone_age"):
+        if (seconds := getattr(whole, name)) is not None and not 0 <= seconds <= _LONGEST:
+            raise error(1418, f"{name}: {seconds}", next_step="Give seconds, at most a billion", field=name)
     if whole.retention_bytes is not None:
         raise unsupported("retention_bytes", next_step='Limit the number of messages instead: redis={"maxlen": N}')
     plain = QueueConfig()
@@ -86,7 +88,7 @@ def checked_config(config: Mapping[str, Any], before: Mapping[str, Any]) -> dict
             raise unsupported(name, next_step='Leave it out, or allow an emulation: connect(…, emulate="all")')
     if whole.compact and native.fields:
         raise error(1418, "a compacted queue cannot hold field maps", next_step="Leave one out", field="compact")
-    options = Options(window, native.maxlen, native.fields, whole.compact)
+    options = Options(whole.deduplication_window, native.maxlen, native.fields, whole.compact, whole.tombstone_age)
     return {
         "retention": "keep" if whole.compact else whole.retention,
         "retention_age": whole.retention_age,

@@ -270,7 +270,12 @@ def _planned(part: Part, keys: dict[str, int]) -> dict[str, Any]:
     if queue.options.maxlen is not None:
         batch["maxlen"] = queue.options.maxlen
     if queue.options.compact:
-        batch["compact"] = {"newest": keys[queue.keys.of("newest")], "partition": f"{part.partition} "}
+        batch["compact"] = {
+            "newest": keys[queue.keys.of("newest")],
+            "partition": f"{part.partition} ",
+            "tombstones": keys[queue.keys.tombstones(queue.streams[part.partition])],
+            "age": int(queue.options.tombstone_age * 1000),
+        }
     if unique is None:
         return batch
     header = BatchHeader(*HEADER.unpack_from(part.outgoing.batch.head))

@@ -64,6 +64,7 @@ class _Replicated(Cluster):
 
     driver: ClassVar[str] = "redis"
     node_kind: ClassVar[type[RedisStock]]
+    sharded: ClassVar[bool] = False
 
     def __init__(self, folder: Path | None, count: int) -> None:
         super().__init__(folder)
@@ -71,7 +72,8 @@ class _Replicated(Cluster):
         self._users = [f"user default on >{self._password} ~* &* +@all"]
         self.data_nodes = [self.node_kind(self.folder / f"node-{number}") for number in range(count)]
         self.nodes = [*self.data_nodes]
-        self._formed = False
+        self._streams: dict[str, list[str]] = {}
+        """The streams that `make_queue` has made, by queue."""
 
     @classmethod
     def require(cls) -> None:
@@ -97,14 +99,19 @@ class _Replicated(Cluster):
         finally:
             connection.disconnect()  # type: ignore[no-untyped-call]
 
-    def make_queue(self, queue: str, partitions: int = 1) -> None:  # noqa: ARG002 - a stream has none
-        """Create an empty stream."""
-        self.ask(self.leader_of(queue), "XGROUP", "CREATE", queue, "first", "$", "MKSTREAM")
-        self.ask(self.leader_of(queue), "XGROUP", "DESTROY", queue, "first")
+    def make_queue(self, queue: str, partitions: int = 1) -> None:
+        """Create an empty stream, or one for each partition under the names of the mapping."""
+        tag = f"{{{queue}}}" if self.sharded else ""
+        several = [f"{queue}__p{number}{tag}" for number in range(partitions)]
+        leader = self.leader_of(queue)
+        for stream in self._streams.setdefault(queue, several if partitions > 1 else [queue]):
+            self.ask(leader, "XGROUP", "CREATE", stream, "first", "$", "MKSTREAM")
+            self.ask(leader, "XGROUP", "DESTROY", stream, "first")
 
     def make_group(self, queue: str, group: str) -> None:
         """Create a consumer group."""
-        self.ask(self.leader_of(queue), "XGROUP", "CREATE", queue, group, "0")
+        for stream in self._streams.get(queue, [queue]):
+            self.ask(self.leader_of(queue), "XGROUP", "CREATE", stream, group, "0")
 
     def guest(self, prefix: str, rights: Sequence[str] = LEAST_RIGHTS) -> Account:
         """Create a user for the keys with a prefix. `rights` are further rules of ACL SETUSER."""
@@ -214,12 +221,14 @@ class ValkeyCluster(_Replicated):
 
     name: ClassVar[str] = "valkey-cluster"
     node_kind: ClassVar[type[RedisStock]] = _Valkey
+    sharded = True
     _MASTERS = 3
 
     def __init__(self, folder: Path | None = None) -> None:
         super().__init__(folder, 2 * self._MASTERS)
         self._bus_ports = [free_port() for _ in self.data_nodes]
         self.port = self.data_nodes[0].port
+        self._formed = False
 
     @property
     def url(self) -> str:

@@ -111,6 +111,7 @@ async def test_a_copy_replaces_no_newer_value_and_the_queue_shrinks(url, name, m
         await append(messages)
 
     async with oms.connect(url) as mq:
+        await mq.resource_manager().create_queue(name)  # without compaction, as the releases made it
         writer, other = table.Table(mq, name), table.Table(mq, name)
         for value in (b"first", b"second", b"third"):
             await writer.put({"n": value})

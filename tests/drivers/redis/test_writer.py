@@ -134,6 +134,15 @@ async def test_a_compacted_queue_keeps_the_newest_message_of_each_key(server, qu
         assert await bodies(server, queue) == [b"a2", b"b2"]
         with pytest.raises(oms.OMSRuntimeException, match=r"1418.*key"):
             await mq.send(queue, b"c")
+        await mq.send(queue, b"", key="a")
+        assert await bodies(server, queue) == [b"b2", b""]
+        await mq.resource_manager().update_queue(queue, tombstone_age=0.001)
+
+        async def after_a_send():
+            await mq.send(queue, b"b3", key="b")
+            return await bodies(server, queue)
+
+        await until_async(after_a_send, lambda found: found == [b"b3"])
 
 
 @dataclasses.dataclass
