@@ -114,6 +114,7 @@ nav:
       - how-to/amqp.md
       - how-to/emulate.md
       - how-to/emulate-transactions.md
+      - how-to/emulate-transactions.md
       - how-to/mirror.md
       - how-to/real-servers.md
       - explanation/driver-costs.md
@@ -163,6 +164,13 @@ nav:
           - design/dashboard.md
           - design/dependencies.md
           - design/drivers.md
+          - design/driver-kafka.md
+          - design/driver-rocketmq.md
+          - design/driver-pulsar.md
+          - design/driver-rabbitmq.md
+          - design/driver-nats.md
+          - design/driver-redis.md
+          - design/emulation.md
           - design/shared-state.md
           - design/engine.md
           - design/filters.md

@@ -236,6 +236,7 @@ class Kit:
         self._prefix = prefix
         self._handles: list[tuple[Implementation, str]] = []
         self._proxies: list[Proxy] = []
+        self._created: set[str] = set()
         self._groups: dict[str, str] = {}
         """The group of each consumer, by its handle."""
 
@@ -275,7 +276,11 @@ class Kit:
         """Have the system's own client make what an operation uses. Returns whether that was all of the operation."""
         queues = [each["message"]["header"]["destination"] for each in _messages_in(arguments)]
         queues += arguments.get("queues") or ()
-        queues += [arguments["queue"]] if operation == "createQueue" else []
+        if operation == "createQueue":
+            if arguments["queue"] in self._created or arguments.get("partitions", 1) < 1:
+                raise Skip("it tests the creation of queues, which needs more than the least rights")
+            self._created.add(arguments["queue"])
+            queues.append(arguments["queue"])
         if not all(isinstance(each, str) and re.fullmatch(rf"{PREFIX}[\w.-]+", each, re.ASCII) for each in queues):
             raise Skip("it uses a queue that was not made for the account")
         if operation == "createQueue" and arguments.get("config"):

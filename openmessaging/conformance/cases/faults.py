@@ -22,7 +22,7 @@ FAST = {"initial": 0.2, "factor": 1.0, "jitter": 0.0, "maxDelivery": 100}
 LEASED: dict[str, Any] = {"invisible_time": 3.0, "backoff": FAST}
 
 
-@case("faults.none", "features: a quiet run", alone=True, seconds=60)
+@case("faults.none", "features: a quiet run", seconds=60)
 async def none(kit: Kit) -> None:
     """Without faults, no message is lost or duplicated, and each key keeps its order."""
     queue = kit.queue()

@@ -1,6 +1,7 @@
 """Real messaging systems on this machine, for tests and trials: started on loopback, ended by their process ids."""
 
-from openmessaging.testing.servers import artemis, kafka, mosquitto, nats, pulsar, rabbitmq, redis, rocketmq
+from importlib import import_module
+
 from openmessaging.testing.servers.artemis import Artemis
 from openmessaging.testing.servers.cluster import ClusterNode, LocalCluster
 from openmessaging.testing.servers.clustered import Account, Cluster
@@ -19,9 +20,7 @@ SYSTEMS: dict[str, type[Server]] = {
 }
 """One node of every system, by name. It syncs each message, and starts fast."""
 SETUPS: dict[str, type[Server]] = {
-    setup.name: setup
-    for module in (artemis, kafka, mosquitto, nats, pulsar, rabbitmq, redis, rocketmq)
-    for setup in module.SETUPS
+    setup.name: setup for system in SYSTEMS for setup in import_module(f"{__name__}.{system}").SETUPS
 }
 """Everything that can be started, by name: `SYSTEMS`, single nodes with stock settings, and clusters."""
 
