@@ -245,7 +245,7 @@ class NatsDriver(PartialDriver):
         oldest: int | None = None
         floor, since = group.floor, group.info["config"].get("opt_start_time")
         with contextlib.suppress(OMSSecurityException):  # the right to receive does not include reading
-            if since and floor == 1:  # a replicated consumer does not tell where it began
+            if since and floor == 1:  # it does not tell where it began until its first ack
                 ends = _ends((await self._streams.look_up(stream.queue))[1])
                 floor = await self._reader.find_time(stream, None, milliseconds(since), ends)
             found = [await self._reader.next(stream, each, floor) for each in group.subjects if lag]

@@ -135,7 +135,7 @@ class Groups:
             reason = f"there is no group {spec.group} of {stream.queue}, and {stream.unseen}"
             raise error(1403, reason, next_step="Allow that, or have the consumer created")
         config = plan(stream, spec)
-        if spec.config.start == "latest" and stream.replicas > 1:  # a replicated consumer does not tell where it began
+        if spec.config.start == "latest":  # a consumer with the policy `new` does not tell where it began
             state = (await self._connection.manage(stream.queue, f"STREAM.INFO.{stream.native}"))["state"]
             config |= start_of(f"offset:{state['last_seq'] + 1}")
         try:
