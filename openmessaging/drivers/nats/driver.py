@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
+from msgspec.structs import replace
+
 from openmessaging.drivers.consuming import ForeignSubscription
 from openmessaging.drivers.nats.attempts import Attempts
 from openmessaging.drivers.nats.checks import Check
@@ -30,6 +32,7 @@ from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityExc
 from openmessaging.model.spi import (
     Capability,
     Delivery,
+    GroupConfig,
     GroupInfo,
     OutgoingBatch,
     QueueInfo,
@@ -132,8 +135,12 @@ class NatsDriver(PartialDriver):
         source = NatsSource(
             self._connection, stream, puller, attempts, self._trimmer, ack_wait, leave if spec.broadcast else None
         )
-        found = SubscriptionSpec(spec.destination, spec.group, group.config, spec.broadcast)
-        return ForeignSubscription(source, found, partial(store_dead_letters, self.put), redelivers=True)
+        # Another program's consumer keeps its `ack_wait`. A shorter lease that was asked for ends with a nack.
+        asked = spec.config.invisible_time
+        is_shorter = not group.ours and asked != GroupConfig().invisible_time and asked < group.config.invisible_time
+        config = replace(group.config, invisible_time=asked) if is_shorter else group.config
+        found = SubscriptionSpec(spec.destination, spec.group, config, spec.broadcast)
+        return ForeignSubscription(source, found, partial(store_dead_letters, self.put), redelivers=not is_shorter)
 
     async def read(
         self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0

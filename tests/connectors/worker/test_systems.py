@@ -126,7 +126,9 @@ async def test_a_copy_replaces_no_newer_value_and_the_queue_shrinks(url, name, m
 @on("nats")
 async def test_state_that_the_broker_has_deleted_is_an_error(url, name):
     async with oms.connect(url) as mq:
-        await (writer := table.Table(mq, name)).put({"a": b"1"})
+        writer = table.Table(mq, name)
+        await mq.resource_manager().create_queue(writer.queue, retention="keep")  # not compacted, as up to 0.2
+        await writer.put({"a": b"1"})
         await mq.resource_manager().purge_queue(name)
         for _ in ("all of it", "a part"):
             with pytest.raises(OMSRuntimeException, match="has deleted entries"):

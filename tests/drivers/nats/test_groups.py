@@ -29,7 +29,7 @@ async def test_a_consumer_that_would_lose_messages_is_refused(mq, js, queue, con
 async def test_neither_an_app_nor_a_seek_changes_a_consumer(mq, js, queue) -> None:
     await their_stream(js, queue)
     config = {"filter_subject": f"{queue}.paid", "max_ack_pending": 1, "ack_wait": 600, "metadata": {"team": "a"}}
-    await js.add_consumer(queue, durable_name="g", **config)
+    await js.add_consumer(queue, name="g", durable_name="g", **config)
     before = (await js.consumers_info(queue))[0].config
     for subject in ("cancelled", "paid"):
         await js.publish(f"{queue}.{subject}", subject.encode())
@@ -38,6 +38,15 @@ async def test_neither_an_app_nor_a_seek_changes_a_consumer(mq, js, queue) -> No
             assert (await take(consumer, 1))[0].text == "paid"
         await mq.resource_manager().seek_group(name, "g", "earliest")
         assert [each.config for each in await js.consumers_info(queue)] == [before]
+
+
+@connected
+async def test_a_lease_may_be_shorter_than_their_ack_wait(mq, js, queue) -> None:
+    await their_stream(js, queue)
+    await js.add_consumer(queue, durable_name="g", ack_wait=600)
+    await js.publish(f"{queue}.paid", b"7")
+    async with mq.create_pull_consumer(queue, group="g", invisible_time=0.2, prefetch=0) as consumer:
+        assert [(await consumer.receive(timeout=60)).data for _ in range(2)] == [b"7", b"7"]
 
 
 @connected
