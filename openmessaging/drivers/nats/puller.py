@@ -95,6 +95,11 @@ class Puller:
         self._connection.watchers.add(self._broken)
         self._connection.refusal_watchers.add(self._on_refusal)
 
+    @property
+    def is_asking(self) -> bool:
+        """Whether a request is open, so that more messages may come."""
+        return self._request is not None
+
     async def interrupt(self) -> None:
         """End a waiting pull without messages, and withdraw its request. What was on its way is in `arrived`."""
         from nats.errors import Error
@@ -109,7 +114,7 @@ class Puller:
         if self._connection.connected.is_set():
             with contextlib.suppress(Error, OSError):
                 async with asyncio.timeout(_GRACE):
-                    await subscription.drain()
+                    await subscription.drain()  # type: ignore[no-untyped-call]
                 return
         await unsubscribe(subscription)
 
@@ -142,8 +147,11 @@ class Puller:
                 if request.left <= 0:
                     self._request = None
         elif (status := status_of(message)) and status != "100":
+            description = str((message.headers or {}).get("Description", "")).lower()
+            if description == "batch completed":  # in a cluster it overtakes the messages, which end the request
+                return
             self._refused = status not in _ORDINARY
-            gone = status == "503" or "deleted" in str((message.headers or {}).get("Description", "")).lower()
+            gone = status == "503" or "deleted" in description
             if not gone:
                 self._missing_since = None
             elif self._missing_since is None:
@@ -194,7 +202,7 @@ class Puller:
             await asyncio.sleep(PAUSE)
         if self._subscription is None:
             self._subscription = await self._connection.subscribe(f"{self._inbox}.*", self._take)
-        if interruptions != self._interruptions:
+        if self.arrived or interruptions != self._interruptions:
             return
         limits = self._limits
         maximum = min(maximum, *(each for name in _BATCH_LIMITS if (each := limits.get(name, 0)) > 0), 1 << 30)

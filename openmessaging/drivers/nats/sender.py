@@ -144,7 +144,7 @@ class Sender:
             headers = to_headers(record)
             subject = fixed or stream.subject_for(partition, record)
             self._number += 1
-            headers[MESSAGE_ID] = headers.pop(OWN_ID, None) or f"{self._prefix}{self._number:x}"
+            headers[MESSAGE_ID] = headers.pop(OWN_ID, "") or f"{self._prefix}{self._number:x}"
             if is_foreign:
                 headers.pop(SUBJECT, None)
             if stream.tombstone_ttl and not record.data and not timed:

@@ -37,6 +37,8 @@ if TYPE_CHECKING:
     from nats.aio.msg import Msg
 
 _ACK, _PROGRESS = b"+ACK", b"+WPI"
+_IDLE = 0.25
+"""Seconds without a pull after which a request that is still open is withdrawn, so that it hoards nothing."""
 _ACK_TIMEOUT = 1.0
 """Seconds until an unanswered ack is first looked into. The time doubles with each try."""
 
@@ -67,10 +69,15 @@ class NatsSource:
         """Ack subject -> deadline, for leases extended beyond `ack_wait`."""
         self._renewal_timer: asyncio.TimerHandle | None = None
         self._renewals: set[asyncio.Task[None]] = set()
+        self._idle_timer: asyncio.TimerHandle | None = None
+        self._idling: asyncio.Task[None] | None = None
 
     async def pull(self, maximum: int, wait: float) -> Sequence[Received]:
         """Return messages as soon as one is available. Expired ones are acked and dropped."""
         deadline = self._loop.time() + wait
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+            self._idle_timer = None
         if self._puller.arrived:
             await self._renew_arrived()
         while True:
@@ -84,7 +91,21 @@ class NatsSource:
             if again := [each for each in received if each.attempt > 1]:
                 await self._attempts.correct(again)
             if received or not messages:
+                if self._puller.is_asking or self._puller.arrived:
+                    self._idle_timer = self._loop.call_later(_IDLE, self._on_idle)
                 return received
+
+    def _on_idle(self) -> None:
+        self._idling = self._loop.create_task(self._give_back())
+
+    async def _give_back(self) -> None:
+        """Withdraw the open request, and release the messages that no pull has returned."""
+        await self._puller.interrupt()
+        if receipts := [message.reply for message in self._puller.arrived]:
+            self._puller.arrived.clear()
+            await self._attempts.release(receipts)
+            for receipt in receipts:
+                await self._try_ack(receipt, _nak(0.0))
 
     async def _renew_arrived(self) -> None:
         """Begin the lease of messages that came after the last pull, or drop them if the server has taken them back."""
@@ -185,12 +206,12 @@ class NatsSource:
         """Stop pulling and nack buffered messages."""
         if self._renewal_timer is not None:
             self._renewal_timer.cancel()
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
         await self._puller.close()
-        if receipts := [message.reply for message in self._puller.arrived]:
-            self._puller.arrived.clear()
-            await self._attempts.release(receipts)
-            for receipt in receipts:
-                await self._try_ack(receipt, _nak(0.0))
+        if self._idling is not None:
+            await self._idling
+        await self._give_back()
         if self._on_close is not None:
             await self._on_close()
 

@@ -72,6 +72,15 @@ async def test_a_user_that_may_look_nothing_up_sends_and_receives() -> None:
                     await audit.receive(timeout=30)
 
 
+async def test_an_idle_consumer_holds_back_no_more_than_it_asked_for(cluster, queue) -> None:
+    async with oms.connect(cluster.url, cluster.attributes) as mq:
+        common = {"group": "g", "prefetch": 1, "invisible_time": 600.0}
+        async with mq.create_pull_consumer(queue, **common) as idle, mq.create_pull_consumer(queue, **common) as busy:
+            await asyncio.gather(*(mq.send(queue, at) for at in range(5)))
+            assert await idle.receive(timeout=60)
+            await take(busy, 4)
+
+
 async def test_a_queue_has_three_copies_and_outlasts_a_node(cluster, queue) -> None:
     async with oms.connect(cluster.url, cluster.attributes) as mq:
         await mq.send(queue, b"before")
