@@ -81,7 +81,7 @@ class Position(NamedTuple):
     subject: str | None = None
     """Given only for a stream whose subjects its users choose."""
     implied: bool = False
-    """Whether the queue has no other subject."""
+    """Whether the stream has no other subject."""
 
 
 def to_record(headers: Mapping[str, str] | None, body: bytes, place: Position) -> Record:

@@ -138,7 +138,7 @@ class Stream(msgspec.Struct, frozen=True):
     def position(self, subject: str, sequence: int, stored_ms: int) -> Position:
         """The place of a stored message."""
         if not self.ours:
-            return Position(self.native, sequence, stored_ms, 0, subject, subject == self.only_subject)
+            return Position(self.native, sequence, stored_ms, 0, subject, self.subjects == [subject])
         number = subject.split(".", 2)[1] if self.compact else subject.rpartition(".")[2]
         return Position(self.native, sequence, stored_ms, int(number) if number.isdecimal() else 0)
 
