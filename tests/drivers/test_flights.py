@@ -156,7 +156,14 @@ def test_all_flights_arrive_though_a_consumer_is_killed(system: str, count: int,
 
 @pytest.mark.soak
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("name", [name for name, setup in SETUPS.items() if issubclass(setup, Cluster)])
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=pytest.mark.system(setup.driver))
+        for name, setup in SETUPS.items()
+        if issubclass(setup, Cluster)
+    ],
+)
 def test_all_flights_arrive_though_a_node_and_a_consumer_are_killed(name: str, request: Any) -> None:
     with contextmanager(serve)(request, name) as cluster:
         journey = Journey(4_000, 20_000)
