@@ -15,8 +15,8 @@ def test_an_error_names_the_field_and_both_ways_out() -> None:
 
 
 def test_what_cannot_be_emulated_has_one_way_out() -> None:
-    assert "emulat" not in next_step_for(Capability.PRIORITY)
-    assert next_step_for(Capability.PRIORITY).startswith("Use a system that has 'priority'")
+    assert "emulat" not in next_step_for(Capability.BACKUP)
+    assert next_step_for(Capability.BACKUP).startswith("Use a system that has 'backup'")
 
 
 def test_names_of_capabilities() -> None:

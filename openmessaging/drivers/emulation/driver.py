@@ -1,23 +1,29 @@
-"""A driver wrapper that adds emulated capabilities and forwards everything else."""
+"""The emulations that work on each message as it is delivered: filters, expiry, delays and dead letters."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Mapping, Sequence
+from functools import lru_cache, partial
 from typing import Any
 
-import msgspec
+from msgspec.structs import replace
 
+from openmessaging.drivers.emulation.expiry import HiddenExpiryLayer
+from openmessaging.drivers.emulation.holding import never_dead, store_copies
 from openmessaging.drivers.emulation.layer import Layer
+from openmessaging.drivers.emulation.settings import StoredSettings
 from openmessaging.drivers.emulation.subscription import DeliveryFilter, EmulatingSubscription
+from openmessaging.drivers.emulation.waiting import WaitingLayer
 from openmessaging.filters import compile_condition
-from openmessaging.model.batch import encode_own
-from openmessaging.model.errors import OMSUnsupportException, unsupported
-from openmessaging.model.message import Record
+from openmessaging.model.checking import Problem, Use
+from openmessaging.model.destination import full_name, split_name
+from openmessaging.model.errors import OMSRuntimeException, error, unsupported
 from openmessaging.model.spi import (
     Capability,
     Done,
     Driver,
+    GroupConfig,
     GroupInfo,
     OutgoingBatch,
     Placement,
@@ -28,19 +34,28 @@ from openmessaging.model.spi import (
 from openmessaging.model.timing import Timing
 from openmessaging.model.transaction import Settlement
 
-_NEVER_DEAD = 1 << 30
-"""The delivery limit passed to the system when dead-lettering is emulated: effectively none."""
+_compiled = lru_cache(256)(compile_condition)
 
 
 class EmulatingDriver(Layer):
-    """The emulations that work on each message as it is delivered."""
+    """The layer of filters, expiry, delays and dead letters, with a queue's settings `filter` and `expired_queue`."""
 
     provides = frozenset((Capability.FILTER, Capability.EXPIRY, Capability.DELAY, Capability.DEAD_LETTER))
 
     def __init__(self, inner: Driver, adds: frozenset[Capability]) -> None:
         super().__init__(inner, adds)
         if Capability.DELAY in adds:
-            self.capabilities -= {Capability.RECALL}  # delayed messages are held by consumers
+            self.capabilities -= {Capability.RECALL}
+        self._settings = StoredSettings(self.native, "delivery")
+        self._own_settings = {"filter"} if Capability.FILTER in adds else set()
+        if Capability.EXPIRY in self.capabilities:
+            self._own_settings.add("expired_queue")
+        self._holds_all = Capability.DELAY in adds
+        """Whether consumers hold every delayed message, however long its delay."""
+        if self._holds_all and {Capability.KEEP, Capability.ADMIN} <= inner.capabilities:
+            self.inner, self._holds_all = WaitingLayer(inner).as_driver(), False
+        if Capability.EXPIRY in inner.capabilities and self._settings.obstacle is None:
+            self.inner = HiddenExpiryLayer(self.inner, self._settings).as_driver()
         self._expired: Counter[tuple[str, str]] = Counter()
 
     @classmethod
@@ -70,82 +85,128 @@ class EmulatingDriver(Layer):
         """Store a batch synchronously, if possible."""
         return self.inner.send_now(self._strip_timing(batch))
 
-    def soon(self, callback: Callable[[], object]) -> None:
-        """Run `callback` at the end of this event-loop iteration."""
-        self.inner.soon(callback)
-
     def _strip_timing(self, batch: OutgoingBatch) -> OutgoingBatch:
         timing = batch.timing
         if timing is None:
             return batch
-        dues = None if Capability.DELAY in self.adds else timing.dues
+        dues = None if self._holds_all else timing.dues
         expires = timing.expires and Capability.EXPIRY not in self.adds
-        return msgspec.structs.replace(batch, timing=Timing(dues, expires) if dues or expires else None)
+        return replace(batch, timing=Timing(dues, expires) if dues or expires else None)
 
     # Receiving
 
+    def _below(self, config: GroupConfig) -> GroupConfig:
+        if Capability.FILTER in self.adds:
+            config = replace(config, filter=None)
+        return never_dead(config) if Capability.DEAD_LETTER in self.adds else config
+
     async def subscribe(self, spec: SubscriptionSpec) -> Subscription:
         """Join a consumer group."""
-        config, emulated = spec.config, self.adds
-        condition = None
-        if Capability.FILTER in emulated and config.filter:
-            condition = compile_condition(config.filter)
-            config = msgspec.structs.replace(config, filter=None)
-        max_delivery = config.backoff.max_delivery
-        dead_letters = Capability.DEAD_LETTER in emulated
-        if dead_letters:
-            config = msgspec.structs.replace(
-                config, backoff=msgspec.structs.replace(config.backoff, max_delivery=_NEVER_DEAD)
+        queue = spec.destination
+        own = spec.config.filter if Capability.FILTER in self.adds else None
+        if own:
+            _compiled(own)
+        inner = await self.subscribe_below(replace(spec, config=self._below(spec.config)))
+
+        async def current_filter() -> DeliveryFilter:
+            settings = await self._settings.of(queue) if self._own_settings else {}
+            if "filter" in settings:  # what it drops is gone, so it must not be one that was removed
+                settings = await self._settings.of(queue, 0.0)
+            both = " AND ".join(f"({each})" for each in (own, settings.get("filter")) if each)
+            target = settings.get("expired_queue")
+            return DeliveryFilter(
+                _compiled(both) if both else None,
+                Capability.EXPIRY in self.capabilities,
+                Capability.DELAY in self.adds,
+                target and full_name(target, split_name(queue)[0]),
             )
-        inner = await self.inner.subscribe(msgspec.structs.replace(spec, config=config))
-        place = (spec.destination, spec.group)
 
         def expired(count: int) -> None:
-            self._expired[place] += count
+            self._expired[queue, spec.group] += count
 
-        delivery_filter = DeliveryFilter(condition, Capability.EXPIRY in emulated, Capability.DELAY in emulated)
+        store = partial(store_copies, self.inner)
         return EmulatingSubscription(
-            self, inner, spec, delivery_filter, expired, self._store_dead if dead_letters else None, max_delivery
+            self, inner, spec, current_filter, expired, store, Capability.DEAD_LETTER in self.adds
         )
-
-    async def _store_dead(self, queue: str, records: list[Record], now_ms: int) -> None:
-        count = self.inner.partition_count(queue)  # creates the queue if auto-creation is on
-        if not isinstance(count, int):
-            await count
-        await self.inner.send([OutgoingBatch(queue, None, encode_own(records, now_ms))])
 
     # Administration
 
     async def describe_queue(self, name: str) -> QueueInfo:
-        """Describe a queue, adding the messages that expired in this process."""
+        """Describe a queue, adding its emulated settings and the messages that expired in this process."""
         info = await self.inner.describe_queue(name)
         gone = sum(count for (queue, _), count in self._expired.items() if queue == name)
-        return msgspec.structs.replace(info, expired=info.expired + gone)
+        return replace(info, config=info.config | await self._settings.of(name), expired=info.expired + gone)
 
     async def describe_group(self, queue: str, group: str) -> GroupInfo:
         """Describe a group, adding the messages that expired in this process."""
         info = await self.inner.describe_group(queue, group)
-        return msgspec.structs.replace(info, expired=info.expired + self._expired[queue, group])
+        return replace(info, expired=info.expired + self._expired[queue, group])
 
     async def create_queue(self, name: str, partitions: int, config: dict[str, Any]) -> None:
-        """Create a queue, refusing settings that cannot be emulated."""
-        self._check_settings(config)
-        await self.inner.create_queue(name, partitions, config)
+        """Create a queue, and store its emulated settings."""
+        own = self._checked(name, config)
+        await self.inner.create_queue(name, partitions, self._native_settings(config))
+        await self._settings.change(name, own, anew=True)
 
     async def update_queue(self, name: str, config: dict[str, Any]) -> None:
-        """Update a queue, refusing settings that cannot be emulated."""
-        self._check_settings(config)
-        await self.inner.update_queue(name, config)
+        """Change a queue's settings."""
+        own, native = self._checked(name, config), self._native_settings(config)
+        if native or not own:
+            await self.inner.update_queue(name, native)
+        else:
+            await self.native.describe_queue(name)  # raises 1404
+        if own:
+            await self._settings.change(name, own)
 
-    def _check_settings(self, config: dict[str, Any]) -> None:
-        if Capability.FILTER in self.adds and config.get("filter"):
-            step = "Give each consumer its filter; an emulated one is not stored"
-            raise _no_setting("filter", step)
-        if Capability.EXPIRY in self.adds and config.get("expired_queue"):
-            raise _no_setting("expired_queue", "Omit it; expired messages are only counted")
+    async def delete_queue(self, name: str) -> None:
+        """Delete a queue and its emulated settings."""
+        await self.inner.delete_queue(name)
+        await self._settings.change(name, {}, anew=True)
 
+    def _native_settings(self, config: Mapping[str, Any]) -> dict[str, Any]:
+        return {name: value for name, value in config.items() if name not in self._own_settings}
 
-def _no_setting(field: str, step: str) -> OMSUnsupportException:
-    failure = unsupported(f"the setting {field} of a queue, emulated,", next_step=step)
-    failure.field = field
-    return failure
+    def _checked(self, queue: str, config: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the emulated settings. Raises 1418 for a wrong one, OMSUnsupportException if none can be stored."""
+        own = {name: value for name, value in config.items() if name in self._own_settings}
+        for name, value in own.items():
+            if not value:
+                continue
+            if not isinstance(value, str):
+                raise error(1418, f"{name}: {value!r} is no text", field=name)
+            if name == "filter":
+                _compiled(value)
+            elif full_name(value, split_name(queue)[0]) == queue:
+                raise error(1418, f"{name}: {queue} names itself", next_step="Name another queue", field=name)
+            if self._settings.obstacle is not None:
+                step = f"Leave it out: it cannot be stored on this system, as {self._settings.obstacle}"
+                failure = unsupported(f"the setting {name} of {queue}, emulated,", next_step=step)
+                failure.field = name
+                raise failure
+        return own
+
+    def uses_below(self, uses: Sequence[Use]) -> Sequence[Use]:
+        """Return the uses without emulated settings, and with sends to each `expired_queue`."""
+        below = []
+        for use in uses:
+            settings = None if use.settings is None else self._native_settings(use.settings)
+            below.append(replace(use, config=self._below(use.config), settings=settings))
+            target = (use.settings or {}).get("expired_queue")
+            if target and isinstance(target, str) and "expired_queue" in self._own_settings:
+                below.append(Use(full_name(target, split_name(use.queue)[0]), sends=True))
+        return below
+
+    async def problems(self, uses: Sequence[Use]) -> list[Problem]:
+        """Return the settings that cannot be emulated, and what keeps this account from storing the others."""
+        found, stores = [], False
+        for use in uses:
+            try:
+                stores |= any(self._checked(use.queue, use.settings or {}).values())
+            except OMSRuntimeException as refusal:
+                found.append(Problem(refusal.reason, refusal.next_step))
+        return found + (await self._settings.state.problems(self.native) if stores else [])
+
+    async def close(self) -> None:
+        """Close the driver."""
+        await self._settings.state.close()
+        await self.inner.close()

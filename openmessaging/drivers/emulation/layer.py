@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from types import MethodType
 from typing import Any, ClassVar, cast
 
 from openmessaging.drivers.interface import DRIVER_MEMBERS, complete_subscription
 from openmessaging.model.checking import Problem, Use
+from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.replay import Delivery, Refused
 from openmessaging.model.spi import (
     Capability,
@@ -19,6 +21,28 @@ from openmessaging.model.spi import (
     SubscriptionSpec,
 )
 from openmessaging.model.transaction import Settlement
+
+
+@contextmanager
+def unless_missing() -> Iterator[None]:
+    """Leave the block quietly if a queue or group is missing."""
+    try:
+        yield
+    except OMSRuntimeException as failure:
+        if failure.code != Code.DESTINATION_NOT_FOUND:
+            raise
+
+
+def log_obstacle(driver: Driver) -> str | None:
+    """Return why a system's queues are no logs that each group reads at its own offsets, as a clause; else None.
+
+    A driver that can browse and seek only some queues says so with `groups_have_offsets = False`.
+    """
+    native = driver.native if isinstance(driver, Layer) else driver
+    needed = {Capability.KEEP, Capability.ADMIN, Capability.BROWSE, Capability.SEEK}
+    if needed <= native.capabilities and getattr(native, "groups_have_offsets", True):
+        return None
+    return "its queues are no logs that each group reads at its own offsets"
 
 
 class Layer:
@@ -74,18 +98,14 @@ class Layer:
 
     async def commit(self, batches: Sequence[OutgoingBatch], settlements: Sequence[Settlement]) -> list[Placement]:
         """Commit at the driver below, which gets its own subscriptions back."""
-        below: list[Settlement] = []
-        ours: list[tuple[LayerSubscription, Settlement]] = []
-        for each in settlements:
-            if isinstance(each.subscription, LayerSubscription) and each.subscription.layer is self:
-                below += each.subscription.translated(each)
-                ours.append((each.subscription, each))
-            else:
-                below.append(each)
-        placements = await self.commit_below(batches, below)
-        for subscription, each in ours:
-            subscription.committed(each)
-        return placements
+        with ExitStack() as lent:
+            below: list[Settlement] = []
+            for each in settlements:
+                if isinstance(each.subscription, LayerSubscription) and each.subscription.layer is self:
+                    below += lent.enter_context(each.subscription.committing(each))
+                else:
+                    below.append(each)
+            return await self.commit_below(batches, below)
 
     async def commit_below(
         self, batches: Sequence[OutgoingBatch], settlements: Sequence[Settlement]
@@ -101,12 +121,30 @@ class LayerSubscription(SubscriptionDefaults):
         self.layer = layer
         self.inner = inner
 
-    def translated(self, asked: Settlement) -> list[Settlement]:
-        """Return a settlement in terms of the subscriptions below. Raises as `ack`."""
-        return [Settlement(self.inner, asked.lease_id, asked.offsets, asked.passage)]
+    @contextmanager
+    def committing(self, asked: Settlement) -> Iterator[list[Settlement]]:
+        """Lend a commit the settlements below that stand for one. They took effect unless the block raises.
 
-    def committed(self, asked: Settlement) -> None:
-        """Note that a settlement was committed. Never raises."""
+        Raises as `ack`.
+        """
+        yield [Settlement(self.inner, asked.lease_id, asked.offsets, asked.passage)]
+
+    @property
+    def ready_since(self) -> float:  # type: ignore[override]
+        """The time since which the subscription below can receive."""
+        return self.inner.ready_since
+
+    def on_revoke(self, callback: Callable[[frozenset[int]], object]) -> None:
+        """Name the function that releases the messages of partitions which go to another consumer."""
+        self.inner.on_revoke(callback)
+
+    def obstacle(self) -> str | None:
+        """Describe what holds up some messages until somebody acts."""
+        return self.inner.obstacle()
+
+    def forget_failures(self) -> None:
+        """Keep the next `flush` from raising for settlements that have failed already."""
+        self.inner.forget_failures()
 
     async def fetch(self, max_messages: int, max_bytes: int, wait: float) -> list[Delivery]:
         """Return messages as soon as there are any, or an empty list after `wait` seconds."""

@@ -5,8 +5,11 @@ from __future__ import annotations
 from openmessaging.drivers.emulation.deduplication import DeduplicationLayer
 from openmessaging.drivers.emulation.driver import EmulatingDriver
 from openmessaging.drivers.emulation.layer import Layer
+from openmessaging.drivers.emulation.order import OrderLayer
+from openmessaging.drivers.emulation.priority import PriorityLayer
 from openmessaging.drivers.emulation.routes import RoutingLayer
 from openmessaging.drivers.emulation.schedules import ScheduleLayer
+from openmessaging.drivers.emulation.table import TableLayer
 from openmessaging.drivers.emulation.transactions import TransactionLayer
 from openmessaging.model.errors import OMSUnsupportException
 from openmessaging.model.spi import Capability, Driver
@@ -14,6 +17,9 @@ from openmessaging.model.spi import Capability, Driver
 LAYERS: tuple[type[Layer], ...] = (
     # The lowest comes first. Each sees the capabilities of those before it.
     TransactionLayer,
+    TableLayer,
+    OrderLayer,
+    PriorityLayer,
     EmulatingDriver,
     DeduplicationLayer,
     ScheduleLayer,

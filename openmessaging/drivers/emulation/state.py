@@ -143,10 +143,10 @@ class SharedState:
         """Return the values of the keys under a prefix that contains a slash, as `get` does."""
         return (await self.view(fresh)).scan(prefix)
 
-    async def view(self, fresh: bool = False) -> View:
+    async def view(self, fresh: bool = False, max_age: float = MAX_AGE) -> View:
         """Return the state for reading, as `get` does. It is empty for an account that may not read the queue."""
         try:
-            replica = await self._current(0.0 if fresh and self._replica is None else MAX_AGE)
+            replica = await self._current(0.0 if fresh and self._replica is None else max_age)
         except OMSSecurityException as refusal:
             if self._replica is not None:
                 raise

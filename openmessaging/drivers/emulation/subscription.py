@@ -2,20 +2,25 @@
 
 Non-matching and expired messages are acknowledged. Messages that are not due yet are held here, and their lease is
 extended until they are. Leases get new ids, because messages of one underlying lease may be delivered at different
-times.
+times. A fetch in which no message needs any of this is passed on as it is.
 """
 
 from __future__ import annotations
 
 import asyncio
 import heapq
+import logging
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import count
 from typing import Any
 
 import msgspec
 
+from openmessaging.drivers.emulation.expiry import HIDDEN, revealed
+from openmessaging.drivers.emulation.holding import records_of
 from openmessaging.drivers.emulation.layer import Layer, LayerSubscription
 from openmessaging.filters import Condition
 from openmessaging.model import dead_letter
@@ -27,14 +32,20 @@ from openmessaging.model.spi import Subscription, SubscriptionSpec
 from openmessaging.model.timing import NEVER, due_ms, expires_ms
 from openmessaging.model.transaction import Settlement
 
+logger = logging.getLogger("openmessaging.emulation")
+
 PRUNE_LEASES_ABOVE = 10_000
 """Number of tracked leases above which expired ones are pruned."""
 MAX_HELD = 10_000
 """Maximum number of delayed messages to hold. At the limit, fetching pauses until one is due."""
 _LONGEST_SLEEP = 1.0
 
-StoreDeadLetters = Callable[[str, list[Record], int], Awaitable[None]]
-"""Stores dead letters, given the full queue name, the records and the time in ms since the epoch."""
+_OWN_LEASES = range(1 << 62, (1 << 62) + (1 << 48))
+
+StoreCopies = Callable[[str, list[Record]], Awaitable[None]]
+"""Stores dead letters or expired messages in a queue (full name)."""
+Facts = Callable[[Delivery, int | None], dict[str, Any]]
+"""Returns the properties that a copy gains, given the message's delivery and offset."""
 
 
 class FilterResult(msgspec.Struct):
@@ -44,8 +55,8 @@ class FilterResult(msgspec.Struct):
     """Ranges of positions to deliver, end exclusive."""
     dropped: list[int] = []
     """Messages that do not match the condition or have expired."""
-    expired: int = 0
-    """How many of these are expired."""
+    expired: list[int] = []
+    """Those of them that have expired."""
     early: list[tuple[int, int]] = []
     """(due time in ms since the epoch, position) of messages that are not due yet."""
 
@@ -53,20 +64,30 @@ class FilterResult(msgspec.Struct):
 class DeliveryFilter:
     """Decides whether to deliver, drop or hold each message. Does no I/O."""
 
-    def __init__(self, condition: Condition | None, expiry: bool, delay: bool) -> None:
+    def __init__(
+        self, condition: Condition | None, expiry: bool, delay: bool, expired_queue: str | None = None
+    ) -> None:
         self._condition = condition
         self._expiry = expiry
         self._delay = delay
+        self.expired_queue = expired_queue
+        """Full name."""
 
-    @property
-    def passes_all(self) -> bool:
-        """Whether everything passes."""
-        return self._condition is None and not self._expiry and not self._delay
+    def passes_all(self, delivery: Delivery) -> bool:
+        """Return whether a delivery has nothing to decide."""
+        if self._condition is not None:
+            return False
+        _, shared, records = contents(delivery)
+        for record in records[delivery.first : delivery.last]:
+            headers, properties = record.headers, record.properties
+            if (headers and ("delayTime" in headers or "expireTime" in headers)) or (
+                properties and HIDDEN in properties
+            ):
+                return False
+        return "delayTime" not in shared and "expireTime" not in shared
 
     def classify(self, delivery: Delivery, now_ms: int) -> FilterResult:
         """Classify the messages of a delivery. Raises OMSRuntimeException 1501 for corrupt data."""
-        if self.passes_all:
-            return FilterResult([(delivery.first, delivery.last)])
         header, shared, records = contents(delivery)
         found = FilterResult()
         for place in range(delivery.first, delivery.last):
@@ -80,7 +101,7 @@ class DeliveryFilter:
             elif self._delay and (due := due_ms(times["bornTimestamp"], times)) > now_ms:
                 found.early.append((due, place))
             elif self._expiry and NEVER < expires_ms(times["bornTimestamp"], times) <= now_ms:
-                found.expired += 1
+                found.expired.append(place)
                 found.dropped.append(place)
             elif found.passing and found.passing[-1][1] == place:
                 found.passing[-1] = (found.passing[-1][0], place + 1)
@@ -129,30 +150,34 @@ class _Held(msgspec.Struct, order=True):
 
 
 class EmulatingSubscription(LayerSubscription):
-    """Wraps a subscription. With `store_dead`, messages are dead-lettered here after `max_delivery` attempts."""
+    """Wraps a subscription. With `dead_letters`, messages are dead-lettered here after their last delivery."""
 
     def __init__(
         self,
         layer: Layer,
         inner: Subscription,
         spec: SubscriptionSpec,
-        delivery_filter: DeliveryFilter,
+        current_filter: Callable[[], Awaitable[DeliveryFilter]],
         expired: Callable[[int], object],
-        store_dead: StoreDeadLetters | None,
-        max_delivery: int,
+        store: StoreCopies,
+        dead_letters: bool,
     ) -> None:
         super().__init__(layer, inner)
         self._spec = spec
-        self._filter = delivery_filter
+        self._current_filter = current_filter
+        self._filter = DeliveryFilter(None, expiry=False, delay=False)
         self._expired = expired
-        self._store_dead = store_dead
-        self._max_delivery = max_delivery
+        self._store = store
+        self._dead_letters = dead_letters
+        self._max_delivery = spec.config.backoff.max_delivery
+        self._arrived: list[Delivery] = []
+        """Kept here while their filter is looked up, in case the fetch is cancelled."""
         self._loop = asyncio.get_running_loop()
         self._leases: dict[int, _Lease] = {}
-        self._numbers = count(1)
+        self._numbers = count(_OWN_LEASES.start)
         self._held: list[_Held] = []
         self._renewal: asyncio.TimerHandle | None = None
-        self._dead_letter_tasks: set[asyncio.Task[None]] = set()
+        self._copying: set[asyncio.Task[None]] = set()
         self._failure: OMSRuntimeException | None = None
 
     async def fetch(self, max_messages: int, max_bytes: int, wait: float) -> list[Delivery]:
@@ -165,16 +190,24 @@ class EmulatingSubscription(LayerSubscription):
                 return found
             if self._held:
                 left = min(left, max(self._held[0].due_ms / 1000 - time.time(), 0.0))
-            arrived: list[Delivery] = []
+            arrived = False
             if len(self._held) < MAX_HELD:
-                arrived = await self.inner.fetch(max_messages, max_bytes, left)
-                found = self._apply_filter(arrived)
+                self._arrived = self._arrived or await self.inner.fetch(max_messages, max_bytes, left)
+                if arrived := bool(self._arrived):
+                    found = await self._passing()
             else:
                 await asyncio.sleep(min(left, _LONGEST_SLEEP))
             if found:
                 return found
             if not arrived and self._loop.time() >= deadline:
                 return self._due(max_messages)
+
+    async def _passing(self) -> list[Delivery]:
+        self._filter = await self._current_filter()
+        arrived, self._arrived = self._arrived, []
+        if not self._dead_letters and all(map(self._filter.passes_all, arrived)):
+            return arrived
+        return self._apply_filter(list(map(revealed, arrived)))
 
     def _due(self, max_messages: int) -> list[Delivery]:
         """Return held messages that are now due, with their leases renewed for the full invisible time."""
@@ -197,22 +230,28 @@ class EmulatingSubscription(LayerSubscription):
         if len(self._leases) > PRUNE_LEASES_ABOVE:
             self._leases = {key: lease for key, lease in self._leases.items() if lease.until > self._loop.time()}
         for delivery in arrived:
-            if self._store_dead is not None and delivery.attempt > self._max_delivery:
-                self._start_dead_letter(self._store_dead, delivery.lease_id, [delivery], None, "the lease expired")
+            if self._dead_letters and delivery.attempt > self._max_delivery:
+                self._dead_letter(delivery.lease_id, [delivery], None, "the lease expired")
                 continue
             found = self._filter.classify(delivery, now_ms)
             base = delivery.base_offset
-            if found.dropped:
-                self.inner.ack(delivery.lease_id, [base + place for place in found.dropped])
+            dropped = {base + place for place in found.dropped}
             if found.expired:
-                self._expired(found.expired)
+                self._expired(len(found.expired))
+                if self._filter.expired_queue is not None:
+                    expired = {base + place for place in found.expired}
+                    self._copy(self._filter.expired_queue, self._expiry_facts, delivery.lease_id, [delivery], expired)
+                    dropped -= expired
+            if dropped:
+                with suppress(OMSRuntimeException):  # their lease is over: they come again, and are dropped again
+                    self.inner.ack(delivery.lease_id, sorted(dropped))
             for at_ms, place in found.early:
                 heapq.heappush(self._held, _Held(at_ms, next(self._numbers), single(delivery, place)))
             for first, last in found.passing:
                 number = leases.setdefault(delivery.lease_id, next(self._numbers))
                 lease = self._leases.setdefault(number, _Lease(delivery.lease_id, set(), [], until))
                 lease.left.update(range(base + first, base + last))
-                if self._store_dead is not None:
+                if self._dead_letters:
                     lease.deliveries.append(delivery)
                 passing.append(msgspec.structs.replace(delivery, first=first, last=last, lease_id=number))
         if self._held and self._renewal is None:
@@ -247,22 +286,28 @@ class EmulatingSubscription(LayerSubscription):
         return lease, chosen
 
     def _settled(self, lease_id: int, offsets: Sequence[int]) -> None:
-        lease = self._leases[lease_id]
-        lease.left.difference_update(offsets)
-        if not lease.left:
-            del self._leases[lease_id]
+        if (lease := self._leases.get(lease_id)) is not None:
+            lease.left.difference_update(offsets)
+            if not lease.left:
+                del self._leases[lease_id]
 
     def ack(self, lease_id: int, offsets: Sequence[int] | None) -> None:
         """Acknowledge offsets of a lease."""
+        if lease_id not in _OWN_LEASES:
+            self.inner.ack(lease_id, offsets)
+            return
         lease, chosen = self._select(lease_id, offsets)
         self.inner.ack(lease.inner, chosen)
         self._settled(lease_id, chosen)
 
     def nack(self, lease_id: int, offsets: Sequence[int] | None, delay: float | None, reason: str) -> None:
         """Mark messages as failed, dead-lettering those on their last attempt."""
+        if lease_id not in _OWN_LEASES:
+            self.inner.nack(lease_id, offsets, delay, reason)
+            return
         lease, chosen = self._select(lease_id, offsets)
         last = []
-        if self._store_dead is not None:
+        if self._dead_letters:
             spans = [(range(d.base_offset + d.first, d.base_offset + d.last), d.attempt) for d in lease.deliveries]
             last = [each for each in chosen if any(each in span and at >= self._max_delivery for span, at in spans)]
             if last:
@@ -274,21 +319,29 @@ class EmulatingSubscription(LayerSubscription):
 
     def reject(self, lease_id: int, offsets: Sequence[int] | None, reason: str) -> None:
         """Dead-letter messages now."""
+        if lease_id not in _OWN_LEASES:
+            self.inner.reject(lease_id, offsets, reason)
+            return
         lease, chosen = self._select(lease_id, offsets)
-        if self._store_dead is None:
+        if not self._dead_letters:
             self.inner.reject(lease.inner, chosen, reason)
         else:
-            self._start_dead_letter(self._store_dead, lease.inner, lease.deliveries, chosen, reason)
+            self._dead_letter(lease.inner, lease.deliveries, set(chosen), reason)
         self._settled(lease_id, chosen)
 
     def release(self, lease_id: int, offsets: Sequence[int] | None) -> None:
         """Release unprocessed messages."""
+        if lease_id not in _OWN_LEASES:
+            self.inner.release(lease_id, offsets)
+            return
         lease, chosen = self._select(lease_id, offsets)
         self.inner.release(lease.inner, chosen)
         self._settled(lease_id, chosen)
 
     def extend(self, lease_id: int, invisible_time: float) -> int:
         """Extend the underlying lease, which also affects other messages fetched with it."""
+        if lease_id not in _OWN_LEASES:
+            return self.inner.extend(lease_id, invisible_time)
         lease, _ = self._select(lease_id, ())
         deadline = self.inner.extend(lease.inner, invisible_time)
         lease.until = self._loop.time() + invisible_time
@@ -298,71 +351,91 @@ class EmulatingSubscription(LayerSubscription):
         self, lease_id: int, offsets: Sequence[int] | None, target: str | None, max_redrives: int
     ) -> list[Refused]:
         """Redrive dead letters."""
+        if lease_id not in _OWN_LEASES:
+            return await self.inner.move(lease_id, offsets, target, max_redrives)
         lease, chosen = self._select(lease_id, offsets)
         refused = await self.inner.move(lease.inner, chosen, target, max_redrives)
         stay = {each.offset for each in refused}
         self._settled(lease_id, [each for each in chosen if each not in stay])
         return refused
 
-    def translated(self, asked: Settlement) -> list[Settlement]:
-        """Translate a settlement to the underlying subscription and lease."""
+    @contextmanager
+    def committing(self, asked: Settlement) -> Iterator[list[Settlement]]:
+        """Lend the settlement below to a commit."""
+        if asked.lease_id not in _OWN_LEASES:
+            yield [Settlement(self.inner, asked.lease_id, asked.offsets, asked.passage)]
+            return
         lease, chosen = self._select(asked.lease_id, asked.offsets)
-        return [Settlement(self.inner, lease.inner, chosen, asked.passage)]
-
-    def committed(self, asked: Settlement) -> None:
-        """Record that a settlement was committed."""
-        _, chosen = self._select(asked.lease_id, asked.offsets)
+        yield [Settlement(self.inner, lease.inner, chosen if asked.offsets is None else asked.offsets, asked.passage)]
         self._settled(asked.lease_id, chosen)
 
-    def _start_dead_letter(
-        self,
-        store_dead: StoreDeadLetters,
-        inner: int,
-        deliveries: Sequence[Delivery],
-        offsets: Sequence[int] | None,
-        reason: str,
-    ) -> None:
-        task = self._loop.create_task(self._dead_letter(store_dead, inner, list(deliveries), offsets, reason))
-        self._dead_letter_tasks.add(task)
-        task.add_done_callback(self._dead_letter_tasks.discard)
+    def on_revoke(self, callback: Callable[[frozenset[int]], object]) -> None:
+        """Name the function that releases the messages of partitions which go to another consumer."""
 
-    async def _dead_letter(
-        self,
-        store_dead: StoreDeadLetters,
-        inner: int,
-        deliveries: Sequence[Delivery],
-        offsets: Sequence[int] | None,
-        reason: str,
-    ) -> None:
-        """Store dead letters, then acknowledge the originals."""
+        def revoked(partitions: frozenset[int]) -> None:
+            self._release_held(lambda held: held.delivery.partition in partitions)
+            callback(partitions)
+
+        self.inner.on_revoke(revoked)
+
+    def _release_held(self, chosen: Callable[[_Held], bool]) -> None:
+        offsets: dict[int, list[int]] = {}
+        for each in filter(chosen, self._held):
+            offsets.setdefault(each.delivery.lease_id, []).append(each.offset)
+        self._held = sorted(each for each in self._held if not chosen(each))
+        for lease_id, own in offsets.items():
+            with suppress(OMSRuntimeException):  # their lease is over, which releases them too
+                self.inner.release(lease_id, sorted(own))
+
+    # Copies
+
+    def _dead_letter(self, inner: int, deliveries: Sequence[Delivery], offsets: set[int] | None, reason: str) -> None:
+        queue = dead_letter.queue_of(self._spec.destination, self._spec.group)
+        self._copy(queue, partial(self._failure_facts, reason), inner, deliveries, offsets)
+
+    def _failure_facts(self, reason: str, delivery: Delivery, offset: int | None) -> dict[str, Any]:
+        place = delivery.destination, self._spec.group, delivery.partition
+        return dead_letter.gained(reason, *place, delivery.attempt, time.time_ns() // 1_000_000, offset)
+
+    def _expiry_facts(self, delivery: Delivery, _: int | None) -> dict[str, Any]:
         now_ms = time.time_ns() // 1_000_000
-        records: list[Record] = []
-        gone: list[int] = []
+        return {"expired.queue": delivery.destination, "expired.group": self._spec.group, "expired.time": now_ms}
+
+    def _copy(
+        self, queue: str, facts: Facts, inner: int, deliveries: Sequence[Delivery], offsets: set[int] | None
+    ) -> None:
+        """Begin to store copies of messages in a queue, and then to acknowledge them."""
+        copies: dict[int, Record] = {}
         for delivery in deliveries:
-            header, shared, found = contents(delivery)
-            for place in range(delivery.first, delivery.last):
-                offset = delivery.base_offset + place
-                if found[place] is HOLE or (offsets is not None and offset not in offsets):
-                    continue
-                own = with_own(header, shared, found[place], place)
-                known = offset if offset >= 0 else (own.headers or {}).get("offset")
-                facts = dead_letter.gained(
-                    reason, delivery.destination, self._spec.group, delivery.partition, delivery.attempt, now_ms, known
-                )
-                own.properties = {**(own.properties or {}), **facts}
-                records.append(own)
-                gone.append(offset)
+            for offset, record in records_of(delivery):
+                if offsets is None or offset in offsets:
+                    known = offset if offset >= 0 else (record.headers or {}).get("offset")
+                    copies[offset] = record
+                    record.properties = {**(record.properties or {}), **facts(delivery, known)}
+        if copies:
+            task = self._loop.create_task(self._store_and_ack(queue, inner, copies))
+            self._copying.add(task)
+            task.add_done_callback(self._copying.discard)
+
+    async def _store_and_ack(self, queue: str, inner: int, copies: dict[int, Record]) -> None:
         try:
-            if records:
-                await store_dead(dead_letter.queue_of(self._spec.destination, self._spec.group), records, now_ms)
-                self.inner.ack(inner, gone)
+            await self._store(queue, list(copies.values()))
+            self.inner.ack(inner, list(copies))
         except OMSRuntimeException as failure:
+            logger.warning(
+                "messages of %s come again, as %s did not take them: %s", self._spec.destination, queue, failure
+            )
             self._failure = self._failure or failure
+
+    def forget_failures(self) -> None:
+        """Keep the next `flush` from raising for settlements that have failed already."""
+        self._failure = None
+        super().forget_failures()
 
     async def flush(self) -> None:
         """Return when every settlement made so far is durable; raises the first failure since the last call."""
-        if self._dead_letter_tasks:
-            await asyncio.wait(self._dead_letter_tasks)
+        if self._copying:
+            await asyncio.wait(self._copying)
         failure, self._failure = self._failure, None
         await self.inner.flush()
         if failure is not None:
@@ -372,9 +445,10 @@ class EmulatingSubscription(LayerSubscription):
         """Release held messages and close the underlying subscription."""
         if self._renewal is not None:
             self._renewal.cancel()
-        held, self._held = self._held, []
-        for each in held:
-            self.inner.release(each.delivery.lease_id, [each.offset])
-        if self._dead_letter_tasks:
-            await asyncio.wait(self._dead_letter_tasks)
+        self._release_held(lambda _: True)
+        for lease_id in {each.lease_id for each in self._arrived}:
+            with suppress(OMSRuntimeException):
+                self.inner.release(lease_id, None)
+        if self._copying:
+            await asyncio.wait(self._copying)
         await self.inner.close()

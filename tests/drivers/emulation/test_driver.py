@@ -66,8 +66,6 @@ def test_a_filter_passes_what_matches_and_acknowledges_the_rest(place: Place) ->
         with access_point.create_pull_consumer("q", group="keys", filter="header.messageKey = 'k'") as consumer:
             producer.send(producer.create_message("q", b"keyed", message_key="k"))
             assert consumer.receive(timeout=30).data == b"keyed"
-        with pytest.raises(OMSUnsupportException, match="filter"):
-            access_point.resource_manager().filter("q", "n = 1")
         with pytest.raises(OMSRuntimeException, match="filter"):
             access_point.create_pull_consumer("q", group="wrong", filter="n >=").startup()
 
@@ -95,7 +93,7 @@ def test_a_delayed_message_waits_for_its_time(place: Place) -> None:
 @both
 def test_what_is_held_goes_back_when_its_consumer_closes(place: Place) -> None:
     with blocking.connect(*place, emulate=["delay"]) as access_point, access_point.create_producer() as producer:
-        producer.send(producer.create_message("q", b"later", delay=3600))
+        producer.send(producer.create_message("q", b"later", delay=29))
         for _ in range(2):
             with access_point.create_pull_consumer("q", group="g", invisible_time=600) as consumer:
                 assert consumer.receive(timeout=0.1) is None
@@ -103,6 +101,17 @@ def test_what_is_held_goes_back_when_its_consumer_closes(place: Place) -> None:
             message = consumer.receive(timeout=30)  # without the emulation nothing holds it back
             assert (message.data, message.delivery_count) == (b"later", 1)
             message.ack()
+
+
+def test_a_long_delay_is_held_by_no_consumer_and_seen_by_none() -> None:
+    with blocking.connect(*LESSER, emulate=["delay"]) as access_point:
+        access_point.send("due", b"in two weeks", delay=14 * 86_400)
+        with access_point.create_pull_consumer("due", group="g") as consumer:
+            assert consumer.receive(timeout=0.1) is None
+            manager = access_point.resource_manager()
+            assert (manager.describe_group("due", "g").lag, manager.describe_queue("due").delayed) == (0, 1)
+            assert [name for name in manager.list_queues() if "due" in name] == ["default://due"]
+            assert manager.purge_queue("due") == 1
 
 
 def test_what_expired_is_dropped_and_counted() -> None:
@@ -115,7 +124,7 @@ def test_what_expired_is_dropped_and_counted() -> None:
         manager = access_point.resource_manager()
         assert manager.describe_group("q", "g").expired == 1
         assert manager.describe_queue("q").expired == 1
-        with pytest.raises(OMSUnsupportException, match="expired_queue"):
+        with pytest.raises(OMSRuntimeException, match="oms-state"):  # this driver cannot store it
             manager.create_queue("other", expired_queue="gone")
 
 
@@ -216,7 +225,7 @@ def test_what_is_neither_there_nor_allowed_is_refused(place: Place, field: str, 
 
 
 def test_a_delay_needs_leases_that_can_be_extended() -> None:
-    short = complete_driver(SimpleNamespace(capabilities=frozenset({Capability.LEASE})))
+    short = complete_driver(SimpleNamespace(capabilities=frozenset({Capability.LEASE}), max_body_bytes=1))
     assert "delay" not in stacked(short, EMULATIONS, frozenset()).capabilities
     with pytest.raises(OMSUnsupportException, match="'delay' cannot be emulated on this system: its leases"):
         stacked(short, EMULATIONS, frozenset({Capability.DELAY}))

@@ -40,16 +40,16 @@ def test_each_message_has_its_fate(messages: list[tuple[int, dict[str, Any]]], d
     passing = [place for begin, end in found.passing for place in range(begin, end)]
     assert passing == [place for place, what in fates.items() if what == "passes"]
     assert found.dropped == [place for place, what in fates.items() if what in ("dropped", "expired")]
-    assert found.expired == list(fates.values()).count("expired")
+    assert len(found.expired) == list(fates.values()).count("expired")
     assert [place for _, place in found.early] == [place for place, what in fates.items() if what == "early"]
     assert all(due == 10 + messages[place][1]["delayTime"] for due, place in found.early)
 
 
-def test_nothing_to_look_at_is_not_looked_into() -> None:
-    delivery_filter = DeliveryFilter(None, False, False)
-    delivery = Delivery("default://q", 0, 0, 0, b"not looked into", 3, 9)
-    assert delivery_filter.passes_all
-    assert delivery_filter.classify(delivery, NOW).passing == [(3, 9)]
+def test_a_delivery_without_times_needs_no_decision() -> None:
+    timed = DeliveryFilter(None, True, True)
+    assert timed.passes_all(delivered([(0, {"delayTime": 5}), (1, {})], first=1))
+    assert not timed.passes_all(delivered([(0, {}), (1, {"expireTime": 5})]))
+    assert not DeliveryFilter(compile_condition("n = 1"), False, False).passes_all(delivered([(1, {})]))
 
 
 def test_conditions_on_headers_and_gaps() -> None:

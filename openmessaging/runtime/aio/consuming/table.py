@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from time import monotonic
 from typing import TYPE_CHECKING
+from weakref import WeakKeyDictionary
 
 from openmessaging.model.conversion import (
     Key,
     converting,
 )
+from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.message import Message
 from openmessaging.model.offset_table import OffsetTable
 from openmessaging.model.spi import Capability
 from openmessaging.model.timing import Seconds, seconds
 from openmessaging.runtime.aio.admin.replay import before, between
-from openmessaging.runtime.aio.primitives import Driver, sleep
+from openmessaging.runtime.aio.primitives import Driver, Lock, current_scope, has_ended, sleep
 from openmessaging.runtime.positions import READ_MESSAGES, end_of, messages_of, partitions_of
 from openmessaging.runtime.requirements import require
 
@@ -31,6 +33,7 @@ class Table:
     """A view of a queue as the newest message per key. Create it with `access_point.table`.
 
     It is fastest on a compacted queue and correct on any that keeps all messages. Messages without a key are ignored.
+    Where tables are emulated, the access point keeps in memory each one that is read, as `follow` does.
     """
 
     def __init__(self, access_point: AccessPoint, queue: str) -> None:
@@ -48,6 +51,8 @@ class Table:
         Raises OMSDestinationException 1404; OMSUnsupportException.
         """
         driver = await self._driver()
+        if Capability.TABLE in driver.emulated:
+            return (await self._copy().current(driver)).get(key)
         info = await driver.describe_queue(self.queue)
         view = await driver.open_view(self.queue)
         try:
@@ -68,6 +73,11 @@ class Table:
         two messages.
         """
         driver = await self._driver()
+        if Capability.TABLE in driver.emulated:  # its views do not hold compaction back
+            messages = (await self._copy().current(driver)).values()
+            for message in sorted(messages, key=lambda each: (each.partition or 0, each.offset or 0)):
+                yield message
+            return
         view = await driver.open_view(self.queue)
         try:
             for partition, (start, end) in enumerate(view.offsets):
@@ -92,13 +102,57 @@ class Table:
         info = await driver.describe_queue(self.queue)
         age = info.config.get("tombstone_age", TOMBSTONE_AGE)
         table = LiveTable(driver, self.queue, [first for first, _ in info.offsets], age)
-        await table.refresh()
+        await table._catch_up()
         return table
 
     async def _driver(self) -> Driver:
         driver = await self._access_point.get_driver()
         require(driver.capabilities, Capability.TABLE)
         return driver
+
+    def _copy(self) -> _Copy:
+        copies = _COPIES.setdefault(self._access_point, {})
+        place = current_scope(), self.queue
+        if place not in copies:
+            for ended in [each for each in copies if has_ended(each[0])]:
+                del copies[ended]
+        return copies.get(place) or copies.setdefault(place, _Copy(self.queue))
+
+
+class _Copy:
+    """The copy in memory that the readers of an emulated table share."""
+
+    def __init__(self, queue: str) -> None:
+        self._queue = queue
+        self._lock = Lock()
+        self._view: tuple[int, LiveTable] | None = None
+        self._reads = 0
+
+    async def current(self, driver: Driver) -> dict[str, Message]:
+        """Read the changes, and return the newest message of each key. The caller must not change them."""
+        reads = self._reads
+        async with self._lock:
+            if self._view is None or self._reads < reads + 2:  # else a whole read has begun and ended meanwhile
+                self._view = await self._valid(driver)
+                await self._view[1]._catch_up()
+                self._reads += 1
+            return self._view[1]._messages
+
+    async def _valid(self, driver: Driver) -> tuple[int, LiveTable]:
+        if self._view is not None and self._view[1]._driver is driver:
+            try:
+                await driver.renew_view(self._view[0])
+            except OMSRuntimeException as failure:
+                if failure.code != Code.BAD_PARAMETER:
+                    raise
+            else:
+                return self._view
+        age = (await driver.describe_queue(self._queue)).config.get("tombstone_age", TOMBSTONE_AGE)
+        view = await driver.open_view(self._queue)
+        return view.id, LiveTable(driver, self._queue, [first for first, _ in view.offsets], age)
+
+
+_COPIES: WeakKeyDictionary[AccessPoint, dict[tuple[object, str], _Copy]] = WeakKeyDictionary()
 
 
 class LiveTable:
@@ -119,20 +173,24 @@ class LiveTable:
 
         If that was longer ago than the queue's `tombstone_age`, deletions may have been missed and the table reloads.
         """
+        changes: list[Message] = []
+        await self._catch_up(changes.append)
+        return changes
+
+    async def _catch_up(self, changed: Callable[[Message], object] | None = None) -> None:
         now = monotonic()
         if now - self._read > self._tombstone_age:
             self._messages.clear()
             self._offsets = list(self._begin)
         self._read = now
-        changes: list[Message] = []
         for partition in range(len(self._offsets)):
             while deliveries := await self._driver.read(self.queue, partition, self._offsets[partition], READ_MESSAGES):
                 self._offsets[partition] = end_of(deliveries)
                 for message in messages_of(deliveries):
                     self._take(message)
-                    changes.append(message)
+                    if changed is not None:
+                        changed(message)
                 await sleep(0)
-        return changes
 
     async def changes(self, timeout: Seconds | None = None) -> list[Message]:
         """Wait for changes and return them; an empty list after `timeout` seconds (None: no limit)."""

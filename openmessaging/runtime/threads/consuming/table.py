@@ -3,14 +3,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from time import monotonic
 from typing import TYPE_CHECKING
+from weakref import WeakKeyDictionary
 
 from openmessaging.model.conversion import (
     Key,
     converting,
 )
+from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.message import Message
 from openmessaging.model.offset_table import OffsetTable
 from openmessaging.model.spi import Capability
@@ -18,7 +20,7 @@ from openmessaging.model.timing import Seconds, seconds
 from openmessaging.runtime.positions import READ_MESSAGES, end_of, messages_of, partitions_of
 from openmessaging.runtime.requirements import require
 from openmessaging.runtime.threads.admin.replay import before, between
-from openmessaging.runtime.threads.primitives import Driver, sleep
+from openmessaging.runtime.threads.primitives import Driver, Lock, current_scope, has_ended, sleep
 
 if TYPE_CHECKING:
     from openmessaging.runtime.threads.access_point import AccessPoint
@@ -32,6 +34,7 @@ class Table:
     """A view of a queue as the newest message per key. Create it with `access_point.table`.
 
     It is fastest on a compacted queue and correct on any that keeps all messages. Messages without a key are ignored.
+    Where tables are emulated, the access point keeps in memory each one that is read, as `follow` does.
     """
 
     def __init__(self, access_point: AccessPoint, queue: str) -> None:
@@ -49,6 +52,8 @@ class Table:
         Raises OMSDestinationException 1404; OMSUnsupportException.
         """
         driver = self._driver()
+        if Capability.TABLE in driver.emulated:
+            return (self._copy().current(driver)).get(key)
         info = driver.describe_queue(self.queue)
         view = driver.open_view(self.queue)
         try:
@@ -69,6 +74,11 @@ class Table:
         two messages.
         """
         driver = self._driver()
+        if Capability.TABLE in driver.emulated:  # its views do not hold compaction back
+            messages = (self._copy().current(driver)).values()
+            for message in sorted(messages, key=lambda each: (each.partition or 0, each.offset or 0)):
+                yield message
+            return
         view = driver.open_view(self.queue)
         try:
             for partition, (start, end) in enumerate(view.offsets):
@@ -93,13 +103,57 @@ class Table:
         info = driver.describe_queue(self.queue)
         age = info.config.get("tombstone_age", TOMBSTONE_AGE)
         table = LiveTable(driver, self.queue, [first for first, _ in info.offsets], age)
-        table.refresh()
+        table._catch_up()
         return table
 
     def _driver(self) -> Driver:
         driver = self._access_point.get_driver()
         require(driver.capabilities, Capability.TABLE)
         return driver
+
+    def _copy(self) -> _Copy:
+        copies = _COPIES.setdefault(self._access_point, {})
+        place = current_scope(), self.queue
+        if place not in copies:
+            for ended in [each for each in copies if has_ended(each[0])]:
+                del copies[ended]
+        return copies.get(place) or copies.setdefault(place, _Copy(self.queue))
+
+
+class _Copy:
+    """The copy in memory that the readers of an emulated table share."""
+
+    def __init__(self, queue: str) -> None:
+        self._queue = queue
+        self._lock = Lock()
+        self._view: tuple[int, LiveTable] | None = None
+        self._reads = 0
+
+    def current(self, driver: Driver) -> dict[str, Message]:
+        """Read the changes, and return the newest message of each key. The caller must not change them."""
+        reads = self._reads
+        with self._lock:
+            if self._view is None or self._reads < reads + 2:  # else a whole read has begun and ended meanwhile
+                self._view = self._valid(driver)
+                self._view[1]._catch_up()
+                self._reads += 1
+            return self._view[1]._messages
+
+    def _valid(self, driver: Driver) -> tuple[int, LiveTable]:
+        if self._view is not None and self._view[1]._driver is driver:
+            try:
+                driver.renew_view(self._view[0])
+            except OMSRuntimeException as failure:
+                if failure.code != Code.BAD_PARAMETER:
+                    raise
+            else:
+                return self._view
+        age = (driver.describe_queue(self._queue)).config.get("tombstone_age", TOMBSTONE_AGE)
+        view = driver.open_view(self._queue)
+        return view.id, LiveTable(driver, self._queue, [first for first, _ in view.offsets], age)
+
+
+_COPIES: WeakKeyDictionary[AccessPoint, dict[tuple[object, str], _Copy]] = WeakKeyDictionary()
 
 
 class LiveTable:
@@ -120,20 +174,24 @@ class LiveTable:
 
         If that was longer ago than the queue's `tombstone_age`, deletions may have been missed and the table reloads.
         """
+        changes: list[Message] = []
+        self._catch_up(changes.append)
+        return changes
+
+    def _catch_up(self, changed: Callable[[Message], object] | None = None) -> None:
         now = monotonic()
         if now - self._read > self._tombstone_age:
             self._messages.clear()
             self._offsets = list(self._begin)
         self._read = now
-        changes: list[Message] = []
         for partition in range(len(self._offsets)):
             while deliveries := self._driver.read(self.queue, partition, self._offsets[partition], READ_MESSAGES):
                 self._offsets[partition] = end_of(deliveries)
                 for message in messages_of(deliveries):
                     self._take(message)
-                    changes.append(message)
+                    if changed is not None:
+                        changed(message)
                 sleep(0)
-        return changes
 
     def changes(self, timeout: Seconds | None = None) -> list[Message]:
         """Wait for changes and return them; an empty list after `timeout` seconds (None: no limit)."""

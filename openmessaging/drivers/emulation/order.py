@@ -1,0 +1,391 @@
+"""Order per key on a system that hands a group's messages to any of its consumers. `turns.py` has the rule."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+import msgspec
+from msgspec.structs import replace
+
+from openmessaging.drivers.consuming import Received
+from openmessaging.drivers.emulation.holding import LONGER, HoldingSource, HoldingSubscription, records_of
+from openmessaging.drivers.emulation.layer import Layer, log_obstacle
+from openmessaging.drivers.emulation.replica import View
+from openmessaging.drivers.emulation.state import SharedState, shared_state, state_obstacle
+from openmessaging.drivers.emulation.turns import Place, Progress, Turns
+from openmessaging.drivers.mapping import is_expired
+from openmessaging.model import dead_letter
+from openmessaging.model.checking import Problem, Use
+from openmessaging.model.errors import Code, OMSRuntimeException
+from openmessaging.model.spi import Capability, Driver, GroupConfig, GroupInfo, Subscription, SubscriptionSpec
+
+logger = logging.getLogger("openmessaging.emulation")
+
+ORDER_QUEUE = "oms-order"
+"""The log in which the consumers of ordered groups share their progress."""
+MAX_WAITING = 1_000
+"""The most messages that wait for their turn in one consumer."""
+_MARK, _MOST_DELIVERIES = 1_500_000_000, 100_000_000
+"""An ordered group's delivery limit is stored with `_MARK` added. So the system never applies it, and consumers that
+join learn of the order from the group itself."""
+_PROGRESS_TTL = 7 * 86_400.0
+_READ_AT_ONCE = 500
+_SHARE_EVERY = 0.02
+_FIRST_POLL, _LAST_POLL = 0.01, 0.25
+"""The range of seconds between looks at the shared progress, while a message waits for another consumer."""
+_FLOORS_BLOCKED, _FLOORS_FLOWING = 0.5, 10.0
+"""Seconds between looks at the committed offsets."""
+_IDLE = 1.0
+"""Seconds without a pull after which a consumer that handles nothing gives up the messages that wait."""
+
+
+def _below(config: GroupConfig) -> GroupConfig:
+    backoff = replace(config.backoff, max_delivery=_MARK + min(config.backoff.max_delivery, _MOST_DELIVERIES))
+    return replace(config, order="none", invisible_time=config.invisible_time * LONGER, backoff=backoff)
+
+
+def _above(config: GroupConfig) -> GroupConfig:
+    deliveries = config.backoff.max_delivery - _MARK
+    if not 0 < deliveries <= _MOST_DELIVERIES:
+        return config
+    backoff = replace(config.backoff, max_delivery=deliveries)
+    return replace(config, order="key", invisible_time=round(config.invisible_time / LONGER, 6), backoff=backoff)
+
+
+def _key_of(queue: str, group: str) -> str:
+    return f"order/{queue}/{group}"
+
+
+def _decoded(data: bytes | None) -> Progress:
+    return Progress() if data is None else msgspec.msgpack.decode(data, type=Progress)
+
+
+def _place(message: Received) -> Place:
+    return message.partition, (message.record.headers or {})["offset"]
+
+
+class OrderLayer(Layer):
+    """The emulation of `order="key"`."""
+
+    provides = frozenset((Capability.KEY_ORDER,))
+
+    @classmethod
+    def obstacle(cls, inner: Driver, capability: Capability) -> str | None:  # noqa: ARG003 - it has one
+        """Return why order cannot be emulated."""
+        if not {Capability.EXTEND_LEASE, Capability.NACK_DELAY} <= inner.capabilities:
+            return "its leases cannot be extended"
+        return log_obstacle(inner) or state_obstacle(inner.native if isinstance(inner, Layer) else inner)
+
+    @property
+    def _state(self) -> SharedState:
+        return shared_state(self.native, ORDER_QUEUE)
+
+    async def subscribe(self, spec: SubscriptionSpec) -> Subscription:
+        """Join a group, in order if the consumer or the group's stored settings ask for it."""
+        config = spec.config
+        if not spec.update and not spec.broadcast:
+            with suppress(OMSRuntimeException):  # `subscribe` raises what matters
+                stored = (await self.describe_group(spec.destination, spec.group)).config
+                config = stored if stored.order == "key" else config
+        if config.order != "key":
+            return await self.inner.subscribe(spec)
+        if not spec.broadcast:
+            await self._state.update(lambda _: None)  # an account that may not use it fails now
+        inner = await self.subscribe_below(replace(spec, config=_below(config), update=True))
+        spec = replace(spec, config=config)
+        source = OrderingSource(self.inner, inner, spec, None if spec.broadcast else self._state)
+        return HoldingSubscription(self, source, spec)
+
+    async def describe_group(self, queue: str, group: str) -> GroupInfo:
+        """Describe a group, with the settings that its consumers gave."""
+        return _described(await self.inner.describe_group(queue, group))
+
+    async def list_groups(self, queue: str | None = None) -> list[GroupInfo]:
+        """Describe all groups, or those of one queue."""
+        return list(map(_described, await self.inner.list_groups(queue)))
+
+    async def seek_group(self, queue: str, group: str, to: str | Sequence[int | None]) -> None:
+        """Move a group, and void its progress."""
+        await self.inner.seek_group(queue, group, to)
+        await self._void(_key_of(queue, group))
+
+    async def delete_group(self, queue: str, group: str) -> None:
+        """Delete a group, and void its progress."""
+        ordered = (await self.describe_group(queue, group)).config.order == "key"
+        await self.inner.delete_group(queue, group)
+        if ordered:
+            await self._void(_key_of(queue, group))
+
+    async def _void(self, key: str) -> None:
+        def next_epoch(view: View) -> None:
+            view.put(key, msgspec.msgpack.encode(Progress(_decoded(view.get(key)).epoch + 1)), _PROGRESS_TTL)
+
+        if (await self._state.view(max_age=0.0)).get(key) is not None:
+            await self._state.update(next_epoch)
+
+    def uses_below(self, uses: Sequence[Use]) -> Sequence[Use]:
+        """Return the uses with the settings that ordered groups have in the system."""
+        return [replace(use, config=_below(use.config)) if use.config.order == "key" else use for use in uses]
+
+    async def problems(self, uses: Sequence[Use]) -> list[Problem]:
+        """Return what keeps ordered groups from sharing their progress, and the queues whose order is weaker."""
+        ordered = {use.queue for use in uses if use.config.order == "key"}
+        compacted = sorted(ordered & {use.queue for use in uses if use.settings and use.settings.get("compact")})
+        step = "Run one consumer of the group, or leave the queue uncompacted"
+        reason = "on the compacted queue {}, a message may be handled while another consumer has the one it replaced"
+        found = [Problem(reason.format(queue), step, fatal=False) for queue in compacted]
+        return found + await self._state.problems(self.native) if ordered else []
+
+    async def close(self) -> None:
+        """Close the driver."""
+        await self._state.close()
+        await self.inner.close()
+
+
+def _described(info: GroupInfo) -> GroupInfo:
+    return replace(info, config=_above(info.config))
+
+
+class OrderingSource(HoldingSource):
+    """The messages of a subscription, each when it has its turn. `state` is None for a group of one consumer."""
+
+    def __init__(self, driver: Driver, inner: Subscription, spec: SubscriptionSpec, state: SharedState | None) -> None:
+        super().__init__(inner, spec.config.invisible_time)
+        self._driver = driver
+        self._queue, self._group = spec.destination, spec.group
+        self._state = state
+        self._key = _key_of(spec.destination, spec.group)
+        self._turns: Turns[Received] = Turns()
+        self._out: set[Received] = set()
+        self._arrived: list[Received] = []
+        self._fetching: asyncio.Task[None] | None = None
+        self._sharing: asyncio.Task[None] | None = None
+        self._unshared = False
+        self._wake = asyncio.Event()
+        self._idle: asyncio.TimerHandle | None = None
+        self._poll = _FIRST_POLL
+        self._floors_at = self._fetched_at = 0.0
+
+    async def pull(self, maximum: int, wait: float) -> Sequence[Received]:
+        """Return messages as soon as one has its turn."""
+        if self._idle is not None:
+            self._idle.cancel()
+        try:
+            return await self._pull(maximum, self._loop.time() + wait)
+        finally:
+            if not self._closed:
+                self._idle = self._loop.call_later(_IDLE, self._on_idle, self._loop.time())
+
+    async def _pull(self, maximum: int, deadline: float) -> list[Received]:
+        asked = False
+        while not self._closed:
+            self._wake.clear()
+            if self._fetching is not None and self._fetching.done():
+                fetching, self._fetching = self._fetching, None
+                fetching.result()
+                asked = asked and not self._arrived
+            found = await self._next(maximum)
+            if found:
+                self._poll = _FIRST_POLL
+                return found
+            now = self._loop.time()
+            left = max(deadline - now, 0.0)
+            blocked = self._turns.waits_for_others()
+            # A full consumer goes on fetching slowly, as the message that all wait for may come to it.
+            room = len(self._turns.waiting) < MAX_WAITING or (blocked and now > self._fetched_at + _LAST_POLL)
+            if self._fetching is None and room and (left or not asked):
+                asked, self._fetched_at = True, now
+                self._fetching = self._loop.create_task(self._fetch(maximum, min(left, _IDLE)))
+            if not left and not (asked and self._fetching is not None):
+                break
+            pause = min(left or _IDLE, self._poll if blocked else _IDLE)
+            self._poll = min(2 * self._poll, _LAST_POLL) if blocked else _FIRST_POLL
+            with suppress(TimeoutError):
+                async with asyncio.timeout(pause):
+                    await self._wake.wait()
+        return []
+
+    async def _fetch(self, maximum: int, wait: float) -> None:
+        try:
+            pulled = await super().pull(maximum, wait)
+            self._arrived += pulled
+        finally:
+            self._wake.set()
+
+    async def _next(self, maximum: int) -> list[Received]:
+        """Learn what the waiting messages need, and hand out those that have their turn."""
+        turns = self._turns
+        arrived, self._arrived = self._arrived, []
+        for message in arrived:
+            if (replaced := turns.arrive(_place(message), message.record.message_key, message)) is not None:
+                self.let_go([replaced])
+        if not turns.waiting:
+            return []
+        if turns.needs_floors or any(message.attempt > 1 for message in arrived):
+            await self._learn_progress()  # it has their delivery counts
+        await self._learn_queue(_FLOORS_FLOWING)
+        found = self._take(maximum)
+        if not found and turns.waits_for_others():
+            await self._learn_progress()
+            await self._learn_queue(_FLOORS_BLOCKED)
+            found = self._take(maximum)
+        if len(turns.waiting) > MAX_WAITING + maximum:
+            self._release(turns.evict(MAX_WAITING))
+        if any(message.attempt > 1 for message in found):
+            await self._share()  # first, so that a message that kills its consumers is counted
+        elif found:
+            self._share_soon()
+        return [message for message in found if message in self._out]
+
+    async def _learn_progress(self) -> None:
+        if self._state is not None:
+            self._turns.learn(_decoded((await self._state.view(max_age=0.0)).get(self._key)))
+
+    async def _learn_queue(self, floors_every: float) -> None:
+        turns = self._turns
+        doubted = turns.doubt()
+        if turns.needs_floors or self._loop.time() > self._floors_at + floors_every:
+            floors = (await self._driver.describe_group(self._queue, self._group)).floors
+            self._floors_at = self._loop.time()
+            self._drop(turns.learn_floors(floors))
+        if doubted:
+            await self._share()
+        stuck: set[int] = set()
+        while unread := {number: start for number, start in turns.unread().items() if number not in stuck}:
+            for number, start in unread.items():
+                deliveries = await self._driver.read(self._queue, number, start, _READ_AT_ONCE)
+                if not deliveries:  # a replica that is behind, or a purge: the next look or the floors will tell
+                    stuck.add(number)
+                    continue
+                keys = [
+                    (offset, record.message_key)
+                    for delivery in deliveries
+                    for offset, record in records_of(delivery)
+                    if (record.properties or {}).get(dead_letter.ONLY_FOR, self._group) == self._group
+                ]
+                turns.learn_keys(number, start, deliveries[-1].base_offset + deliveries[-1].last, keys)
+
+    def _take(self, maximum: int) -> list[Received]:
+        self._renew(self._invisible_time * 0.9)  # after a pause of this process, other consumers may have them
+        found = []
+        for message, deliveries in self._turns.take(maximum):
+            message.attempt = deliveries
+            found.append(message)
+        self._out.update(found)
+        if Capability.EXPIRY in self._driver.capabilities:  # they may have expired while they waited
+            now_ms = time.time_ns() // 1_000_000
+            if expired := {message for message in found if is_expired(message.record, now_ms)}:
+                self._drop(list(expired))
+                self._settled(list(expired))
+                return [message for message in found if message not in expired]
+        return found
+
+    def _drop(self, messages: Sequence[Received]) -> None:
+        with suppress(OMSRuntimeException):  # they come again, and are dropped again
+            self.settle(messages, self.inner.ack)
+
+    def _release(self, messages: Sequence[Received]) -> None:
+        with suppress(OMSRuntimeException):  # their lease is over, which releases them too
+            self.settle(messages, self.inner.release)
+
+    def _on_idle(self, since: float) -> None:
+        """Leave the waiting messages to the other consumers. One that is only slow keeps them for a lease's time."""
+        if not self._turns.is_busy or self._loop.time() > since + self._invisible_time:
+            arrived, self._arrived = self._arrived, []
+            self._release(self._turns.evict(0) + arrived)
+        if self._turns.waiting or self._arrived or (self._fetching is not None and not self._fetching.done()):
+            self._idle = self._loop.call_later(_IDLE, self._on_idle, since)
+
+    # Settling
+
+    async def acknowledge(self, messages: Sequence[Received]) -> None:
+        """Acknowledge messages durably, which gives the next ones of their keys their turn."""
+        try:
+            await super().acknowledge(messages)
+        except OMSRuntimeException:
+            self._given_up(messages, counted=True)
+            raise
+        self._settled(messages)
+
+    def committed(self, messages: Sequence[Received]) -> None:
+        """Give the next messages of these keys their turn."""
+        super().committed(messages)
+        self._settled(messages)
+
+    async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
+        """Give messages back to the group. Their keys wait for them."""
+        self._given_up(messages, counted)
+        await self._share()  # first, so that the next consumer knows their delivery counts
+        await super().nack(messages, delay, counted)
+
+    def lose(self, gone: Callable[[Received], bool]) -> None:
+        """Forget messages whose lease below is over."""
+        waiting = self._turns.waiting
+        for place in [place for place, (_, message) in waiting.items() if gone(message)]:
+            del waiting[place]
+        self._arrived = [message for message in self._arrived if not gone(message)]
+        self._given_up([message for message in self._out if gone(message)], counted=True)
+        super().lose(gone)
+
+    def _settled(self, messages: Sequence[Received]) -> None:
+        for message in messages:
+            if message in self._out:
+                self._out.remove(message)
+                self._turns.settle(_place(message))
+        self._wake.set()
+        self._share_soon()
+
+    def _given_up(self, messages: Sequence[Received], counted: bool) -> None:
+        for message in messages:
+            if message in self._out:
+                self._out.remove(message)
+                self._turns.give_up(_place(message), counted)
+        self._wake.set()
+
+    # Sharing
+
+    def _share_soon(self) -> None:
+        self._unshared = True
+        if self._state is not None and not self._closed and (self._sharing is None or self._sharing.done()):
+            self._sharing = self._loop.create_task(self._share_all())
+
+    async def _share_all(self) -> None:
+        while self._unshared:
+            size_bytes = await self._share()
+            await asyncio.sleep(_SHARE_EVERY + size_bytes / 200_000)
+
+    async def _share(self) -> int:
+        """Merge this consumer's knowledge into the shared progress, and return its size in bytes."""
+
+        def merge(view: View) -> int:
+            self._turns.learn(_decoded(view.get(self._key)))
+            data = msgspec.msgpack.encode(self._turns.progress())
+            view.put(self._key, data, _PROGRESS_TTL)
+            return len(data)
+
+        self._unshared = False
+        try:
+            return 0 if self._state is None else await self._state.update(merge)
+        except OMSRuntimeException as failure:
+            level = logging.DEBUG if failure.code == Code.SERVICE_NOT_AVAILABLE else logging.WARNING
+            logger.log(level, "the group %s of %s did not share its progress: %s", self._group, self._queue, failure)
+            return 0
+
+    async def close(self) -> None:
+        """Share the last progress, release what waits, and leave the group."""
+        self._closed = True
+        self._wake.set()
+        if self._idle is not None:
+            self._idle.cancel()
+        try:
+            if self._sharing is not None and not self._sharing.done():
+                self._sharing.cancel()
+                await self._share()
+        finally:
+            await super().close()
+            if self._fetching is not None:
+                await asyncio.gather(self._fetching, return_exceptions=True)

@@ -1,0 +1,299 @@
+"""Long delays as side queues, so that no consumer has to hold a message for more than half a minute.
+
+The consumers of a queue move its waiting messages, and send each to the queue when it is nearly due. A system that
+keeps failed messages for their retry delay needs one side queue, `QUEUE.oms-wait`. A log needs one per `PERIODS`: all
+messages of `QUEUE.oms-wait-300s` stay for 300 s, so the first is always the next to move.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections import Counter
+from collections.abc import Coroutine, Sequence
+from contextlib import suppress
+from functools import partial
+
+from msgspec.structs import replace
+
+from openmessaging.drivers.emulation.holding import MAX_BYTES, create_missing, never_dead, records_of
+from openmessaging.drivers.emulation.layer import LayerSubscription, unless_missing
+from openmessaging.drivers.emulation.side_queues import SideQueueLayer, described
+from openmessaging.drivers.mapping import unpacked
+from openmessaging.model.batch import encode_own
+from openmessaging.model.destination import split_name
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.headers import DEFAULT_PRIORITY
+from openmessaging.model.message import Record
+from openmessaging.model.spi import (
+    Capability,
+    Driver,
+    GroupConfig,
+    OutgoingBatch,
+    Placement,
+    QueueInfo,
+    Subscription,
+    SubscriptionSpec,
+)
+from openmessaging.model.timing import Timing, due_ms, expires_ms, unpack_times
+from openmessaging.model.transaction import Settlement
+
+logger = logging.getLogger("openmessaging.emulation")
+
+PERIODS = (20.0, 300.0, 3_600.0, 43_200.0, 604_800.0)
+"""Seconds. Delays below one and a half times the first go to the queue at once."""
+_WAIT = ".oms-wait"
+_NOTE = "oms-wait"
+"""The property of a waiting message: when it moves next (ms since the epoch), and its partition or -1."""
+_SLACK = 7 * 86_400.0
+"""Seconds past its due time for which a side queue keeps a message that nobody moves."""
+_LONGEST_RETRY = 65_536.0
+_AT_ONCE = 64
+_GROUP = never_dead(GroupConfig(invisible_time=60.0))
+_LONGEST_HOLD = 20.0
+_AFTER_FAILURE = 5.0
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+def period_for(left: float, periods: Sequence[float]) -> float | None:
+    """Return the longest period that a message can wait which is due in `left` seconds; None if it is nearly due."""
+    return max((each for each in periods if each + periods[0] / 2 <= left), default=None)
+
+
+def retry_delay(left: float) -> float:
+    """Return a delay well below `left` seconds. There are few different ones, as RabbitMQ has a queue for each."""
+    return min(2.0 ** math.floor(math.log2(left * 0.8)), _LONGEST_RETRY)
+
+
+class WaitingLayer(SideQueueLayer):
+    """The long part of emulated delays. It adds no capability: the layer above holds what is nearly due."""
+
+    def __init__(self, inner: Driver, periods: Sequence[float] = PERIODS) -> None:
+        self._periods = periods
+        self._retries = {Capability.SHARE, Capability.NACK_DELAY} <= inner.capabilities
+        """Whether the system keeps a failed message for its retry delay, outside any consumer."""
+        self._suffix_of = {each: _WAIT if self._retries else f"{_WAIT}-{each:g}s" for each in periods}
+        super().__init__(inner, frozenset(), self._suffix_of.values())
+        self._consumers: Counter[str] = Counter()
+        self._watchers: dict[str, partial[None]] = {}
+        self._movers: dict[tuple[str, str], asyncio.Task[None]] = {}
+
+    # Sending
+
+    def diverts(self, batch: OutgoingBatch) -> bool:
+        """Return whether a batch has delays."""
+        return batch.timing is not None and batch.timing.dues is not None
+
+    async def diverted(self, batch: OutgoingBatch) -> list[OutgoingBatch]:
+        """Return a batch's messages by where they wait."""
+        assert batch.timing is not None
+        assert batch.timing.dues is not None
+        left = (max(unpack_times(batch.timing.dues, batch.batch.count)) - _now_ms()) / 1000
+        if period_for(left, self._periods) is None or batch.unique is not None:  # its identity is for this queue
+            return [replace(batch, timing=Timing(None, True) if batch.timing.expires else None)]
+        count = self.inner.partition_count(batch.destination)  # creates it on first use, or raises
+        if not isinstance(count, int):
+            await count
+        partition = -1 if batch.partition is None else batch.partition
+        return await self._routed(batch.destination, [(partition, record) for record in unpacked(batch)])
+
+    def placed(self, batch: OutgoingBatch, parts: Sequence[OutgoingBatch], first: Placement) -> Placement:
+        """Return a placement without an offset for messages that wait."""
+        if len(parts) == 1 and parts[0].destination == batch.destination:
+            return first
+        return replace(first, partition=batch.partition or 0, base_offset=-1)
+
+    async def _routed(self, queue: str, messages: list[tuple[int, Record]]) -> list[OutgoingBatch]:
+        """Return the batches that bring messages, each with its partition, to their next stop."""
+        now_ms = _now_ms()
+        near: dict[tuple[int, int | None], list[Record]] = {}
+        far: dict[float, list[Record]] = {}
+        for partition, record in messages:
+            headers = record.headers or {}
+            period = period_for((due_ms(headers["bornTimestamp"], headers) - now_ms) / 1000, self._periods)
+            if period is None:
+                near.setdefault((partition, headers.get("priority")), []).append(record)
+            else:
+                note = f"{now_ms + round(period * 1000)} {partition}"
+                far.setdefault(period, []).append(
+                    replace(record, properties={**(record.properties or {}), _NOTE: note})
+                )
+        batches = []
+        for (partition, priority), records in near.items():
+            expires = any(expires_ms(each.headers["bornTimestamp"], each.headers) for each in records if each.headers)
+            timing = Timing(None, True) if expires and Capability.EXPIRY in self.capabilities else None
+            if priority == DEFAULT_PRIORITY or Capability.PRIORITY not in self.capabilities:
+                priority = None
+            own = encode_own(records, now_ms)
+            batches.append(OutgoingBatch(queue, None if partition < 0 else partition, own, priority, timing))
+        for period, records in far.items():
+            suffix = self._suffix_of[period]
+            await self.sides.provide(queue, suffix, partial(self._make, queue, period))
+            batches.append(OutgoingBatch(queue + suffix, 0, encode_own(records, now_ms)))
+        return batches
+
+    async def _make(self, queue: str, period: float) -> bool:
+        side = queue + self._suffix_of[period]
+        if await described(self.inner, side) is not None:
+            return False
+        if self._retries:
+            return await create_missing(self.inner, side, 1, {})
+        longer = [each for each in self._periods if each > period]
+        settings: dict[str, object] = {"retention_age": longer[0] + _SLACK} if longer else {"retention": "keep"}
+        return await create_missing(self.inner, side, 1, settings)
+
+    # Moving
+
+    async def subscribe(self, spec: SubscriptionSpec) -> Subscription:
+        """Join a group, and move the queue's waiting messages for as long as it has a consumer here."""
+        queue = spec.destination
+        found = await self.sides.of(queue)
+        inner = await self.subscribe_below(spec)
+        self._consumers[queue] += 1
+        if queue not in self._watchers:
+            self._watchers[queue] = partial(self._start_movers, queue)
+            self.sides.watch(queue, self._watchers[queue])
+        self._start_movers(queue, found)
+        return _Counted(self, inner, queue)
+
+    def _start_movers(self, queue: str, suffixes: frozenset[str]) -> None:
+        for suffix in suffixes.intersection(self._suffix_of.values()):
+            if (queue, suffix) not in self._movers or self._movers[queue, suffix].done():
+                self._movers[queue, suffix] = asyncio.get_running_loop().create_task(self._move_all(queue, suffix))
+
+    async def left(self, queue: str) -> None:
+        """Note that a consumer of a queue has closed."""
+        self._consumers[queue] -= 1
+        if not self._consumers[queue]:
+            self.sides.unwatch(queue, self._watchers.pop(queue))
+            await self._stop([place for place in self._movers if place[0] == queue])
+
+    async def _stop(self, places: list[tuple[str, str]]) -> None:
+        movers = [self._movers.pop(place) for place in places]
+        for mover in movers:
+            mover.cancel()
+        await asyncio.gather(*movers, return_exceptions=True)
+
+    async def _move_all(self, queue: str, suffix: str) -> None:
+        """Move the messages of a side queue. After a failure, leave them to others until the next look."""
+        side = queue + suffix
+        try:
+            subscription = await self.subscribe_below(SubscriptionSpec(side, _group_of(side), _GROUP, update=True))
+            try:
+                while True:
+                    await self._move_some(queue, subscription)
+            finally:
+                with suppress(OMSRuntimeException):
+                    await subscription.close()
+        except OMSRuntimeException as failure:
+            logger.warning("the delayed messages in %s are not moved to %s: %s", side, queue, failure)
+            await asyncio.sleep(_AFTER_FAILURE)
+
+    async def _move_some(self, queue: str, subscription: Subscription) -> None:
+        deliveries = await subscription.fetch(_AT_ONCE, MAX_BYTES, _LONGEST_HOLD)
+        now_ms = _now_ms()
+        ready: list[tuple[int, Record]] = []
+        moved: dict[int, list[int]] = {}
+        staying: dict[tuple[int, float], list[int]] = {}
+        """Offsets by lease and by seconds to stay."""
+        for delivery in deliveries:
+            for offset, record in records_of(delivery):
+                until_ms, partition = _without_note(record)
+                headers = record.headers or {}
+                left = (due_ms(headers["bornTimestamp"], headers) - now_ms) / 1000
+                if not self._retries:
+                    stay = (until_ms - now_ms) / 1000
+                else:
+                    stay = 0.0 if period_for(left, self._periods) is None else retry_delay(left)
+                if stay > 0:
+                    staying.setdefault((delivery.lease_id, stay), []).append(offset)
+                else:
+                    ready.append((partition, record))
+                    moved.setdefault(delivery.lease_id, []).append(offset)
+        try:
+            if ready:
+                await _uninterrupted(self._move(queue, ready, subscription, moved))
+            if staying and not self._retries:
+                soonest = min(stay for _, stay in staying)
+                await asyncio.sleep(min(max(soonest, self._periods[0] / 50), _LONGEST_HOLD))
+        finally:
+            for (lease_id, stay), offsets in staying.items():
+                with suppress(OMSRuntimeException):  # they come again by themselves
+                    if self._retries:
+                        subscription.nack(lease_id, offsets, stay, "not due")
+                    else:
+                        subscription.release(lease_id, offsets)
+        await subscription.flush()
+
+    async def _move(
+        self, queue: str, messages: list[tuple[int, Record]], subscription: Subscription, offsets: dict[int, list[int]]
+    ) -> None:
+        batches = await self._routed(queue, messages)
+        if Capability.TRANSACTIONS in self.capabilities:
+            await self.inner.commit(batches, [Settlement(subscription, *each) for each in offsets.items()])
+            return
+        await self.inner.send(batches)
+        for each in offsets.items():
+            subscription.ack(*each)
+
+    async def describe_queue(self, name: str) -> QueueInfo:
+        """Describe a queue, counting its waiting messages as delayed."""
+        info = await self.inner.describe_queue(name)
+        for side in await self.own_sides(name):
+            waiting = None
+            with unless_missing():
+                waiting = (await self.native.describe_group(side, _group_of(side))).lag
+            if waiting is None:
+                waiting = (await self.native.describe_queue(side)).messages
+            info = replace(info, delayed=info.delayed + waiting)
+        return info
+
+    async def close(self) -> None:
+        """Stop moving, and close the driver."""
+        await self._stop(list(self._movers))
+        await super().close()
+
+
+class _Counted(LayerSubscription):
+    def __init__(self, layer: WaitingLayer, inner: Subscription, queue: str) -> None:
+        super().__init__(layer, inner)
+        self._left: partial[Coroutine[None, None, None]] | None = partial(layer.left, queue)
+
+    async def close(self) -> None:
+        left, self._left = self._left, None
+        try:
+            await self.inner.close()
+        finally:
+            if left is not None:
+                await left()
+
+
+async def _uninterrupted(move: Coroutine[None, None, None]) -> None:
+    """Finish a move even if the consumer closes, as half of one is a duplicate."""
+    task = asyncio.ensure_future(move)
+    try:
+        await asyncio.shield(task)
+    except asyncio.CancelledError:
+        await asyncio.gather(task, return_exceptions=True)
+        raise
+
+
+def _group_of(side: str) -> str:
+    """Return the group that moves a side queue's messages. Its name is the queue's, so rights by prefix cover it."""
+    return split_name(side)[1]
+
+
+def _without_note(record: Record) -> tuple[int, int]:
+    """Remove a waiting message's note, and return its time and partition."""
+    properties = dict(record.properties or {})
+    until_ms, _, partition = str(properties.pop(_NOTE, "")).partition(" ")
+    record.properties = properties or None
+    try:
+        return int(until_ms), int(partition)
+    except ValueError:
+        return 0, -1
