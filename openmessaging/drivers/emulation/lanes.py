@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from openmessaging.drivers.emulation.holding import HoldingSubscription
 from openmessaging.drivers.emulation.layer import Layer, LayerSubscription
-from openmessaging.drivers.emulation.side_queues import LOOK_EVERY
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.replay import Delivery, Refused
@@ -21,6 +20,8 @@ from openmessaging.model.transaction import Settlement
 logger = logging.getLogger("openmessaging.emulation")
 
 OTHER_PRIORITIES = tuple(each for each in range(1, 11) if each != DEFAULT_PRIORITY)
+LOOK_EVERY = 1.0
+"""Seconds between looks for new side queues."""
 MAX_PASSES = 20
 """How often a priority is passed over before it is asked first."""
 PATIENCE = 5.0

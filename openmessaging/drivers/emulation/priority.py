@@ -12,7 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from openmessaging.drivers.emulation.holding import HoldingSource, HoldingSubscription, create_missing, never_dead
-from openmessaging.drivers.emulation.lanes import OTHER_PRIORITIES, PATIENCE, Lane, PrioritySubscription, partition_of
+from openmessaging.drivers.emulation.lanes import LOOK_EVERY, OTHER_PRIORITIES, PATIENCE, Lane, PrioritySubscription, partition_of
 from openmessaging.drivers.emulation.layer import log_obstacle, unless_missing
 from openmessaging.drivers.emulation.side_queues import SideQueueLayer, described, is_side_queue
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
@@ -49,7 +49,7 @@ class PriorityLayer(SideQueueLayer):
     provides = frozenset((Capability.PRIORITY,))
 
     def __init__(self, inner: Driver, adds: frozenset[Capability]) -> None:
-        super().__init__(inner, adds, _SUFFIXES.values())
+        super().__init__(inner, adds, _SUFFIXES.values(), LOOK_EVERY)
         self._queues: dict[str, tuple[float, QueueInfo]] = {}
         self._partitions: dict[str, int] = {}
         """The partition counts of side queues, which stay behind when a queue grows."""

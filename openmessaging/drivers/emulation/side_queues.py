@@ -1,7 +1,7 @@
 """Queues that emulations keep beside a queue, and the layer that diverts batches to them.
 
 The first producer that needs a side queue creates it, and notes that in the queue's index, `QUEUE.oms-index`. So a
-consumer looks for one name each second, and a queue without side queues costs no more than that.
+consumer looks for one name now and then, and a queue without side queues costs no more than that.
 """
 
 from __future__ import annotations
@@ -27,7 +27,6 @@ from openmessaging.model.spi import Capability, Driver, GroupInfo, OutgoingBatch
 logger = logging.getLogger("openmessaging.emulation")
 
 INDEX = ".oms-index"
-LOOK_EVERY = 1.0
 _LOOK_RARELY = 60.0
 """Seconds between looks at an index that may not be read, and for side queues whose creator died before its note."""
 _PROVIDED_FOR = 5.0
@@ -70,6 +69,8 @@ class SideQueues:
     def __init__(self, driver: Driver) -> None:
         self.suffixes: set[str] = set()
         """Those that the layers know."""
+        self.look_every = _LOOK_RARELY
+        """Seconds: the least that a layer asks for."""
         self._driver = driver
         self._known: dict[str, _Known] = {}
         self._provided: dict[str, float] = {}
@@ -131,7 +132,7 @@ class SideQueues:
                 await self._driver.delete_queue(queue + suffix)
 
     def watch(self, queue: str, watcher: Watcher) -> None:
-        """Look for a queue's side queues each second."""
+        """Look for a queue's side queues again and again."""
         self._watchers.setdefault(queue, []).append(watcher)
         if queue not in self._looking:
             self._looking[queue] = asyncio.get_running_loop().create_task(self._look(queue))
@@ -147,7 +148,7 @@ class SideQueues:
 
     async def _look(self, queue: str) -> None:
         while True:
-            await asyncio.sleep(LOOK_EVERY)
+            await asyncio.sleep(self.look_every)
             with suppress(OMSRuntimeException):  # the consumer itself reports a system that is down
                 found = await self.of(queue)
                 for watcher in self._watchers.get(queue, ()):
@@ -163,11 +164,12 @@ class SideQueues:
 class SideQueueLayer(DivertingLayer):
     """A layer that sends some batches to side queues. It hides those from lists, and deletes them with their queue."""
 
-    def __init__(self, inner: Driver, adds: frozenset[Capability], suffixes: Iterable[str]) -> None:
+    def __init__(self, inner: Driver, adds: frozenset[Capability], suffixes: Iterable[str], look_every: float) -> None:
         super().__init__(inner, adds)
         self.sides: SideQueues = vars(self.native).setdefault("_side_queues", SideQueues(self.native))
         self._suffixes = frozenset(suffixes)
         self.sides.suffixes |= self._suffixes
+        self.sides.look_every = min(self.sides.look_every, look_every)
 
     async def own_sides(self, queue: str) -> list[str]:
         """Return the full names of the side queues that this layer keeps for a queue."""

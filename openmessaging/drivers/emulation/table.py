@@ -70,7 +70,8 @@ class TableLayer(Layer):
     @classmethod
     def obstacle(cls, inner: Driver, capability: Capability) -> str | None:  # noqa: ARG003 - it has one
         """Return why tables cannot be emulated."""
-        if {Capability.BROWSE, Capability.ADMIN} <= inner.capabilities:
+        native = inner.native if isinstance(inner, Layer) else inner
+        if {Capability.BROWSE, Capability.ADMIN} <= inner.capabilities or getattr(native, "keeps_logs", False):
             return None
         return "its queues cannot be read without consuming them"
 

@@ -78,7 +78,7 @@ class WaitingLayer(SideQueueLayer):
         self._retries = {Capability.SHARE, Capability.NACK_DELAY} <= inner.capabilities
         """Whether the system keeps a failed message for its retry delay, outside any consumer."""
         self._suffix_of = {each: _WAIT if self._retries else f"{_WAIT}-{each:g}s" for each in periods}
-        super().__init__(inner, frozenset(), self._suffix_of.values())
+        super().__init__(inner, frozenset(), self._suffix_of.values(), periods[0] / 2)
         self._consumers: Counter[str] = Counter()
         self._watchers: dict[str, partial[None]] = {}
         self._movers: dict[tuple[str, str], asyncio.Task[None]] = {}
