@@ -45,7 +45,7 @@ async def taken(consumer, count):
     found = []
     for _ in range(count):
         found.append(await consumer.receive(timeout=100))
-        found[-1].ack()
+        await found[-1].ack()
     await consumer.flush()
     return found
 
@@ -63,7 +63,7 @@ def test_priorities_work_with_groups_lag_filters_and_dead_letters(url, queue):
         async with mq.create_pull_consumer(queue, group="g", filter="p > 2", backoff=ONCE) as consumer:
             found = {each.text: each for each in [await consumer.receive(timeout=100) for _ in range(2)]}
             assert (found["9"].destination, found["9"].extension_header.priority) == (f"default://{queue}", 9)
-            found["9"].nack()
+            await found["9"].nack()
             async with mq.create_producer() as producer, producer.transaction() as transaction:
                 await transaction.ack(found["5"])
                 await transaction.send(producer.create_message(queue, "10", priority=10, properties={"p": 10}))
@@ -72,7 +72,7 @@ def test_priorities_work_with_groups_lag_filters_and_dead_letters(url, queue):
                 await transaction.ack(late)
             while (await manager.describe_group(queue, "g")).lag:
                 assert await consumer.receive(timeout=0.2) is None
-        letter = await mq.receive(f"{queue}.g.dead-letter", timeout=100)
+        letter = await anext(mq.receive(f"{queue}.g.dead-letter", timeout=100))
         assert (letter.text, letter.properties["dead-letter.queue"]) == ("9", f"default://{queue}")
         async with mq.create_pull_consumer(queue, group="away", start="latest") as consumer:
             assert {each.text for each in await taken(consumer, 4)} == {"10", "9", "5", "2"}
@@ -112,7 +112,7 @@ def test_a_queue_has_a_filter_and_an_expired_queue(url, queue):
             [fresh] = await taken(consumer, 1)
             assert (fresh.text, fresh.properties) == ("fresh", {"n": 1})
             assert fresh.extension_header.expire_time
-        missed = await mq.receive(f"{queue}-missed", timeout=100)
+        missed = await anext(mq.receive(f"{queue}-missed", timeout=100))
         assert (missed.text, missed.properties["expired.group"]) == ("old", "g")
 
     run(url, scenario)
@@ -121,7 +121,7 @@ def test_a_queue_has_a_filter_and_an_expired_queue(url, queue):
 def test_what_is_not_used_makes_no_queue(url, queue):
     async def scenario(mq):
         await mq.send(queue, "plain")
-        assert (await mq.receive(queue, timeout=100)).text == "plain"
+        assert (await anext(mq.receive(queue, timeout=100))).text == "plain"
         async with oms.connect(url) as plain:
             assert [name for name in await plain.resource_manager().list_queues() if queue in name] == [mq.full(queue)]
 

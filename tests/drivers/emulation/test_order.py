@@ -50,11 +50,11 @@ def test_consumers_share_the_work_and_keep_the_order_through_retries(url, queue)
                     await asyncio.sleep(0.002)
                     busy.remove(message.key)
                     if int(message.text) % 5 == 2 and message.delivery_count == 1:
-                        message.nack()
+                        await message.nack()
                     else:
                         handled[message.key].append(int(message.text))
                         workers.add(name)
-                        message.ack()
+                        await message.ack()
 
     async def main():
         async with oms.connect(url) as mq:
@@ -88,16 +88,16 @@ def test_a_failing_message_holds_up_only_its_key_and_only_its_own_deliveries_cou
                             failed = message
                         else:
                             assert message.text == others.pop(0)
-                            message.ack()
-                    failed.nack(delay=1.0)
+                            await message.ack()
+                    await failed.nack(delay=1.0)
             async with mq.create_pull_consumer(queue, group="g") as consumer:  # the group knows its order
                 for expected in "12":
                     message = await consumer.receive(timeout=60)
                     assert message.text == expected
                     assert message.delivery_count == 1
                     assert await consumer.receive(timeout=0.1) is None
-                    message.ack()
-            letter = await mq.receive(f"{queue}.g.dead-letter", timeout=60)
+                    await message.ack()
+            letter = await anext(mq.receive(f"{queue}.g.dead-letter", timeout=60))
             assert (letter.text, letter.properties["dead-letter.delivery-count"]) == ("0", 3)
 
     asyncio.run(main())
@@ -108,11 +108,11 @@ def test_a_retry_reaches_a_consumer_that_is_full_and_a_seek_keeps_the_order(url,
         async with oms.connect(url) as mq:
             await fill(mq, queue, "a", MAX_WAITING + 300)
             async with mq.create_pull_consumer(queue, group="g", order="key") as consumer:
-                (await consumer.receive(timeout=60)).nack(delay=1.0)
+                await (await consumer.receive(timeout=60)).nack(delay=1.0)
                 for expected in range(20):
                     message = await consumer.receive(timeout=60)
                     assert int(message.text) == expected
-                    message.ack()
+                    await message.ack()
             async with oms.connect(url.partition("?")[0]) as plain:
                 await plain.resource_manager().seek_group(queue, "g", "earliest")
             async with mq.create_pull_consumer(queue, group="g", order="key") as consumer:
@@ -152,7 +152,7 @@ def test_the_messages_of_a_lost_consumer_come_before_later_ones(url, queue, how)
             while "6" not in found:
                 message = await consumer.receive(timeout=60)
                 found.append(message.text)
-                message.ack()
+                await message.ack()
             return [each for each in found if each != "other"]
 
     asyncio.run(send())
