@@ -209,6 +209,7 @@ class RocketmqSource:
         until = self._loop.time() + self._lease
         used = client.proxy.current
         call = client.proxy.stream("ReceiveMessage", client.name, request, timeout=POLL + CALL_TIMEOUT)
+        messages = []
         try:
             async for answer in call:
                 if answer.WhichOneof("content") == "message":
@@ -216,13 +217,15 @@ class RocketmqSource:
                         letter = answer.message.system_properties
                         origin = letter.dead_letter_queue.topic or await self._member.origin(broker, letter.message_id)
                         letter.dead_letter_queue.topic = origin
-                    self._arrived(client, broker, answer.message, until)
+                    messages.append(answer.message)
                 elif answer.WhichOneof("content") == "status" and answer.status.code != NO_MESSAGE:
                     check(answer.status)
         except grpc.RpcError as failure:
             raise client.proxy.lost(used, failure) from failure
         finally:
             call.cancel()
+            for message in messages:  # together, or a batch listener would get them one by one
+                self._arrived(client, broker, message, until)
 
     def _arrived(self, client: Client, broker: str, message: Any, until: float) -> None:
         system = message.system_properties
