@@ -18,8 +18,9 @@ from openmessaging.drivers.rabbitmq.source import RabbitmqSource, Receipt
 
 logger = logging.getLogger("openmessaging")
 
-MAX_HELD = 10_000
-"""The number of messages, most of them behind earlier ones of their keys, from which no more are fetched."""
+WINDOW = 2_000
+"""The least number of messages per partition that are held, most of them behind earlier ones of their keys. It never
+changes: the messages of a consumer that was replaced would not come back in order if its node died."""
 _LOOK_EVERY = 0.25
 """Seconds between two looks at a queue that another consumer reads."""
 _PATIENCE = 10.0
@@ -49,13 +50,14 @@ class OrderedSource(RabbitmqSource):
         return super().retrying + self._order.waiting
 
     async def _window(self, queue: str, maximum: int) -> int:
-        if queue not in self._consumers and not await self._is_ours(queue):
+        if queue in self._consumers:
+            return 0
+        if not await self._is_ours(queue):
             if self._next_look is not None:
                 self._next_look.cancel()
             self._next_look = self._loop.call_later(_LOOK_EVERY, self._wake.set)
             return 0
-        room = MAX_HELD - len(self._unsettled)
-        return min(await super()._window(queue, maximum), max(room, queue not in self._consumers))
+        return max(WINDOW, 2 * maximum)
 
     async def _is_ours(self, queue: str) -> bool:
         """Try to become the reader of a queue. The last one must be gone first, so that its messages are back."""
@@ -83,7 +85,6 @@ class OrderedSource(RabbitmqSource):
             if (following := self._order.done(message)) is not None:
                 self._out.add(following)
                 super()._deliver(following)
-        self._wake.set()  # there may be room for more
         return super()._take(messages)
 
     def _forget_deliveries(self) -> None:

@@ -24,7 +24,7 @@ from aiormq.exceptions import AMQPChannelError
 from openmessaging.drivers.consuming import PAUSE_AFTER, RELEASE_AFTER, PushedSource, Received
 from openmessaging.drivers.rabbitmq.groups import Joined
 from openmessaging.drivers.rabbitmq.link import LOST, Link, translate_error, while_open
-from openmessaging.drivers.rabbitmq.messages import attempt_of, from_native, is_counted, returns_of
+from openmessaging.drivers.rabbitmq.messages import ATTEMPTS, attempt_of, from_native, is_counted, returns_of
 from openmessaging.drivers.rabbitmq.probes import Counts, Facts, counts_on
 from openmessaging.drivers.rabbitmq.retries import Copier, Copy
 from openmessaging.drivers.rabbitmq.topology import Layout
@@ -108,6 +108,10 @@ class RabbitmqSource(PushedSource):
         """Unsettled messages that wait here for their retry."""
         self._requeued: dict[int, tuple[int, int]] = {}
         """For messages that were requeued in place: their true attempts, and RabbitMQ's count at the time."""
+        self._stranded: list[Received] = []
+        """Messages that cancelled consumers held when their channel closed."""
+        self._rescued: set[int] = set()
+        """The fingerprints of those that were copied, and so exist twice."""
         self._refused: set[bool] = set()
         """The kinds of copy that the account may not make: with a delay (True), without (False)."""
         self._tasks: set[asyncio.Task[None]] = set()
@@ -206,6 +210,19 @@ class RabbitmqSource(PushedSource):
         channel = self._channel = await self._link.channel(within=within)
         channel.closing.add_done_callback(partial(self._on_channel_closed, channel))
         channel.on_consumer_cancel_callbacks.add(self._on_cancelled)
+        await self._rescue(channel)
+
+    async def _rescue(self, channel: Channel) -> None:
+        """Copy the stranded messages after a change of node. When a node dies, a quorum queue takes back what its
+        consumers held, but what cancelled ones held only once the node is back."""
+        node = _node_of(channel)
+        stranded = [each for each in self._stranded if _node_of(each.receipt.channel) != node]
+        self._stranded = []
+        copies = [Copy(each.receipt.message, each.receipt.consumer.queue, each.attempt - 1) for each in stranded]
+        with suppress(OMSRuntimeException):
+            for copy, failure in zip(copies, await self._copier.copy(self._layout, copies, 0.0), strict=True):
+                if failure is None and copy.message.header.properties.message_id:
+                    self._rescued.add(_fingerprint(copy.message))
 
     def _on_channel_closed(self, channel: Channel, closing: asyncio.Future[Any]) -> None:
         if not closing.cancelled():
@@ -220,6 +237,9 @@ class RabbitmqSource(PushedSource):
             timer.cancel()
             if tag in self._unsettled:
                 self._remember(self._unsettled[tag], counted=True)
+        if self._facts.kind == "quorum":
+            live = set(self._consumers.values())
+            self._stranded += [each for each in self._unsettled.values() if each.receipt.consumer not in live]
         self._consumers = {}
         self._postponed.clear()
         self._unsettled.clear()
@@ -309,6 +329,10 @@ class RabbitmqSource(PushedSource):
         received = self._unsettled[receipt.tag] = Received(record, receipt, _counted(message), partition)
         receipt.consumer.held += 1
         if message.redelivered:
+            if _fingerprint(message) in self._rescued and ATTEMPTS not in (properties.headers or ()):  # the original
+                self._rescued.remove(_fingerprint(message))
+                self._discard(received)
+                return
             if (known := self._requeued.pop(_fingerprint(message), None)) is not None:
                 received.attempt = known[0] + max(received.attempt - known[1], 1)
             if not self._counts_exactly:
@@ -495,6 +519,10 @@ class RabbitmqSource(PushedSource):
         if channel is not None:
             with suppress(Exception):
                 await channel.close()
+
+
+def _node_of(channel: Channel) -> tuple[str | None, int | None]:
+    return channel.connection.url.host, channel.connection.url.port
 
 
 def _attempts(message: Received, counted: bool) -> int:

@@ -3,6 +3,7 @@
 import asyncio
 
 import openmessaging as oms
+from openmessaging.chaos.proxy import Proxy
 from openmessaging.drivers.rabbitmq.source import PAUSE_AFTER
 from openmessaging.model.spi import GroupConfig, SubscriptionSpec
 from openmessaging.testing.servers.rabbitmq import Rabbitmq
@@ -47,6 +48,27 @@ async def test_a_group_without_a_limit_of_attempts_finds_what_was_pushed_and_not
             found = await take(other, 18)
             assert [each.data for each in found] == [b"%d" % number for number in range(2, 20)]
             await other.ack(found)
+
+
+async def test_what_a_cancelled_consumer_held_is_copied_after_a_change_of_node_and_comes_once(
+    rabbit: Rabbitmq, name: str
+) -> None:
+    """One node behind two addresses. It gives the original back at once, as a dead one would when it is back."""
+    async with Proxy("127.0.0.1", rabbit.port) as proxy, oms.connect(rabbit.url) as sender:
+        await send(sender, name, b"held")
+        async with oms.connect(f"rabbitmq://127.0.0.1:{proxy.port},127.0.0.1:{rabbit.port}") as access_point:
+            driver = await access_point.get_driver()
+            subscription = await driver.subscribe(SubscriptionSpec(f"default://{name}", "g", GroupConfig()))
+            source = subscription._source
+            await source.pull(1, 60.0)
+            await until_async(lambda: not source._consumers)
+            proxy.refuse()
+            await until_async(lambda: source._stranded)
+            found = await until_async(lambda: source.pull(10, 1.0))
+            assert [(each.record.data, each.attempt) for each in found] == [(b"held", 1)]
+            while source._rescued:
+                assert not await source.pull(10, 0.05)
+            await subscription.close()
 
 
 async def test_a_pull_that_does_not_wait_gets_what_is_there(rabbit: Rabbitmq) -> None:
