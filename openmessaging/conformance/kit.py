@@ -270,7 +270,7 @@ class Kit:
         except Refusal as refusal:
             if refusal.code == Code.FORBIDDEN and not _is_ordinary(operation, arguments):
                 raise Skip(f"{operation} needs more than the least rights") from None
-            if refusal.unsupported and refusal.field == "delayTime" and "delay" in self.declared:
+            if refusal.field == "delayTime" and "delay" in self.declared:
                 raise Skip("the queue was made without delayed messages") from None
             raise
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from contextlib import suppress
 from typing import Any
 
@@ -14,6 +15,8 @@ from openmessaging.drivers.rocketmq.route import FIFO, NORMAL, Topic
 from openmessaging.drivers.rocketmq.topics import Topics
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.spi import SubscriptionSpec
+
+logger = logging.getLogger("openmessaging")
 
 
 class Member:
@@ -123,7 +126,14 @@ class Member:
 
 async def native_group(groups: Groups | None, group: str) -> str:
     """The name of a group in RocketMQ. Raises OMSRuntimeException 1418 if it is too long."""
-    native = await groups.native(group) if groups is not None else NAMES.group_spellings(group)[-1]
+    if groups is not None:
+        native = await groups.native(group)
+    else:  # a proxy cannot tell which groups exist, and those of earlier releases must keep their place
+        native, *plain = NAMES.group_spellings(group)
+        if plain:
+            logger.warning(
+                "the group %s is %s in RocketMQ. Give `name_server` to use it under its own name", group, native
+            )
     if len(native) > LONGEST_GROUP:
         what = f"group {native!r} has over {LONGEST_GROUP} characters"
         raise error(1418, what, next_step="Use a shorter name", field="group")
