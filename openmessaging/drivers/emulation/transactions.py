@@ -44,8 +44,11 @@ class Receipt(msgspec.Struct, frozen=True, array_like=True):
     """The time at which the system had the acknowledgement; 0: it may not have it."""
 
     def covers(self, attempt: int, fetched_ms: int) -> bool:
-        """Whether a delivery repeats the acknowledged one, and is no replay that somebody has asked for."""
-        return not self.acknowledged_ms or fetched_ms <= self.acknowledged_ms or attempt > self.attempt
+        """Whether a delivery repeats the acknowledged one, and is no replay that somebody has asked for.
+
+        An earlier attempt can arrive late, if its consumer stood still while it was on its way.
+        """
+        return not self.acknowledged_ms or fetched_ms <= self.acknowledged_ms or attempt != self.attempt
 
 
 _receipt = msgspec.msgpack.Decoder(Receipt).decode

@@ -170,7 +170,7 @@ def test_a_client_that_wakes_after_a_long_stall_doubles_nothing(workload):
 @pytest.mark.parametrize(
     "seeds",
     [
-        range(2),
+        (0, 1, 223),
         pytest.param(range(2, 12), marks=pytest.mark.slow),
         pytest.param(range(12, 400), marks=pytest.mark.soak),
     ],
