@@ -34,7 +34,8 @@ def server(system, request):
 def test_a_month_of_real_orders(server, tmp_path):
     folder = shutil.copytree(ROOT / "examples/orders", tmp_path / "orders")
     shop = folder / "shop.py"
-    url = with_options(server.url, {**server.attributes, "emulate": "all"})
+    weaker = {"priorities": True} if server.name == "rabbitmq" else {}
+    url = with_options(server.url, {**server.attributes, **weaker, "emulate": "all"})
     shop.write_text(shop.read_text().replace('"./store"', repr(url)))
     ran = subprocess.run(
         [sys.executable, "-m", "tests.drivers.emulation.orders_month"],

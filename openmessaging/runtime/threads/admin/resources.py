@@ -324,8 +324,12 @@ class ResourceManager:
 
         Raises OMSDestinationException 1404; OMSRuntimeException 1418 for an invalid position or partition.
         """
-        driver = self._driver_with(Capability.BROWSE)
+        driver = self._access_point.get_driver()
+        if Capability.TABLE not in driver.capabilities:  # where tables can be read, so can queues that keep messages
+            require(driver.capabilities, Capability.BROWSE)
         info = driver.describe_queue(self._access_point.full(queue))
+        if info.config.get("retention") != "keep" and not info.config.get("compact"):
+            require(driver.capabilities, Capability.BROWSE)
         starts = resolve(driver, info, start)
         ends = resolve(driver, info, end)
         if partition is not None and not 0 <= partition < len(info.offsets):
