@@ -12,7 +12,14 @@ from typing import Any
 from msgspec.structs import replace
 
 from openmessaging.drivers.emulation.holding import HoldingSource, HoldingSubscription, create_missing, never_dead
-from openmessaging.drivers.emulation.lanes import LOOK_EVERY, OTHER_PRIORITIES, PATIENCE, Lane, PrioritySubscription, partition_of
+from openmessaging.drivers.emulation.lanes import (
+    LOOK_EVERY,
+    OTHER_PRIORITIES,
+    PATIENCE,
+    Lane,
+    PrioritySubscription,
+    partition_of,
+)
 from openmessaging.drivers.emulation.layer import log_obstacle, unless_missing
 from openmessaging.drivers.emulation.side_queues import SideQueueLayer, described, is_side_queue
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
