@@ -50,6 +50,11 @@ async def taken(consumer, count):
     return found
 
 
+@pytest.mark.parametrize(
+    "url",
+    [*systems("nats", "redis"), pytest.param("kafka", marks=[pytest.mark.system("kafka"), pytest.mark.soak])],
+    indirect=True,
+)
 def test_priorities_work_with_groups_lag_filters_and_dead_letters(url, queue):
     async def scenario(mq):
         manager = mq.resource_manager()
@@ -105,9 +110,9 @@ def test_a_queue_has_a_filter_and_an_expired_queue(url, queue):
     async def scenario(mq):
         await mq.resource_manager().create_queue(queue, filter="n > 0", expired_queue=f"{queue}-missed")
         await mq.send(queue, "filtered", properties={"n": 0})
-        await mq.send(queue, "old", properties={"n": 1}, ttl=0.01)
+        await mq.send(queue, "old", properties={"n": 1}, ttl=0.5)
         await mq.send(queue, "fresh", properties={"n": 1}, ttl=1000)
-        await asyncio.sleep(0.02)
+        await asyncio.sleep(0.5)
         async with oms.connect(url, emulate="all") as other, other.create_pull_consumer(queue, group="g") as consumer:
             [fresh] = await taken(consumer, 1)
             assert (fresh.text, fresh.properties) == ("fresh", {"n": 1})
@@ -133,6 +138,7 @@ def test_a_long_delay_waits_outside_the_queue_and_is_moved_in_steps(url, queue):
     async def main():
         async with oms.connect(url) as mq, asyncio.timeout(150):
             name = mq.full(queue)
+            await mq.resource_manager().create_queue(queue)
             layer = WaitingLayer(await mq.get_driver(), periods=(0.4, 1.5))
             now_ms = int(time.time() * 1000)
             delays = {b"weeks": 14 * 86_400_000, b"soon": 4_000}
@@ -144,7 +150,8 @@ def test_a_long_delay_waits_outside_the_queue_and_is_moved_in_steps(url, queue):
             timing = Timing(pack_times([now_ms + ms for ms in delays.values()]))
             await layer.send([OutgoingBatch(name, None, encode_own(records, now_ms), timing=timing)])
             info = await layer.describe_queue(name)
-            assert (info.messages, info.delayed) == (0, 2)
+            assert info.messages == 0
+            assert info.delayed in (2, 3)  # Kafka counts the marker of a transaction too
             subscription = await layer.subscribe(SubscriptionSpec(name, "g", GroupConfig()))
             [message] = messages_of(await subscription.fetch(10, 1 << 20, 100))
             assert time.time() * 1000 >= now_ms + 4_000 - 600
