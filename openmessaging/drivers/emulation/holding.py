@@ -215,12 +215,11 @@ class HoldingSubscription(LayerSubscription):
         source.on_lost = self._leases.lose
         super().__init__(layer, self._leases)
 
-    @property
-    def ready_since(self) -> float:  # type: ignore[override]
-        """The time since which the subscription below can receive."""
+    def ready_below(self) -> float:
+        """Return the time since which the subscription below can receive."""
         return self._source.inner.ready_since
 
-    def on_revoke(self, callback: Callable[[frozenset[int]], object]) -> None:
+    def on_revoke(self, callback: Callable[[frozenset[int]], None]) -> None:
         """Name the function that releases the messages of partitions which go to another consumer."""
         self._source.inner.on_revoke(callback)
 

@@ -94,7 +94,7 @@ class Lane:
             taken.append(delivery if self.priority == DEFAULT_PRIORITY else self._renumbered(delivery))
         return taken
 
-    def on_revoke(self, callback: Callable[[frozenset[int]], object]) -> None:
+    def on_revoke(self, callback: Callable[[frozenset[int]], None]) -> None:
         """Pass revocations on, with the numbers that the partitions have in their queue."""
 
         def revoked(partitions: frozenset[int]) -> None:
@@ -142,7 +142,7 @@ class PrioritySubscription(LayerSubscription):
         self._joining: asyncio.Task[None] | None = None
         self._wanted: set[int] = set()
         self._unjoined: str | None = None
-        self._on_revoke: Callable[[frozenset[int]], object] | None = None
+        self._on_revoke: Callable[[frozenset[int]], None] | None = None
         self._rota = Rota()
         self._loop = asyncio.get_running_loop()
         self._closed = False
@@ -153,15 +153,14 @@ class PrioritySubscription(LayerSubscription):
         if self._on_revoke is not None:
             lane.on_revoke(self._on_revoke)
 
-    def on_revoke(self, callback: Callable[[frozenset[int]], object]) -> None:
+    def on_revoke(self, callback: Callable[[frozenset[int]], None]) -> None:
         """Name the function that releases the messages of partitions which go to another consumer."""
         self._on_revoke = callback
         for lane in self.lanes.values():
             lane.on_revoke(callback)
 
-    @property
-    def ready_since(self) -> float:  # type: ignore[override]
-        """The time since which every lane can receive."""
+    def ready_below(self) -> float:
+        """Return the time since which every lane can receive."""
         return max(lane.subscription.ready_since for lane in self.lanes.values())
 
     def include(self, priorities: Iterable[int]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from types import MethodType
-from typing import Any, ClassVar, cast
+from typing import TYPE_CHECKING, Any, ClassVar, cast
 
 from openmessaging.drivers.interface import DRIVER_MEMBERS, complete_subscription
 from openmessaging.model.checking import Problem, Use
@@ -129,12 +129,14 @@ class LayerSubscription(SubscriptionDefaults):
         """
         yield [Settlement(self.inner, asked.lease_id, asked.offsets, asked.passage)]
 
-    @property
-    def ready_since(self) -> float:  # type: ignore[override]
-        """The time since which the subscription below can receive."""
+    def ready_below(self) -> float:
+        """Return the time since which the subscription below can receive."""
         return self.inner.ready_since
 
-    def on_revoke(self, callback: Callable[[frozenset[int]], object]) -> None:
+    if not TYPE_CHECKING:  # the interface declares a plain attribute, which nobody sets from outside
+        ready_since = property(lambda self: self.ready_below())
+
+    def on_revoke(self, callback: Callable[[frozenset[int]], None]) -> None:
         """Name the function that releases the messages of partitions which go to another consumer."""
         self.inner.on_revoke(callback)
 

@@ -369,7 +369,7 @@ class EmulatingSubscription(LayerSubscription):
         yield [Settlement(self.inner, lease.inner, chosen if asked.offsets is None else asked.offsets, asked.passage)]
         self._settled(asked.lease_id, chosen)
 
-    def on_revoke(self, callback: Callable[[frozenset[int]], object]) -> None:
+    def on_revoke(self, callback: Callable[[frozenset[int]], None]) -> None:
         """Name the function that releases the messages of partitions which go to another consumer."""
 
         def revoked(partitions: frozenset[int]) -> None:

@@ -149,8 +149,8 @@ class Turns(Generic[M]):
     def unread(self) -> dict[int, int]:
         """Return the offset from which to read each partition in which messages wait behind unknown ones."""
         last: dict[int, int] = {}
-        for partition, offset in self.waiting:
-            last[partition] = max(offset, last.get(partition, offset))
+        for number, offset in self.waiting:
+            last[number] = max(offset, last.get(number, offset))
         found = {}
         for number, offset in last.items():
             partition = self._partitions[number]

@@ -75,8 +75,8 @@ class Table:
         """
         driver = self._driver()
         if Capability.TABLE in driver.emulated:  # its views do not hold compaction back
-            messages = (self._copy().current(driver)).values()
-            for message in sorted(messages, key=lambda each: (each.partition or 0, each.offset or 0)):
+            held = (self._copy().current(driver)).values()
+            for message in sorted(held, key=lambda each: (each.partition or 0, each.offset or 0)):
                 yield message
             return
         view = driver.open_view(self.queue)
