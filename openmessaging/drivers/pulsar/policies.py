@@ -244,7 +244,7 @@ async def _has(link: Link, path: str, name: str, value: Any) -> bool:
     if isinstance(value, dict) and isinstance(found, dict):
         if name == "retention" and _is_limited(value):
             value = await _fitted(link, path, value)
-        return value.items() <= found.items()
+        return bool(value.items() <= found.items())
     return bool(found == value)
 
 

@@ -60,6 +60,3 @@ class Artemis(JavaServer):
         with socket.create_connection(("127.0.0.1", self.port), 1) as connection:
             connection.sendall(PROTOCOL_SASL)
             return connection.recv(8) in (PROTOCOL, PROTOCOL_SASL)
-
-
-SETUPS = (Artemis,)

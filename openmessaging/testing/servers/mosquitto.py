@@ -42,6 +42,3 @@ class Mosquitto(Server):
         with socket.create_connection(("127.0.0.1", self.port), 1) as connection:
             connection.sendall(CONNECT)
             return connection.recv(4) == b"\x20\x02\x00\x00"
-
-
-SETUPS = (Mosquitto,)
