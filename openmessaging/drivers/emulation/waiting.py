@@ -24,7 +24,7 @@ from openmessaging.drivers.emulation.side_queues import SideQueueLayer, describe
 from openmessaging.drivers.mapping import unpacked
 from openmessaging.model.batch import encode_own
 from openmessaging.model.destination import split_name
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.message import Record
 from openmessaging.model.spi import (
@@ -79,6 +79,8 @@ class WaitingLayer(SideQueueLayer):
         """Whether the system keeps a failed message for its retry delay, outside any consumer."""
         self._suffix_of = {each: _WAIT if self._retries else f"{_WAIT}-{each:g}s" for each in periods}
         super().__init__(inner, frozenset(), self._suffix_of.values(), periods[0] / 2)
+        self._forbidden: set[str] = set()
+        """The queues whose side queues this account may not create."""
         self._consumers: Counter[str] = Counter()
         self._watchers: dict[str, partial[None]] = {}
         self._movers: dict[tuple[str, str], asyncio.Task[None]] = {}
@@ -94,13 +96,22 @@ class WaitingLayer(SideQueueLayer):
         assert batch.timing is not None
         assert batch.timing.dues is not None
         left = (max(unpack_times(batch.timing.dues, batch.batch.count)) - _now_ms()) / 1000
-        if period_for(left, self._periods) is None or batch.unique is not None:  # its identity is for this queue
-            return [replace(batch, timing=Timing(None, True) if batch.timing.expires else None)]
+        held = [replace(batch, timing=Timing(None, True) if batch.timing.expires else None)]
+        # The identity of a unique batch is for this queue.
+        if period_for(left, self._periods) is None or batch.unique is not None or batch.destination in self._forbidden:
+            return held
         count = self.inner.partition_count(batch.destination)  # creates it on first use, or raises
         if not isinstance(count, int):
             await count
         partition = -1 if batch.partition is None else batch.partition
-        return await self._routed(batch.destination, [(partition, record) for record in unpacked(batch)])
+        try:
+            return await self._routed(batch.destination, [(partition, record) for record in unpacked(batch)])
+        except OMSSecurityException as refusal:
+            self._forbidden.add(batch.destination)
+            logger.warning(
+                "delayed messages of %s wait in its consumers, not in a queue: %s", batch.destination, refusal
+            )
+            return held
 
     def placed(self, batch: OutgoingBatch, parts: Sequence[OutgoingBatch], first: Placement) -> Placement:
         """Return a placement without an offset for messages that wait."""
