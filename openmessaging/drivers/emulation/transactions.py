@@ -116,6 +116,7 @@ class TransactionLayer(Layer):
         """Store batches and acknowledge messages, all or none. Raises as `Driver.commit` and `Commits.run`."""
         if not settlements and any(each.unique for each in batches) and len({b.destination for b in batches}) == 1:
             return await self.inner.commit(batches, ())  # the system's own deduplication
+        await self._check_producers(batches)
         batches = [msgspec.structs.replace(each, unique=None) for each in batches]
         held = self._held(settlements)
         if not held and sum(each.batch.count for each in batches) <= 1:
@@ -156,6 +157,13 @@ class TransactionLayer(Layer):
                 raise error(1418, "a message comes from another access point", next_step=step, field="receipt")
             held.setdefault(subscription, []).extend(subscription.held(each.lease_id, each.offsets))
         return held
+
+    async def _check_producers(self, batches: Sequence[OutgoingBatch]) -> None:
+        """Have a system with named producers of its own fence them, by its driver's `check_producer`."""
+        if (check := getattr(self.native, "check_producer", None)) is not None:
+            uniques = [each.unique for each in batches if each.unique is not None]
+            for name, epoch in {(each.producer, each.epoch) for each in uniques if each.producer is not None}:
+                await check(name, epoch)
 
     async def _check_queues(self, queues: set[str]) -> None:
         """Find out before the commit point what would keep one of several queues from taking its messages."""

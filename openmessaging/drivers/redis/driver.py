@@ -121,6 +121,10 @@ class RedisDriver(Admin):
         self._check_scripted("a named producer")
         return await self._writer.producers.open(name)
 
+    async def check_producer(self, name: str, epoch: int) -> None:
+        """Raise 1409 if a named producer has a successor. Emulated transactions ask, which bypass `commit`."""
+        await self._writer.producers.check(name, epoch)
+
     def _source_of(self, subscription: object) -> RedisSource:
         source = self._sources.get(subscription) if isinstance(subscription, ForeignSubscription) else None
         if source is None:

@@ -56,6 +56,14 @@ class Producers:
             producer = self._enlisted[name, epoch, queue] = found.decode()
         return producer
 
+    async def check(self, name: str, epoch: int) -> None:
+        """Raise 1409 if a producer has a successor."""
+        producer, current = await self._link.execute(("HGET", _key(name), "id"), ("HGET", _key(name), "epoch"))
+        if producer is None:  # the server has lost its data, and nobody has opened the name since
+            return
+        if int(current) != epoch or producer.decode() != self._ids.get((name, epoch), producer.decode()):
+            raise fenced(name)
+
 
 def _key(name: str) -> str:
     return f"{names.PREFIX}producer/{name}"

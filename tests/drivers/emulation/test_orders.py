@@ -29,6 +29,7 @@ def server(system, request):
             pytest.param(name, marks=[pytest.mark.system(name), pytest.mark.soak])
             for name in ("kafka", "rabbitmq", "pulsar")
         ),
+        pytest.param("valkey-cluster", marks=[pytest.mark.system("redis"), pytest.mark.soak]),
     ],
 )
 def test_a_month_of_real_orders(server, tmp_path):

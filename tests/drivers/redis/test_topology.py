@@ -201,6 +201,21 @@ class TestCluster:
                 await driver.commit(apart, ())
             assert len(await driver.send(apart)) == 2
 
+    async def test_a_fenced_producer_commits_no_emulated_transaction(self, cluster, queue):
+        async def commit(producer):
+            async with producer.transaction() as tx:
+                for at in "ab":
+                    await tx.send(f"{queue}:{at}", b"x")
+
+        async with oms.connect(cluster.url, cluster.attributes, emulate=["transactions"]) as mq:
+            async with mq.create_producer(name=queue) as first:
+                await commit(first)
+                async with mq.create_producer(name=queue) as second:
+                    with pytest.raises(oms.OMSRuntimeException, match="1409"):
+                        await commit(first)
+                    await commit(second)
+            assert (await mq.resource_manager().describe_queue(f"{queue}:a")).messages == 2
+
     async def test_an_account_with_stream_commands_alone_follows_redirections(self, cluster, queue):
         guest, loop = cluster.guest(queue, ["+@stream", "+asking"]), asyncio.get_running_loop()
         async with (
