@@ -19,10 +19,12 @@ from pamqp import commands, constants, decode, encode, frame
 from pamqp.commands import Basic, Exchange, Queue
 from pamqp.header import ContentHeader
 
+from openmessaging.model.errors import error
 from openmessaging.model.keys import bytes_of_key, key_of_bytes
 
 MAX_SHORT_BYTES = 255
 """The longest name, routing key or property of AMQP."""
+_MAX_CHANNEL = 65_535
 _HEAD = struct.Struct(">BHI")
 _CONTENT = struct.Struct(">4xQ")
 _FIXED = {"octet": 1, "timestamp": 8}
@@ -43,10 +45,44 @@ for _method in (
 
 
 class Connection(aiormq.Connection):
-    """A connection that reads every message."""
+    """A connection that reads every message, and on which a channel's end cannot hold up other channels."""
+
+    def __init__(self, *arguments: Any, **named: Any) -> None:
+        super().__init__(*arguments, **named)
+        self.write_queue = _WriteQueue(self.FRAME_BUFFER_SIZE)
+        self._number = 0
+
+    async def channel(self, *_: Any, **named: Any) -> Any:
+        """Open a channel under the next free number.
+
+        aiormq would reuse the last one at once, while frames of its closing may be in transit. It would also stop
+        reading the connection when a closed channel has got ten more frames; windows limit them instead.
+        """
+        most = self.connection_tune.channel_max or _MAX_CHANNEL
+        for _step in range(most):
+            self._number = self._number % most + 1
+            if self._number not in self.channels:
+                return await super().channel(self._number, frame_buffer_size=0, **named)
+        step = "Use fewer consumers in one access point, or raise channel_max of RabbitMQ"
+        raise error(1502, f"all {most} channels of the connection are in use", next_step=step)
 
     async def _Connection__reader(self, receiver: FrameReceiver) -> None:  # noqa: N802 - aiormq's private method
         await super()._Connection__reader(_Receiver(receiver.reader))  # type: ignore[misc]
+
+
+class _WriteQueue(asyncio.Queue[Any]):
+    """A queue whose limit holds only for those who can wait. aiormq drops its answer to a refusal if there is no room,
+    and RabbitMQ then ignores that channel number for ever."""
+
+    _is_urgent = False
+
+    def full(self) -> bool:
+        return not self._is_urgent and super().full()
+
+    def put_nowait(self, item: Any) -> None:
+        self._is_urgent = True
+        super().put_nowait(item)
+        self._is_urgent = False
 
 
 class _Receiver(FrameReceiver):

@@ -9,6 +9,7 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.chaos.proxy import Proxy
+from openmessaging.drivers.rabbitmq import probes
 from openmessaging.testing.servers.rabbitmq import Rabbitmq
 from openmessaging.testing.servers.server import free_port
 from tests.drivers.rabbitmq.test_topology import control
@@ -82,6 +83,7 @@ async def test_a_cut_in_the_middle_loses_nothing(rabbit: Rabbitmq) -> None:
 
 
 @pytest.mark.system("rabbitmq")
+@pytest.mark.soak
 async def test_a_server_that_is_killed_and_started_again_loses_nothing() -> None:
     with Rabbitmq() as server:
         async with (
@@ -155,3 +157,20 @@ async def test_a_connection_that_cannot_be_made_again_fails_what_waits(rabbit: R
             assert caught.value.code in (1410, 1503)
             proxy.accept()
             await producer.send(producer.create_message("away", b"z"))
+
+
+async def test_refusals_and_abandoned_reads_hold_up_no_other_channel(rabbit: Rabbitmq, name: str) -> None:
+    async with oms.connect(rabbit.url) as mq, asyncio.timeout(120):
+        driver = await mq.get_driver()
+        await mq.resource_manager().create_queue(name, retention="keep")
+        async with mq.create_producer() as producer:
+            await producer.send([producer.create_message(name, b"x") for _ in range(200)])
+        connection = await driver._link.connection()
+        for turns in range(40):
+            reading = asyncio.ensure_future(driver.read(mq.full(name), 0, 0, 200))
+            found = await asyncio.gather(*(probes.has_queue(driver._link, f"{name}-{n}") for n in range(turns)))
+            assert not any(found)
+            reading.cancel()
+            await asyncio.wait([reading])
+        assert await probes.has_queue(driver._link, name)
+        assert await driver._link.connection() is connection
