@@ -690,7 +690,8 @@ def next_step_for(capability: Capability) -> str:
     if capability in (Capability.PAUSE, Capability.RATE_LIMIT):  # a server of an earlier release lacks them too
         return f"Use a system that has {capability.value!r}: an up-to-date `oms serve`, the embedded store, or Redis"
     if capability in EMULATIONS:
-        return f"Allow an emulation, connect(…, emulate=[{capability.value!r}]), or {other}"
+        instead = " (on RabbitMQ, add priorities=true to the URL instead)" if capability is Capability.PRIORITY else ""
+        return f"Allow an emulation, connect(…, emulate=[{capability.value!r}]){instead}, or {other}"
     return other.capitalize()
 
 

@@ -6,6 +6,7 @@ import pytest
 import openmessaging as oms
 from openmessaging.model.checking import Use
 from openmessaging.model.spi import GroupConfig
+from openmessaging.model.url_options import with_options
 from tests.drivers.rabbitmq.test_driver import connected, take
 from tests.drivers.rabbitmq.test_native import native
 
@@ -63,3 +64,10 @@ async def test_all_that_is_missing_is_listed_and_nothing_is_changed(rabbit, name
         assert await (await owner.get_driver()).check_uses(uses[:-1]) == []
     made = [each["name"] for kind in ("queues", "exchanges") for each in rabbit.manage("GET", kind, "/")]
     assert [each for each in made if name in each] == [name]
+
+
+async def test_the_check_of_an_app_with_priorities_names_the_attribute(rabbit):
+    (problem,) = await oms.App(with_options(rabbit.url, {"emulate": "all"}), requires=["priority"]).check()
+    assert "priorities=true" in problem.next_step
+    url = with_options(rabbit.url, {"emulate": "all", "priorities": True})
+    assert await oms.App(url, requires=["priority"]).check() == []
