@@ -85,14 +85,37 @@ class _TimeLimit:
     async def end(self, function: Callable[[], Awaitable[object]]) -> None:
         """Await a close, only briefly if the last call already timed out."""
         allowed = MARGIN if self.timed_out else self.timeout if self.left is None else max(self.left, MARGIN)
-        try:
-            async with asyncio.timeout(allowed) as timer:
-                await function()
-        except TimeoutError:
-            if not timer.expired():
-                raise
+        if not await _ends_within(allowed, function):
             self.timed_out = True
             logger.warning("closed without an answer within %g s", allowed)
+
+
+async def _ends_within(seconds: float, function: Callable[[], Awaitable[object]]) -> bool:
+    """Await a call, and return whether it ended in time.
+
+    A late one is cancelled again and again, since each `finally` that closes something more may wait too.
+    """
+    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    assert task is not None
+    before, ours = task.cancelling(), 0
+
+    def cancel() -> None:
+        nonlocal ours, timer
+        ours += 1
+        task.cancel()
+        timer = loop.call_later(MARGIN, cancel)
+
+    timer = loop.call_later(seconds, cancel)
+    try:
+        await function()
+    except asyncio.CancelledError:
+        if not ours or task.cancelling() > before + ours:
+            raise
+    finally:
+        timer.cancel()
+        for _ in range(ours):
+            task.uncancel()
+    return not ours
 
 
 class BoundedDriver:

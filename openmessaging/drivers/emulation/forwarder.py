@@ -55,8 +55,12 @@ class Forwarder:
         """Finish the commit in progress, and leave the group."""
         with suppress(TimeoutError):
             await asyncio.wait_for(self._committing.acquire(), _GRACE)
-        self._task.cancel()
+        self.cancel()
         await asyncio.wait([self._task])
+
+    def cancel(self) -> None:
+        """Stop without waiting."""
+        self._task.cancel()
 
     async def _run(self) -> None:
         while True:

@@ -248,6 +248,10 @@ class RoutingLayer(Layer):
                             await self._state.update(partial(self._give_up, route_id))
             await self._state.close()
         finally:
+            if self._watcher is not None:  # a close that ran out of time has not stopped them
+                self._watcher.cancel()
+                for forwarder in self._forwarders.values():
+                    forwarder.cancel()
             await self.inner.close()
 
     # Running
