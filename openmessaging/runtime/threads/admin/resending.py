@@ -53,9 +53,12 @@ def browsed(driver: Driver, queue: str, maximum: int, max_bytes: int) -> list[Me
     try:
         info = driver.describe_queue(queue)
         starts, left = [start for start, _ in info.offsets], None
-        if GROUP in info.groups:
+        try:  # Kafka's list of groups may be half a minute old
             group = driver.describe_group(queue, GROUP)
             starts, left = group.committed_offsets, group.lag
+        except (OMSDestinationException, OMSUnsupportException):
+            if GROUP in info.groups:
+                raise
         if left == 0:
             return []
         if len(starts) != len(info.offsets):
@@ -104,11 +107,13 @@ class HeldLetters:
 
     def _receive(self) -> None:
         wanted, room = self._maximum, self._max_bytes
-        with suppress(OMSUnsupportException):  # then it ends with a fetch that brings nothing
+        # Kafka does not know a group that reads other queues until it has been given this one.
+        with suppress(OMSUnsupportException, OMSDestinationException):  # then it ends with a fetch that brings nothing
             wanted = min(wanted, (self._driver.describe_group(self._queue, GROUP)).lag)
         while (left := wanted - len(self.letters)) > 0 and room > 0:
+            began = monotonic()
             deliveries = self._subscription.fetch(min(left, READ_MESSAGES), MAX_BYTES, FETCH_WAIT)
-            if not deliveries:
+            if not deliveries and self._subscription.ready_since <= began:  # else it was still joining its group
                 break
             for delivery in deliveries:
                 self._leases.add(delivery.lease_id)
