@@ -16,6 +16,7 @@ from openmessaging.model.spi import (
     Driver,
     OutgoingBatch,
     Placement,
+    QueueInfo,
     Subscription,
     SubscriptionDefaults,
     SubscriptionSpec,
@@ -43,6 +44,17 @@ def log_obstacle(driver: Driver) -> str | None:
     if needed <= native.capabilities and getattr(native, "groups_have_offsets", True):
         return None
     return "its queues are no logs that each group reads at its own offsets"
+
+
+async def outline(driver: Any, queue: str) -> QueueInfo:
+    """Describe a queue for a caller that does not need the groups of one that keeps its messages. Raises 1404.
+
+    A driver for which those are costly to find has `outline_queue`, which leaves them out.
+    """
+    while isinstance(driver, Layer) and not hasattr(type(driver), "describe_queue"):
+        driver = driver.inner
+    info: QueueInfo = await getattr(driver, "outline_queue", driver.describe_queue)(queue)
+    return info
 
 
 class Layer:

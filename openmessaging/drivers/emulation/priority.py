@@ -20,7 +20,7 @@ from openmessaging.drivers.emulation.lanes import (
     PrioritySubscription,
     partition_of,
 )
-from openmessaging.drivers.emulation.layer import log_obstacle, unless_missing
+from openmessaging.drivers.emulation.layer import log_obstacle, outline, unless_missing
 from openmessaging.drivers.emulation.side_queues import SideQueueLayer, described, is_side_queue
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.replay import Delivery
@@ -103,18 +103,18 @@ class PriorityLayer(SideQueueLayer):
         now = asyncio.get_running_loop().time()
         if queue not in self._queues or self._queues[queue][0] < now:
             await self._count(queue)  # creates it on first use
-            self._queues[queue] = now + _DESCRIBED_FOR, await self.inner.describe_queue(queue)
+            self._queues[queue] = now + _DESCRIBED_FOR, await outline(self.inner, queue)
         return self._queues[queue][1]
 
     async def _make(self, queue: str, side: str) -> bool:
-        main, info, created = await self.inner.describe_queue(queue), await described(self.inner, side), False
+        main, info, created = await outline(self.inner, queue), await described(self.inner, side), False
         if info is None:
             settings = {name: main.config[name] for name in _INHERITED if main.config.get(name) is not None}
             try:
                 created = await create_missing(self.inner, side, main.partitions, settings)
             except OMSUnsupportException:  # the system reports settings that only its operators can choose
                 created = await create_missing(self.inner, side, main.partitions, {})
-            info = await self.inner.describe_queue(side)
+            info = await outline(self.inner, side)
         if created:
             logger.warning("only consumers that emulate priorities get the messages for %s in %s", queue, side)
         self._partitions[side] = info.partitions
@@ -174,7 +174,7 @@ class PriorityLayer(SideQueueLayer):
             info = await self.inner.describe_group(queue, group)
             return PATIENCE if info.lag > info.in_flight + info.retrying and not info.paused else 0.0
         with suppress(OMSRuntimeException):
-            return PATIENCE if (await self.inner.describe_queue(queue)).messages else 0.0
+            return PATIENCE if (await outline(self.inner, queue)).messages else 0.0
         return 0.0
 
     async def _lane(self, spec: SubscriptionSpec, priority: int, start: str, stored: GroupInfo | None) -> Lane:

@@ -17,7 +17,7 @@ import msgspec
 
 from openmessaging.drivers.emulation.diverting import DivertingLayer
 from openmessaging.drivers.emulation.holding import create_missing
-from openmessaging.drivers.emulation.layer import unless_missing
+from openmessaging.drivers.emulation.layer import outline, unless_missing
 from openmessaging.drivers.interface import refuse
 from openmessaging.model.batch import encode, encode_shared
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, OMSUnsupportException
@@ -43,9 +43,9 @@ def is_side_queue(name: str) -> bool:
 
 
 async def described(driver: Driver, queue: str) -> QueueInfo | None:
-    """Describe a queue; None if it is missing, or cannot exist."""
+    """Describe a queue as `outline` does; None if it is missing, or cannot exist."""
     try:
-        return await driver.describe_queue(queue)
+        return await outline(driver, queue)
     except OMSUnsupportException:
         return None
     except OMSRuntimeException as failure:

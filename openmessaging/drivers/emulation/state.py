@@ -21,6 +21,7 @@ from contextlib import suppress
 from itertools import count
 from typing import Any, Protocol, TypeVar
 
+from openmessaging.drivers.emulation.layer import outline
 from openmessaging.drivers.emulation.replica import (
     SNAPSHOT_AFTER_BYTES,
     GapError,
@@ -226,7 +227,7 @@ class SharedState:
     async def _load(self) -> None:
         """Replay the log from its newest snapshot, to which its last record points."""
         self._replica = None
-        info = await self._logs.describe_queue(self.queue)
+        info = await outline(self._logs, self.queue)
         if info.partitions != 1:
             text = f"the queue {self.queue} has {info.partitions} partitions, and the emulations need exactly one"
             raise error(1418, text, next_step=f"Delete {self.queue}: it is made again with the right settings")

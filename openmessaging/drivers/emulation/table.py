@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.drivers.emulation.layer import Layer
+from openmessaging.drivers.emulation.layer import Layer, outline
 from openmessaging.drivers.emulation.settings import StoredSettings
 from openmessaging.model.checking import Problem, Use
 from openmessaging.model.errors import OMSUnsupportException, error
@@ -79,7 +79,7 @@ class TableLayer(Layer):
 
     async def open_view(self, destination: str) -> TableView:
         """Open a view. It keeps nothing from being compacted, and lasts until the queue loses its messages."""
-        offsets = (await self.inner.describe_queue(destination)).offsets
+        offsets = (await outline(self.inner, destination)).offsets
         view_id = next(self._view_ids)
         self._views[view_id] = _View(destination, offsets, asyncio.get_running_loop().time())
         return TableView(view_id, offsets)
@@ -88,7 +88,7 @@ class TableLayer(Layer):
         """Raise 1418 if the queue was purged or replaced since the view was opened."""
         view, now = self._views.get(view_id), asyncio.get_running_loop().time()
         if view is not None and now > view.checked + _CHECK_EVERY:
-            offsets = (await self.inner.describe_queue(view.queue)).offsets
+            offsets = (await outline(self.inner, view.queue)).offsets
             if _has_shrunk(view.offsets, offsets):
                 self._views.pop(view_id, None)
             view.offsets, view.checked = offsets, now
@@ -174,7 +174,13 @@ class TableLayer(Layer):
 
     async def describe_queue(self, name: str) -> QueueInfo:
         """Describe a queue."""
-        info = await self.inner.describe_queue(name)
+        return await self._with_settings(name, await self.inner.describe_queue(name))
+
+    async def outline_queue(self, name: str) -> QueueInfo:
+        """Describe a queue as `outline` does."""
+        return await self._with_settings(name, await outline(self.inner, name))
+
+    async def _with_settings(self, name: str, info: QueueInfo) -> QueueInfo:
         if "compact" in info.config or info.config.get("retention") != "keep":
             return info
         return replace(info, config=info.config | await self._settings.of(name))

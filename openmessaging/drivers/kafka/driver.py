@@ -362,10 +362,16 @@ class KafkaDriver(PartialDriver):
     async def describe_queue(self, name: str) -> QueueInfo:
         """Describe a topic."""
         topic = await self._topics.find(name)
+        return msgspec.structs.replace(await self._outline(topic), groups=await self._groups.readers(topic))
+
+    async def outline_queue(self, name: str) -> QueueInfo:
+        """Describe a topic without its groups, for which each group of the cluster must be asked."""
+        return await self._outline(await self._topics.find(name))
+
+    async def _outline(self, topic: Topic) -> QueueInfo:
         offsets = await self._topics.offsets(topic)
         messages = sum(following - first for first, following in offsets)
-        groups = await self._groups.readers(topic)
-        return QueueInfo(name, topic.partitions, messages, offsets, groups, config_of(topic.config, topic.replicas))
+        return QueueInfo(topic.name, topic.partitions, messages, offsets, [], config_of(topic.config, topic.replicas))
 
     async def list_groups(self, queue: str | None = None) -> list[GroupInfo]:
         """List the groups with committed offsets."""

@@ -55,6 +55,9 @@ class Groups:
         self._room = asyncio.Semaphore(_MAX_CONCURRENT)
         self._queues: dict[str, tuple[float, set[str]]] = {}
         """Group -> (cache expiry, topics)."""
+        self._surveying = asyncio.Lock()
+        self._outdated: set[str] = set()
+        """The groups that this driver has given offsets since the last survey began."""
 
     async def _ask(self, group: str, work: Callable[[Consumer], T], patience: float | None = None) -> T:
         """Run `work` with a client for a group id, retrying while the coordinator is not ready."""
@@ -145,7 +148,6 @@ class Groups:
                 if each.error is not None:
                     raise KafkaException(each.error)
 
-        self._queues.pop(group, None)
         try:
             await self._ask(group, move)
         except OMSRuntimeException as failure:
@@ -153,6 +155,8 @@ class Groups:
                 raise
             step = "Stop them first: Kafka moves only groups without consumers"
             raise error(1400, f"group {group!r} has consumers", next_step=step) from failure
+        finally:
+            self._outdated.add(group)
 
     async def positions(self, topic: Topic, to: str | Sequence[int | None]) -> dict[int, int]:
         """Resolve a position to an offset per partition. Raises 1418 for an invalid position."""
@@ -185,12 +189,21 @@ class Groups:
 
     async def _readers(self, topic: Topic) -> list[str]:
         """The ids of the groups with offsets for a topic. Cached, because the lookup needs a client per group."""
-        ids, now = await self._ids(), time.monotonic()
-        self._queues = {each: known for each, known in self._queues.items() if each in ids and known[0] > now}
-        fresh = [each for each in ids if each not in self._queues]
-        for each, positions in zip(fresh, await self.committed(fresh), strict=True):
-            self._queues[each] = (now + _CACHE_TTL, {position.topic for position in positions})
-        return [each for each in ids if each in self._queues and topic.native in self._queues[each][1]]
+        async with self._surveying:  # concurrent callers use what the first has found
+            ids, now = await self._ids(), time.monotonic()
+            usable, self._outdated = set(ids) - self._outdated, set()
+            self._queues = {each: known for each, known in self._queues.items() if each in usable and known[0] > now}
+            topics = {each: known for each, (_, known) in self._queues.items()}
+            fresh = [each for each in ids if each not in topics]
+            everything = await self._topics.all_partitions() if fresh else []
+
+            async def survey(group: str) -> None:
+                found = await self._ask(group, lambda client: committed(client, everything))
+                topics[group] = {each.topic for each in found if each.offset >= 0}
+                self._queues[group] = time.monotonic() + _CACHE_TTL, topics[group]  # kept if the caller gives up
+
+            await asyncio.gather(*map(survey, fresh))
+        return [each for each in ids if topic.native in topics[each]]
 
     async def readers(self, topic: Topic) -> list[str]:
         """The names of the groups with offsets for a topic, sorted."""

@@ -224,8 +224,8 @@ class KafkaCluster(Cluster):
             time.sleep(0.02)
 
     def make_group(self, queue: str, group: str) -> None:
-        """Commit a group's offsets at the beginning of each partition."""
-        from confluent_kafka import Consumer, KafkaException, TopicPartition
+        """Commit a group's offsets at the beginning of each partition, unless the group has members."""
+        from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 
         partitions = self._admin.list_topics(timeout=WAIT).topics[queue].partitions
         consumer = Consumer({**self.client_settings, "group.id": group, "enable.auto.commit": False})
@@ -235,7 +235,9 @@ class KafkaCluster(Cluster):
                 try:
                     consumer.commit(offsets=[TopicPartition(queue, at, 0) for at in partitions], asynchronous=False)
                     return
-                except KafkaException:  # the first group makes the brokers create their topic for offsets
+                except KafkaException as refusal:  # the first group makes the brokers create their topic for offsets
+                    if refusal.args[0].code() == KafkaError.UNKNOWN_MEMBER_ID:
+                        return
                     if time.monotonic() > until:
                         raise
                     time.sleep(0.1)

@@ -177,3 +177,24 @@ async def moving(kafka: Any, queue: str) -> None:
 
 def test_a_group_with_consumers_elsewhere_is_not_moved(kafka: Any, queue: str) -> None:
     run(moving(kafka, queue))
+
+
+async def test_emulations_do_not_ask_the_groups_of_the_cluster(kafka: Any, queue: str, monkeypatch: Any) -> None:
+    monkeypatch.delattr("openmessaging.drivers.kafka.groups.Groups.readers")
+    async with oms.connect(kafka.url, emulate="all") as point:
+        await point.resource_manager().create_queue(queue, filter="kind IS NULL")
+        await send(point, queue, b"urgent", priority=9)
+    async with oms.connect(kafka.url, emulate="all") as point, point.create_pull_consumer(queue, queue) as consumer:
+        assert [each.data for each in await receive(consumer, 1)] == [b"urgent"]
+
+
+async def test_dead_letters_are_redriven_while_those_of_another_queue_are(kafka: Any, queue: str) -> None:
+    async with opened(kafka, queue) as point, point.create_pull_consumer(queue, queue) as consumer:
+        await send(point, queue, b"again")
+        await (await consumer.receive(30.0)).reject("not now")
+        await consumer.flush()
+        await send(point, f"{queue}-other", b"")
+        async with point.create_pull_consumer(f"{queue}-other", "redrive", invisible_time=6.0) as other:
+            await receive(other, 1)
+            assert (await point.resource_manager().redrive(queue, queue)).redriven == 1
+        assert [each.data for each in await receive(consumer, 1)] == [b"again"]

@@ -38,6 +38,7 @@ async def through_faults(url: str, queue: str, fault: Callable[[], object]) -> N
         assert (await point.resource_manager().describe_group(queue, queue)).lag == 0
 
 
+@pytest.mark.soak
 @pytest.mark.timeout(2 * LONG)
 async def test_a_broker_that_is_killed_twice_loses_nothing(kafka: Kafka, queue: str) -> None:
     await through_faults(kafka.url, queue, kafka.restart)

@@ -97,6 +97,7 @@ def test_a_broadcast_has_all_partitions_and_nothing_to_tell(kafka: Any, queue: s
     feed.close().result(20)
 
 
+@pytest.mark.soak
 def test_a_consumer_that_is_closed_while_it_joins_leaves_the_group(kafka: Any, queue: str) -> None:
     """The race is narrow, so it is tried at many moments."""
 

@@ -168,6 +168,7 @@ def share(kafka: Any, queue: str) -> None:
         consumer.commit_sync(20.0)
 
 
+@pytest.mark.soak
 def test_a_share_consumer_gives_nothing_more_while_one_message_is_open(kafka: Any, queue: str) -> None:
     """Why groups are classic ones here: with a share group, one slow message stops all others of its consumer."""
     run(share_groups(kafka, queue))
