@@ -212,12 +212,13 @@ class ForeignSubscription(SubscriptionDefaults):
         for message in pulled:
             message.until = until
             properties = message.record.properties
-            if properties and properties.get(dead_letter.ONLY_FOR, self._spec.group) != self._spec.group:
-                skipped.append(message)  # another group's dead letter that was sent back
-            else:
-                if properties:
-                    properties.pop(dead_letter.ONLY_FOR, None)
-                self._ready.append(message)
+            if properties and dead_letter.ONLY_FOR in properties:
+                if dead_letter.is_for_another(properties, self._spec.destination, self._spec.group):
+                    skipped.append(message)
+                    continue
+                del properties[dead_letter.ONLY_FOR]
+                properties.pop(dead_letter.ONLY_IN, None)
+            self._ready.append(message)
         self._enqueue(_Action.ACK, skipped)
         self._schedule_expiry()
 

@@ -277,7 +277,17 @@ async def put_singly(
         outcomes[at] = Placement(partition, -1, now_ms, Durability.FSYNC)
     answers = await publish(messages)
     failures = {at: failed for at, failed in zip(owners, answers, strict=True) if failed is not None}
+    for at in {at for at, failed in zip(owners, answers, strict=True) if failed is None} & failures.keys():
+        failures[at] = _in_part(failures[at])
     return [failures.get(at, outcomes[at]) for at in range(len(batches))]
+
+
+def _in_part(failure: OMSRuntimeException) -> OMSRuntimeException:
+    """The error of a batch of which some messages were stored. Its senders must not take it for a refusal."""
+    if failure.indefinite:
+        return failure
+    reason = f"only some of the messages that were sent together are stored: {failure.reason}"
+    return error(1504, reason, next_step=f"This one may be among them. {failure.next_step}")
 
 
 def _completing(future: asyncio.Future[Placement]) -> Done:

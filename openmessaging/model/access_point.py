@@ -183,6 +183,7 @@ def _native_path(url: str) -> tuple[str, str]:
     """A short URL without its path, and the option that the path means to the system's own clients, if it does."""
     scheme, _, rest = url.partition("://")
     hosts, _, path = rest.partition("/")
+    path = path.rstrip("/")
     if not _PASSWORD.search(url):
         if scheme.lower() == "redis" and path.isdecimal() and path != "0":
             return f"{scheme}://{hosts}", f"database={int(path)}"

@@ -13,6 +13,8 @@ REDRIVES = f"{PREFIX}redrives"
 """Property that counts how often a message was sent back."""
 ONLY_FOR = f"{PREFIX}redriven-for"
 """Property that names the one group which gets a redriven message, on a system that cannot address a group."""
+ONLY_IN = f"{PREFIX}redriven-to"
+"""Property that names the queue in which `ONLY_FOR` holds. Other programs copy properties to other queues."""
 REASON_CHARACTERS = 1_000
 """Maximum length of the reason."""
 TRACEBACK = f"{PREFIX}traceback"
@@ -68,6 +70,13 @@ def sent_back(properties: Mapping[str, Any]) -> dict[str, Any]:
     """The properties of a dead letter that is redriven: without those it gained, and with one more redrive."""
     kept = {name: value for name, value in properties.items() if not name.startswith(PREFIX)}
     return {**kept, REDRIVES: _redrives(properties) + 1}
+
+
+def is_for_another(properties: Mapping[str, Any], queue: str, group: str) -> bool:
+    """Whether a message of a queue, or of a side queue of it, was sent back for another group."""
+    if properties.get(ONLY_FOR, group) == group:
+        return False
+    return queue == properties.get(ONLY_IN) or queue.startswith(f"{properties.get(ONLY_IN)}.oms-")
 
 
 def _redrives(properties: Mapping[str, Any]) -> int:

@@ -139,7 +139,10 @@ class Message(msgspec.Struct, eq=False, gc=False):
         """Your own fields: a mapping from str to str, bytes, bool, int (64 bit) or float; checked when set."""
         found = self.record.properties
         if type(found) is not KeyValue:
-            found = self._own().properties = KeyValue(found or {})
+            checked = KeyValue()
+            # Other clients' messages may have names that ours may not, such as an empty one.
+            (KeyValue.update if self.origin is None else dict.update)(checked, found or {})
+            found = self._own().properties = checked
         return found
 
     @property

@@ -339,3 +339,17 @@ async def test_a_close_that_times_out_still_closes_the_source() -> None:
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(it.subscription.close(), 0.05)
     await asyncio.wait_for(it.source.closing.wait(), 30)
+
+
+@pytest.mark.parametrize(
+    ("group", "queue", "delivered"),
+    [("g", "default://q", True), ("other", "default://q", False), ("other", "default://copied-from", True)],
+)
+async def test_a_redrive_for_another_group_is_skipped_only_in_its_own_queue(group, queue, delivered) -> None:
+    it = Fixture()
+    properties = {"dead-letter.redriven-for": group, "dead-letter.redriven-to": queue}
+    it.source.incoming.put_nowait(Received(Record(b"", None, properties), 0))
+    it.source.incoming.put_nowait(Received(Record(b"next"), 1))
+    (delivery,) = await it.subscription.fetch(2, 1 << 20, 1.0)
+    assert [each.properties for each in delivery.records] == ([{}, None] if delivered else [None])
+    await it.subscription.close()

@@ -9,6 +9,7 @@ from openmessaging.model.batch import encode, encode_shared
 from openmessaging.model.message import Record
 from openmessaging.model.spi import OutgoingBatch
 from openmessaging.runtime.lease import DeliveryOrigin
+from openmessaging.runtime.positions import messages_of
 
 TEXTS = st.text(st.characters(codec="utf-8", exclude_characters="\x00"), max_size=12)
 NAMES = TEXTS.filter(bool) | st.sampled_from(["oms-x", "oms-types", "oms-p-a", "a=b,c", "oms-priority"])
@@ -113,3 +114,9 @@ def test_a_message_of_another_program_has_an_id_of_its_own() -> None:
     assert ids(placed) == ids(placed)
     assert len({*ids(placed), *ids({}, {}), *ids({})}) == 4
     assert ids(placed, {})[0][:12] == f"{99:012x}"
+
+
+def test_names_that_ours_may_not_have_can_be_read():
+    record = from_fields(b"", None, [("", "a"), ("x\ty", "b")])
+    (message,) = messages_of([packed("default://q", [record], 0)])
+    assert message.properties == {"": "a", "x\ty": "b"}

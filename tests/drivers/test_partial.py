@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from openmessaging.drivers.partial import Outcome, PartialDriver
+from openmessaging.drivers.partial import Outcome, PartialDriver, put_singly
 from openmessaging.model.batch import encode_own
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, error
 from openmessaging.model.message import Record
@@ -111,3 +111,14 @@ async def refusing() -> None:
 
 def test_what_it_does_not_define_is_refused() -> None:
     asyncio.run(refusing())
+
+
+async def test_a_batch_that_is_stored_in_part_is_not_reported_as_refused():
+    async def make(batch, now_ms):
+        return 0, batch
+
+    async def publish(messages):
+        return [error(1404, "no route") if each == "lost" else None for each in messages]
+
+    outcomes = await put_singly([["lost", "stored"], ["lost"]], make, publish)
+    assert [(each.code, each.indefinite) for each in outcomes] == [(1504, True), (1404, False)]

@@ -17,6 +17,7 @@ from openmessaging.model.url_options import with_options
             {"KAFKA_SETTINGS": {"linger.ms": 5, "acks": "all"}},
         ),
         ("redis://a/3", {"database": 3}),
+        ("redis://a/3/", {"database": 3}),
         ("redis://a/0", {}),
         ("rabbitmq://a/%2F", {"vhost": "/"}),
         ("rabbitmq://bob@a/007?streams=true", {"vhost": "007", "streams": True}),

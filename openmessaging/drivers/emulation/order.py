@@ -265,7 +265,7 @@ class OrderingSource(HoldingSource):
                     (offset, record.message_key)
                     for delivery in deliveries
                     for offset, record in records_of(delivery)
-                    if (record.properties or {}).get(dead_letter.ONLY_FOR, self._group) == self._group
+                    if not dead_letter.is_for_another(record.properties or {}, self._queue, self._group)
                 ]
                 turns.learn_keys(number, start, deliveries[-1].base_offset + deliveries[-1].last, keys)
 

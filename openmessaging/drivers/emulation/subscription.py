@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 import logging
+import re
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -33,6 +34,7 @@ from openmessaging.model.timing import NEVER, due_ms, expires_ms
 from openmessaging.model.transaction import Settlement
 
 logger = logging.getLogger("openmessaging.emulation")
+_NUMBER = re.compile(r"-?\d+(\.\d+)?", re.ASCII)
 
 PRUNE_LEASES_ABOVE = 10_000
 """Number of tracked leases above which expired ones are pruned."""
@@ -70,6 +72,8 @@ class DeliveryFilter:
         self._condition = condition
         self._expiry = expiry
         self._delay = delay
+        self._suspicions = 1_000
+        """Skipped messages that are still to be looked at for numbers that came as text."""
         self.expired_queue = expired_queue
         """Full name."""
 
@@ -121,7 +125,21 @@ class DeliveryFilter:
         if delivery.store_ms:
             known["storeTimestamp"] = delivery.store_ms
         assert self._condition is not None
-        return self._condition.matches(own.properties, known.get)
+        if self._condition.matches(own.properties, known.get):
+            return True
+        if self._suspicions and own.properties:
+            self._suspicions -= 1
+            numbers = {name: float(value) for name, value in own.properties.items() if _is_number_as_text(value)}
+            if numbers and self._condition.matches(own.properties | numbers, known.get):
+                self._suspicions = 0
+                text = "a filter on %s skips a message because %s is text, as in all other clients' messages. "
+                text += "Compare with text, or decide in the listener"
+                logger.warning(text, delivery.destination, " or ".join(numbers))
+        return False
+
+
+def _is_number_as_text(value: object) -> bool:
+    return isinstance(value, str) and _NUMBER.fullmatch(value) is not None
 
 
 def single(delivery: Delivery, place: int) -> Delivery:

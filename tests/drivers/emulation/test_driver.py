@@ -5,6 +5,7 @@ Both faces; pull and push consumers and applications.
 
 import asyncio
 import time
+import uuid
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -248,3 +249,12 @@ async def listening(place: Place) -> None:
 @both
 def test_applications(place: Place) -> None:
     asyncio.run(listening(place))
+
+
+async def test_a_filter_warns_when_it_skips_a_number_that_came_as_text(caplog):
+    async with oms.connect(f"oms:memory:{uuid.uuid4().hex}", ATTRIBUTES, emulate=["filter"]) as mq:
+        for total in ("900", "901", 902):
+            await mq.send("orders", str(total), properties={"total": total})
+        async with mq.create_pull_consumer("orders", "g", filter="total >= 50") as consumer:
+            assert (await consumer.receive(timeout=30)).text == "902"
+    assert caplog.text.count("because total is text") == 1

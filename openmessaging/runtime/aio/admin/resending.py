@@ -146,7 +146,7 @@ class HeldLetters:
                 refused.append(Refused(letter.message.offset or 0, reason))
                 continue
             assert isinstance(queue, str)
-            record = _sent_back(letter.message, group)
+            record = _sent_back(letter.message, queue, group)
             batches.setdefault((queue, *await self._place(queue, record)), []).append((letter, record))
         for place, members in batches.items():
             while members:
@@ -168,7 +168,12 @@ class HeldLetters:
         self, queue: str, partition: int | None, priority: int | None, members: Sequence[tuple[Letter, Record]]
     ) -> None:
         batch = encode_own([record for _, record in members], clock.time_ns() // 1_000_000)
-        await self._driver.send([OutgoingBatch(queue, partition, batch, priority)])
+        try:
+            await self._driver.send([OutgoingBatch(queue, partition, batch, priority)])
+        except OMSRuntimeException as failure:
+            if not (failure.retryable or failure.indefinite):
+                failure.next_step = f"{failure.next_step}. Or redrive to another queue, with --to".removeprefix(". ")
+            raise
         for letter, _ in members:
             self._subscription.ack(letter.lease_id, (letter.number,))
         self.renew()
@@ -185,11 +190,11 @@ async def exists(driver: Driver, queue: str) -> bool:
     return True
 
 
-def _sent_back(letter: Message, group: str | None) -> Record:
+def _sent_back(letter: Message, queue: str, group: str | None) -> Record:
     record = letter.record
     properties = dead_letter.sent_back(record.properties or {})
     if group is not None:
-        properties[dead_letter.ONLY_FOR] = group
+        properties |= {dead_letter.ONLY_FOR: group, dead_letter.ONLY_IN: queue}
     headers = {name: value for name, value in (record.headers or {}).items() if name not in _OF_THE_LETTER}
     return Record(record.data, record.message_key, properties, headers)
 

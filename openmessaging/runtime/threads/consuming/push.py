@@ -12,10 +12,13 @@ from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from openmessaging.model.conversion import (
     converting,
 )
 from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.spi import Backoff, GroupInfo
 from openmessaging.model.timing import Seconds, wait_seconds
 from openmessaging.runtime.interceptor import ConsumerInterceptor
 from openmessaging.runtime.intervals import INTERVALS, Intervals
@@ -181,7 +184,8 @@ class PushConsumer(Consumer):
         except BaseException:
             subscription.close()
             raise
-        failure_handler = FailureHandler(driver.describe_group, queue, self.group, self._max_delivery, self.intervals)
+        describe = driver.describe_group if self._access_point.is_own else partial(self._describe_elsewhere, driver)
+        failure_handler = FailureHandler(describe, queue, self.group, self._max_delivery, self.intervals)
         self._subscriptions[queue] = subscription
         self._dispatchers[queue] = Dispatcher(
             self,
@@ -191,6 +195,11 @@ class PushConsumer(Consumer):
             partitioned=partitioned,
             hands_back=self._access_point.is_own,
         )
+
+    def _describe_elsewhere(self, driver: Driver, queue: str, group: str) -> GroupInfo:
+        """Describe a group on another system. One that stores no settings reports the defaults, and ours apply."""
+        info = driver.describe_group(queue, group)
+        return replace(info, config=self._membership.config) if info.config.backoff == Backoff() else info
 
     def _is_partitioned(self, driver: Driver, queue: str) -> bool:
         try:
