@@ -114,7 +114,6 @@ nav:
       - how-to/amqp.md
       - how-to/emulate.md
       - how-to/emulate-transactions.md
-      - how-to/emulate-transactions.md
       - how-to/mirror.md
       - how-to/real-servers.md
       - explanation/driver-costs.md

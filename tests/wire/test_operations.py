@@ -15,6 +15,7 @@ ELSEWHERE = {"send", "commit", "submit", "send_now", "soon", "subscribe", "close
     "ask",
     "deliver_direct",
     "begin_to_close",
+    "check_uses",
     "recent_partition_count",
     "open_mailbox",
     "close_mailbox",

@@ -161,13 +161,16 @@ def do(guard: Guard, operation: str, arguments: dict[str, Any]) -> Any:
     return asyncio.run(work())
 
 
+NOT_FOR_CLIENTS = ("begin_to_close", "check_uses", "is_leased", "queues_of", "recent_partition_count", "written")
+
+
 def spi() -> set[str]:
     return {
         name
         for protocol in (Driver, Mailboxes, Served)
         for name, method in inspect.getmembers(protocol, inspect.isfunction)
         if not name.startswith("_")
-    } - {"begin_to_close", "is_leased", "queues_of", "recent_partition_count", "written"}  # no client can call these
+    } - set(NOT_FOR_CLIENTS)
 
 
 def test_every_operation_of_the_spi_stands_in_the_table() -> None:
