@@ -401,8 +401,10 @@ class Kit:
         for proxy in self._proxies:
             proxy.accept()
             proxy.flow()
-        for implementation, handle in reversed(self._handles):
-            with suppress(Refusal, Gone):
-                await implementation.perform("release", {"handle": handle})
-        for proxy in self._proxies:
-            await proxy.close()
+        try:
+            for implementation, handle in reversed(self._handles):
+                with suppress(Refusal, Gone):
+                    await implementation.perform("release", {"handle": handle})
+        finally:  # the next case may need the same port
+            for proxy in self._proxies:
+                await proxy.close()
