@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import http.client
 import json
 import logging
 import os
 import ssl
+import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Mapping
@@ -33,6 +35,8 @@ _MAX_CONCURRENT = 8
 """The limit of concurrent blocking calls of each kind."""
 _MAX_REDIRECTS = 10
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.05, 0.5
+_AT_EXIT = 1.0
+"""Seconds for which the process's exit waits for calls of the client."""
 T = TypeVar("T")
 _LOG_IN = "Check the attribute ACCOUNT_KEY (a token), OAUTH2 or TLS_CERTIFICATE"
 _CHECK_SETTINGS = "Check the attributes PULSAR_CLIENT, PULSAR_PRODUCER and PULSAR_CONSUMER"
@@ -131,7 +135,7 @@ class Link:
         while True:
             try:
                 async with self._calls:
-                    return await in_thread(function, *arguments, **options)
+                    return await in_thread(_counted, partial(function, *arguments, **options))
             except (TypeError, ValueError) as failure:
                 raise error(1418, f"pulsar-client: {failure}", next_step=_CHECK_SETTINGS) from failure
             except pulsar.PulsarException as failure:
@@ -145,7 +149,7 @@ class Link:
     async def release(self, handle: Any) -> None:
         """Close a producer, consumer or reader, whether or not its broker answers."""
         with suppress(pulsar.PulsarException):
-            await in_thread(handle.close)
+            await in_thread(_counted, handle.close)
         with suppress(ValueError):  # the client would keep it for ever
             getattr(self.client, "_consumers", []).remove(handle)
 
@@ -223,7 +227,27 @@ class Link:
     async def close(self) -> None:
         """Disconnect."""
         self._closed = True
-        await in_thread(self.client.shutdown)
+        await in_thread(_counted, self.client.shutdown)
+
+
+_running: list[object] = []
+"""The client's calls that threads are in."""
+
+
+def _counted(call: Callable[[], T]) -> T:
+    _running.append(call)
+    try:
+        return call()
+    finally:
+        _running.remove(call)
+
+
+@atexit.register
+def _let_calls_return() -> None:
+    """Wait for the client's calls: one that returns while the interpreter ends aborts the process."""
+    deadline = time.monotonic() + _AT_EXIT
+    while _running and time.monotonic() < deadline:
+        time.sleep(0.001)
 
 
 def _token(key: Callable[[], str]) -> str:

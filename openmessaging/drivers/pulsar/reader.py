@@ -35,6 +35,8 @@ _FIRST_PAUSE, _LONGEST_PAUSE = 0.001, 0.02
 """The range of the polling interval, in seconds."""
 _EXTRA_WAIT = 0.1
 """Seconds between two questions whether a message is still to come."""
+_STALLED = 1.0
+"""Seconds after which a reader is replaced if its next message does not come. They grow fourfold each time."""
 _COMPACTED_AWAY = 3.0
 """Seconds after which a message that is said to come counts as removed by compaction, or never completed."""
 _CHUNKS = 64
@@ -49,7 +51,7 @@ class _Open(msgspec.Struct):
     topic: Topic
     partition: int
     start: Position
-    """Messages before it are passed over."""
+    """Messages before it are passed over. It moves on, because the client repeats messages after a reconnect."""
     compacted: bool = False
 
 
@@ -91,7 +93,7 @@ class Reader:
         """Read on. Polls, because a blocking read would occupy a thread per waiting caller."""
         loop = asyncio.get_running_loop()
         deadline, pause = loop.time() + wait, _FIRST_PAUSE
-        ask_at = deadline
+        ask_at, stalled = deadline, _STALLED
         while not (records := _arrived(reader, maximum)):
             if loop.time() >= ask_at:
                 if not await self._link.call(reader.handle.has_message_available):
@@ -102,10 +104,18 @@ class Reader:
                 if overdue > FAILOVER_TIMEOUT:
                     step = "Check the brokers' log. Encrypted messages need a crypto_key_reader in PULSAR_CONSUMER"
                     raise error(1504, f"{reader.topic.path} does not deliver its next message", next_step=step)
+                if overdue > stalled:  # after a reconnect, the client may announce a message for ever
+                    stalled *= 4
+                    await self._reopen(reader)
                 ask_at = loop.time() + _EXTRA_WAIT
             await asyncio.sleep(pause)
             pause = min(2 * pause, _LONGEST_PAUSE)
         return records
+
+    async def _reopen(self, reader: _Open) -> None:
+        fresh = await self._open(reader.topic, reader.partition, reader.start, reader.compacted)
+        old, reader.handle = reader.handle, fresh.handle
+        await self._link.release(old)
 
     async def _has_read_all(self, reader: _Open) -> bool:
         """Whether the broker has nothing more for the readers of a partition. The client says otherwise for ever if
@@ -213,6 +223,7 @@ def _arrived(reader: _Open, maximum: int) -> list[Record]:
                     step = "Read the queue in a group. Offsets hold 2,048 messages of a batch, 2^24 entries of a ledger"
                     raise error(1418, reason, next_step=step, field="offset")
                 records.append(from_message(message, offset))
+                reader.start = position[0], position[1], position[2] + 1
     except pulsar.PulsarException as failure:
         raise translate_error(failure) from failure
     return records
