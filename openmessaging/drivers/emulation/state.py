@@ -232,7 +232,7 @@ class SharedState:
             text = f"the queue {self.queue} has {info.partitions} partitions, and the emulations need exactly one"
             raise error(1418, text, next_step=f"Delete {self.queue}: it is made again with the right settings")
         first, end = info.offsets[0]
-        last = await self._records(end - 1, 0.0) if end > first else []
+        last = await self._last_records(end) if end > first else []
         pointer = max((record.seen.base for _, data in last if (record := decoded(data)) is not None), default=0)
         for base in (pointer, max(first, 1)):  # the second takes any snapshot
             replica, outcomes = await self._replay(base, first, end)
@@ -243,6 +243,13 @@ class SharedState:
             replica, outcomes = await self._replay(0, first, end)
         self._replica = replica
         self._decided(outcomes)
+
+    async def _last_records(self, end: int) -> list[tuple[int, bytes]]:
+        found = await self._records(end - 1, 0.0)
+        if not found and (read_before := getattr(self._logs, "read_before", None)) is not None:  # offsets have gaps
+            delivery = await read_before(self.queue, 0, end)
+            return [] if delivery is None else list(_bodies(delivery))
+        return found
 
     async def _replay(self, base: int, first: int, end: int) -> tuple[Replica, list[tuple[bytes, bool]]]:
         replica = Replica(base, self._snapshot_after_bytes)
