@@ -57,7 +57,8 @@ class GroupJobs:
         self._codec = codec
         self._stem = f"{queue}.{group}"
         self._states = Index(driver, self._stem + STATES, _take_record)
-        self._letters = Index(driver, dead_letter.queue_of(queue, group), _take_letter)
+        self._usual_letters = Index(driver, dead_letter.queue_of(queue, group), _take_letter)
+        self._letters: Index | None = None
         self._backlog = Index(driver, queue, self._take_message)
         self._cancellations = Cancellations(driver, self._stem)
         self._retention = 0.0
@@ -127,9 +128,10 @@ class GroupJobs:
 
     async def _dead(self, job_id: str, entry: Entry | None, keep: float) -> Job[Any] | None:
         """The job if its latest attempt has left a dead letter, which counts for `keep` seconds (0: the most)."""
-        info = await self._describe(self._letters.queue)
+        letters = await self._dead_letters()
+        info = await self._describe(letters.queue)
         for partition, (start, end) in enumerate(info.offsets if info else ()):
-            letter = (await self._letters.entries(partition, start, end, self._since_ms())).get(job_id)
+            letter = (await letters.entries(partition, start, end, self._since_ms())).get(job_id)
             if letter is None or (entry is not None and letter.redrives < entry.redrives):
                 continue
             # A copy in the queue may also be one that was sent back for another group.
@@ -137,10 +139,20 @@ class GroupJobs:
                 return redriven
             if keep and letter.stored_ms + keep * 1000 <= _now_ms():
                 return Job(job_id, JobState.UNKNOWN)
-            if message := await self._letters.message(partition, letter):
+            if message := await letters.message(partition, letter):
                 reason = str(message.properties.get(f"{dead_letter.PREFIX}reason", ""))
                 return Job(job_id, JobState.FAILED, letter.attempt, error=reason)
         return None
+
+    async def _dead_letters(self) -> Index:
+        """The index of the group's dead-letter queue, which the system may name in its own way."""
+        if self._letters is None:
+            try:
+                name = (await self._driver.describe_group(self.queue, self.group)).dead_letter_queue
+            except OMSRuntimeException:  # no worker has started yet, or the account may not look at groups
+                return self._usual_letters
+            self._letters = self._letters or Index(self._driver, name, _take_letter)
+        return self._letters
 
     async def _waiting(self, job_id: str, redrives: int, *, only_cancelled: bool = False) -> Job[Any] | None:
         """The job if the group has yet to settle its message, one that was redriven at least so often."""

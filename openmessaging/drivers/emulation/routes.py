@@ -211,7 +211,8 @@ class RoutingLayer(Layer):
         route, lag, dead = defined.route, 0, 0
         dead_letters = dead_letter.queue_of(route.source, route.group)
         with suppress(OMSRuntimeException):  # not every system describes groups
-            lag = (await self.inner.describe_group(route.source, route.group)).lag
+            group = await self.inner.describe_group(route.source, route.group)
+            lag, dead_letters = group.lag, group.dead_letter_queue
         with suppress(OMSRuntimeException):
             dead = (await self.inner.describe_queue(dead_letters)).messages
         async with self._adjusting:

@@ -46,7 +46,8 @@ class FailureHandler:
         self._group = group
         self._max_delivery = max_delivery
         self._is_known = False
-        """Whether `_max_delivery` was read from the group."""
+        """Whether `_max_delivery` and `_dead_letters` were read from the group."""
+        self._dead_letters = queue_of(queue, group)
         self._limiter = LogLimiter(intervals.log_summary)
 
     async def fail(self, messages: Sequence[ReceivedMessage], failure: BaseException) -> None:
@@ -91,22 +92,20 @@ class FailureHandler:
         """Log the number of suppressed failures, once per interval."""
         for kind, count in self._limiter.suppressed(monotonic()):
             what = "exceptions of other kinds" if kind is None else kind[0]
-            then = (
-                f"dead letters are in {queue_of(self._queue, self._group)}" if kind and kind[1] else "they come again"
-            )
+            then = f"dead letters are in {self._dead_letters}" if kind and kind[1] else "they come again"
             text = "the listener of %s (group %s) failed %d more times within %g s with %s; %s"
             logger.error(text, self._queue, self._group, count, self._limiter.interval, what, then)
 
     async def _log(self, messages: Sequence[ReceivedMessage], failure: BaseException, returned: bool) -> None:
         """Log one failure, with its traceback unless it is a deliberate `Retry` or `Reject`."""
         count = messages[0].delivery_count or 1
-        dead = returned and (isinstance(failure, Reject) or count >= await self._limit(count))
+        dead = returned and (count >= await self._limit(count) or isinstance(failure, Reject))
         what = (
             messages[0].message_id
             if len(messages) == 1
             else f"{len(messages)} messages, the first {messages[0].message_id}"
         )
-        where = f"in the dead-letter queue {queue_of(self._queue, self._group)}"
+        where = f"in the dead-letter queue {self._dead_letters}"
         if dead and isinstance(failure, Refusal):
             logger.error("%s of %s is %s: %s", what, self._queue, where, failure.reason)
         elif dead and isinstance(failure, Reject):
@@ -126,6 +125,7 @@ class FailureHandler:
             try:
                 info: GroupInfo = await call_within(LOOKUP_TIMEOUT, self._describe, self._queue, self._group)
                 self._max_delivery = info.config.backoff.max_delivery
+                self._dead_letters = info.dead_letter_queue
                 self._is_known = True
             except Exception:  # fall back to the consumer's setting
                 logger.debug("the settings of group %s are not known", self._group, exc_info=True)
