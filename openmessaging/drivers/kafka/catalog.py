@@ -1,4 +1,4 @@
-"""The topics that a driver has in use, with their partitioners. Added partitions are noticed here."""
+"""The topics that a driver has in use, with their partitioners. Changes by others are noticed here."""
 
 from __future__ import annotations
 
@@ -19,21 +19,24 @@ from openmessaging.model.keys import Partitions
 
 logger = logging.getLogger("openmessaging.driver.kafka")
 LOOK_EVERY = 5.0
-"""Seconds between checks for added partitions."""
+"""Seconds between checks for added partitions, and for topics that were made again."""
 SAY_IT = 'Name its partitioner: KAFKA_SETTINGS={"partitioner": "murmur2"} as Java has it, or "crc32c"'
 T = TypeVar("T")
 
 
 class Catalog:
-    """A cache of topics, by the full names of their queues. `resized` is awaited before a new size is used."""
+    """A cache of topics, by the full names of their queues.
+
+    `changed` is awaited before a topic is used that has another size, or was made again.
+    """
 
     def __init__(
-        self, topics: Topics, reader: Reader, stated: Stated, resized: Callable[[Topic], Awaitable[object]]
+        self, topics: Topics, reader: Reader, stated: Stated, changed: Callable[[Topic], Awaitable[object]]
     ) -> None:
         self._topics = topics
         self._reader = reader
         self._stated = stated
-        self._resized = resized
+        self._changed = changed
         self.known: dict[str, Topic] = {}
         self._seen: dict[str, Topic] = {}
         """The topics that are watched: also forgotten ones, whose size clients still remember."""
@@ -60,8 +63,8 @@ class Catalog:
 
     async def _keep(self, topic: Topic) -> Topic:
         before = self._seen.get(topic.name)
-        if before is not None and before.partitions != topic.partitions:
-            await self._resized(topic)
+        if before is not None and (before.partitions, before.id) != (topic.partitions, topic.id):
+            await self._changed(topic)
         known = self.known.get(topic.name)
         topic = replace(topic, partitioner=self._stated.of(topic.native) or (known and known.partitioner) or None)
         self.known[topic.name] = self._seen[topic.name] = topic
@@ -101,12 +104,12 @@ class Catalog:
         while True:
             await asyncio.sleep(LOOK_EVERY)
             topics = list(self._seen.values())
-            for topic, size in zip(topics, await self._topics.sizes(topics), strict=True):
-                if isinstance(size, OMSRuntimeException):
-                    if size.code == Code.DESTINATION_NOT_FOUND:
+            for topic, current in zip(topics, await self._topics.are_current(topics), strict=True):
+                if isinstance(current, OMSRuntimeException):
+                    if current.code == Code.DESTINATION_NOT_FOUND:
                         self.forget(topic.name)
                         del self._seen[topic.name]
-                elif size != topic.partitions:
+                elif not current:
                     with suppress(OMSRuntimeException):  # the next check tries again
                         await self.find(topic.name)
 

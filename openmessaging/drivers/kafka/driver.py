@@ -7,7 +7,7 @@ import time
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
-from typing import Any
+from typing import Any, cast
 from weakref import WeakSet
 
 import msgspec
@@ -19,7 +19,7 @@ from openmessaging.drivers.kafka.catalog import Catalog
 from openmessaging.drivers.kafka.checks import Checker
 from openmessaging.drivers.kafka.failures import TRANSACTION_RIGHTS, translate_error
 from openmessaging.drivers.kafka.groups import Groups
-from openmessaging.drivers.kafka.membership import GROUP_SETTINGS, Broadcast, Membership
+from openmessaging.drivers.kafka.membership import GROUP_SETTINGS, INSTANCE, Broadcast, Membership, instance_id
 from openmessaging.drivers.kafka.partitioners import Stated
 from openmessaging.drivers.kafka.reader import Reader
 from openmessaging.drivers.kafka.sender import Sender
@@ -31,7 +31,7 @@ from openmessaging.drivers.kafka.transactions import LOG, TRANSACTIONAL_ID, Addr
 from openmessaging.drivers.partial import PartialDriver, check_partition, check_spec, closed
 from openmessaging.model.batch import encode_own
 from openmessaging.model.checking import Problem, Use
-from openmessaging.model.errors import OMSRuntimeException, error, unsupported
+from openmessaging.model.errors import Code, OMSRuntimeException, error, unsupported
 from openmessaging.model.keys import partition_of_key
 from openmessaging.model.message import Record
 from openmessaging.model.spi import (
@@ -55,6 +55,8 @@ _USUAL_BYTES = 1_048_588
 """The size of the largest record as Kafka is shipped."""
 _CLIENT_BYTES = (1_000, 1_000_000_000)
 """The range of the client's `message.max.bytes`."""
+_NO_LIMIT = 0
+_TOO_LARGE = 1413
 
 
 class Options(msgspec.Struct, frozen=True):
@@ -103,7 +105,7 @@ class KafkaDriver(PartialDriver):
         self._producing = {"queue.buffering.max.messages": 0, **common, "enable.idempotence": True, "acks": "all"}
         self._senders: dict[int, Sender] = {}
         """By the limit of their topics in bytes, which the client's own batches must keep."""
-        self._catalog = Catalog(self._topics, self._reader, options.partitioners, self._resized)
+        self._catalog = Catalog(self._topics, self._reader, options.partitioners, self._changed)
         if not brokers.has_acls:  # with them, an account that only reads is refused a producer
             self._sender_for(self._largest)
         self._transactor = Transactor(
@@ -196,19 +198,45 @@ class KafkaDriver(PartialDriver):
         following = self._next[topic.native] = (self._next.get(topic.native, -1) + 1) % topic.partitions
         return following
 
-    async def _resized(self, topic: Topic) -> None:
-        for subscription in list(self._subscriptions):
-            member = subscription.member
-            if isinstance(member.group, Broadcast) and member.topic.name == topic.name:
+    async def _changed(self, topic: Topic) -> None:
+        for member in {each.member for each in self._subscriptions if each.member.topic.name == topic.name}:
+            if member.topic.id != topic.id and member.has_consumers:
+                await member.begin_again(topic, self._reader)
+            if isinstance(member.group, Broadcast):
                 member.group.resize(topic.partitions)
         if sender := self._senders.get(topic.max_bytes or self._largest):
             await sender.refresh(topic)
 
     async def send(self, batches: Sequence[OutgoingBatch]) -> list[Placement]:
         """Store batches atomically, using a transaction for more than one message."""
-        if len(batches) == 1 and batches[0].batch.count == 1:
+        if len(batches) != 1 or batches[0].batch.count != 1:
+            return await self.commit(batches, ())
+        try:
             return await super().send(batches)
-        return await self.commit(batches, ())
+        except OMSRuntimeException as failure:
+            if failure.code != _TOO_LARGE or len(batches[0].batch.decoded()[2][0].data) <= self.max_body_bytes:
+                raise
+        return [await self._send_compressed(batches[0])]
+
+    async def _send_compressed(self, batch: OutgoingBatch) -> Placement:
+        """Store the copy of a large record, which may have fitted its topic only in compressed form.
+
+        The client's limit is on the size before compression, so here the broker alone decides.
+        """
+        topic = await self._catalog.get(batch.destination)
+        if not topic.allows("WRITE"):
+            raise self._forbidden(topic)
+        if _NO_LIMIT not in self._senders:
+            own = {"message.max.bytes": _CLIENT_BYTES[1], "batch.num.messages": 1, "compression.type": "gzip"}
+            self._senders[_NO_LIMIT] = Sender({**self._producing, **own}, self._catalog.forget)
+        answers: asyncio.Queue[Any] = asyncio.Queue()
+        self._senders[_NO_LIMIT].send(
+            topic, self._partition(batch, topic), batch, lambda *both: answers.put_nowait(both)
+        )
+        placement, failure = await answers.get()
+        if failure is not None:
+            raise failure
+        return cast(Placement, placement)
 
     async def commit(self, batches: Sequence[OutgoingBatch], settlements: Sequence[Settlement]) -> list[Placement]:
         """Store batches and acknowledge messages in one Kafka transaction, which concurrent calls share."""
@@ -280,6 +308,8 @@ class KafkaDriver(PartialDriver):
             "auto.offset.reset": "earliest",
             "isolation.level": "read_committed",
         }
+        if given := settings.get(INSTANCE):
+            settings[INSTANCE] = instance_id(str(given), topic.native, spec.config.order)
         try:
             return Member(settings, topic, spec.config, starts, self._forget)
         except KafkaException as cause:
@@ -292,13 +322,22 @@ class KafkaDriver(PartialDriver):
         """Store copies of a topic's messages. A new queue has room for the largest of them with its reason."""
         if queue not in self._catalog.known:
             size = max(source.max_bytes, self._usual) + _MESSAGE_ROOM
-            await self._catalog.use(queue, 1, {"kafka": {LARGEST: size}} if source.max_bytes > self._usual else {})
+            try:
+                await self._catalog.use(queue, 1, {"kafka": {LARGEST: size}})
+            except OMSRuntimeException as failure:
+                if failure.code != Code.BAD_PARAMETER:  # else the cluster's policy may forbid that size
+                    raise
+                await self._catalog.use(queue, 1)
         count = await self._catalog.partitions(queue)
+        room = ((await self._catalog.get(queue)).max_bytes or self._largest) - _MESSAGE_ROOM
+        now_ms = time.time_ns() // 1_000_000
         parts: dict[int | None, list[Record]] = {}
         for record in records:
-            key = record.message_key
-            parts.setdefault(None if key is None else partition_of_key(key, count), []).append(record)
-        now_ms = time.time_ns() // 1_000_000
+            at = None if record.message_key is None else partition_of_key(record.message_key, count)
+            if len(record.data) > room:
+                await self._send_compressed(OutgoingBatch(queue, at, encode_own([record], now_ms)))
+            else:
+                parts.setdefault(at, []).append(record)
         await super().send([OutgoingBatch(queue, at, encode_own(part, now_ms)) for at, part in parts.items()])
 
     async def check_uses(self, uses: Sequence[Use]) -> list[Problem]:

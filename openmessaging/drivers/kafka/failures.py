@@ -60,7 +60,7 @@ _CODES: dict[int, tuple[int, str]] = {
     KafkaError.NON_EMPTY_GROUP: (1400, "Stop its consumers first"),
     KafkaError.UNKNOWN_MEMBER_ID: (1418, "Its partition went to another consumer, which gets it again"),
     KafkaError.ILLEGAL_GENERATION: (1418, "Its partition went to another consumer, which gets it again"),
-    KafkaError.FENCED_INSTANCE_ID: (1408, "Use another instance id"),
+    KafkaError.FENCED_INSTANCE_ID: (1408, "Give each process its own group.instance.id"),
     KafkaError.OUT_OF_ORDER_SEQUENCE_NUMBER: (1503, _LOST),
     KafkaError.UNKNOWN_PRODUCER_ID: (1503, _LOST),
     KafkaError._FATAL: (1503, _LOST),
@@ -76,8 +76,11 @@ def translate_error(failure: KafkaError | KafkaException, what: str = "") -> OMS
     """Translate a Kafka error. `what` names the queue or group."""
     cause = failure if isinstance(failure, KafkaException) else KafkaException(failure)
     said: KafkaError = cause.args[0]
-    code, step = _CODES.get(said.code(), (1500, "Check the broker's log"))
-    found = error(code, f"{what}: {said.str()}" if what else said.str(), next_step=step, kind=_KINDS.get(said.code()))
+    number = said.code()
+    if number == KafkaError._FATAL and "group.instance.id" in said.str():  # only its text has the cause
+        number = KafkaError.FENCED_INSTANCE_ID
+    code, step = _CODES.get(number, (1500, "Check the broker's log"))
+    found = error(code, f"{what}: {said.str()}" if what else said.str(), next_step=step, kind=_KINDS.get(number))
     found.__cause__ = cause
     return found
 

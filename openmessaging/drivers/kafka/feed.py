@@ -159,6 +159,8 @@ class Feed:
 def _received(tracker: OffsetTracker, messages: Sequence[Message]) -> list[Received]:
     """Convert a partition's unsettled messages. The receipt is the tracker, and the offset is in the headers."""
     attempts = tracker.take([message.offset() or 0 for message in messages])
+    if tracker.first is None:
+        tracker.first = messages[0].offset() or 0, messages[0].timestamp()[1]
     partition = tracker.partition
     return [
         _Fetched(record, tracker, attempt, partition)

@@ -9,6 +9,7 @@ import contextlib
 import logging
 import threading
 import time
+import zlib
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
@@ -24,7 +25,9 @@ from openmessaging.model.errors import OMSRuntimeException, error
 
 logger = logging.getLogger("openmessaging.driver.kafka")
 STRATEGY = "partition.assignment.strategy"
-GROUP_SETTINGS = ("group.protocol", "group.remote.assignor", "group.instance.id")
+INSTANCE = "group.instance.id"
+_LONGEST_INSTANCE = 249
+GROUP_SETTINGS = ("group.protocol", "group.remote.assignor", INSTANCE)
 """The client settings that only a member of a group may have."""
 _STRATEGIES = ("cooperative-sticky", "range,roundrobin")
 """Tried in turn, because librdkafka cannot offer cooperative and eager ones together. The second is its default."""
@@ -48,6 +51,16 @@ def member_settings(settings: Mapping[str, Any], invisible_time: float) -> list[
     session = int(settings.get("session.timeout.ms") or min(max(invisible_time, _SESSION[0]), _SESSION[1]) * 1000)
     classic = {"session.timeout.ms": session, "heartbeat.interval.ms": min(session // 3, 3_000), **settings}
     return [classic] if STRATEGY in settings else [{**classic, STRATEGY: each} for each in _STRATEGIES]
+
+
+def instance_id(given: str, topic: str, order: str) -> str:
+    """The id of a static member. A process has a member per topic and order, and two with one id fence each other."""
+    whole = f"{given}-{topic}{'.by-key' if order == 'key' else ''}"
+    return (
+        whole
+        if len(whole) <= _LONGEST_INSTANCE
+        else f"{whole[: _LONGEST_INSTANCE - 8]}{zlib.crc32(whole.encode()):08x}"
+    )
 
 
 class Membership:

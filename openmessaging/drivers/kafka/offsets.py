@@ -67,6 +67,8 @@ class OffsetTracker:
         """Whether it was revoked."""
         self.is_read = False
         """Whether a message or the partition's end has arrived."""
+        self.first: tuple[int, int] | None = None
+        """The offset and timestamp of the record since which it has read without going back."""
         self.version = int(offset >= 0 and text is None)
         """Grows with each change. A start that is not committed yet is the first."""
         self.stored = 0
@@ -93,6 +95,7 @@ class OffsetTracker:
             if offsets[0] < self._next:  # the topic was made anew, or has lost its last records
                 self._before, self._attempts = Progress(0), {}
                 self._known_until = self._settled_until = 0
+                self.first = None
             self.is_read = True
             self.version += 1
             self._next = offsets[-1] + 1

@@ -162,6 +162,11 @@ class Reader:
         position = (topic.native, partition, offset)
         return [message.offset() or 0 for message in await self._run(lambda client: client.read(position, maximum))]
 
+    async def has(self, topic: Topic, partition: int, offset: int, timestamp_ms: int) -> bool:
+        """Whether a partition has a record with this offset and timestamp."""
+        found = await self._run(lambda client: client.read((topic.native, partition, offset), 1))
+        return [(each.offset(), each.timestamp()[1]) for each in found] == [(offset, timestamp_ms)]
+
     async def placements(self, topic: Topic, spans: Sequence[tuple[int, int]]) -> list[tuple[int, bool]]:
         """Tell how the newest keyed records that this library wrote were placed; see `partitioners.in_use`."""
         depth = min(max(_SAMPLE // len(spans), _SAMPLE_EACH[0]), _SAMPLE_EACH[1])

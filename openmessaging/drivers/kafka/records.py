@@ -87,6 +87,10 @@ def _marked(record: Record, value: bytes | None, timestamp_ms: int, sign: str) -
         names[_CONTENT_TYPE] = f"{PREFIX}p-{_CONTENT_TYPE}"
         if isinstance(properties.get(_EVENT_TYPE), str):
             names[_EVENT_TYPE] = _CONTENT_TYPE
+    # Bytes that are not UTF-8 are read as Binary without a type, so they stay as other clients wrote them.
+    if raw := {name: each for name, each in properties.items() if _is_opaque(each) and not name.startswith(PREFIX)}:
+        properties = {name: each for name, each in properties.items() if name not in raw}
+        fields += [(names.get(name, name), each) for name, each in raw.items()]
     fields += [(names.get(name, name), _whole(text)) for name, text in to_fields(Record(b"", None, properties, others))]
     return value, key, timestamp_ms, fields
 

@@ -15,7 +15,7 @@ import asyncio
 import contextlib
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any
 
@@ -23,7 +23,7 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 
 from openmessaging.drivers.kafka.failures import translate_error
 from openmessaging.drivers.kafka.partitioners import CRC32C
-from openmessaging.drivers.kafka.records import natives
+from openmessaging.drivers.kafka.records import Native, natives
 from openmessaging.drivers.kafka.topics import Topic
 from openmessaging.model.errors import Code
 from openmessaging.model.spi import Done, Durability, OutgoingBatch, Placement
@@ -103,15 +103,15 @@ class PendingBatch:
 
 
 class Sender:
-    """Sends batches from one event loop. `missing` is called with the full name of a queue that does not exist.
+    """Sends batches from one event loop. `outdated` is called with the full name of a queue to look up again.
 
     A producer fails fatally when it can no longer guarantee idempotence, for example after a broker lost its latest
     records. It then raises in `poll` or refuses messages, and is replaced.
     """
 
-    def __init__(self, settings: dict[str, Any], missing: Callable[[str], None]) -> None:
+    def __init__(self, settings: dict[str, Any], outdated: Callable[[str], None]) -> None:
         self._settings = settings
-        self._missing = missing
+        self._outdated = outdated
         self._loop = asyncio.get_running_loop()
         self._producers = [Producer({"linger.ms": linger_ms, **settings}) for linger_ms in _LINGERS_MS]
         self._working = 0
@@ -188,8 +188,8 @@ class Sender:
                 pending.done(pending.placement, None)
             else:
                 failure = translate_error(pending.failure, pending.destination)
-                if failure.code == Code.DESTINATION_NOT_FOUND:
-                    self._missing(pending.destination)
+                if failure.code in (Code.DESTINATION_NOT_FOUND, 1413):  # its limit may be raised before the next try
+                    self._outdated(pending.destination)
                 pending.done(None, failure)
         if self._empty is not None and not self._flying and not self._empty.done():
             self._empty.set_result(None)
@@ -237,9 +237,15 @@ def produce(
 ) -> tuple[KafkaError, int] | None:
     """Pass a batch to a producer. If it refuses a message, return the error and the number of unsent messages."""
     name, on_delivery, put = topic.native, pending.on_delivery, producer.produce
+    records: Iterable[Native] = natives(outgoing, topic.compact, topic.partitioner == CRC32C)
+    if topic.compact:  # the broker would refuse all that the client happens to send together with such a record
+        records = list(records)
+        if any(key is None for _, key, _, _ in records):
+            which = "the message" if pending.count == 1 else f"one of {pending.count} messages that were sent together"
+            return KafkaError(KafkaError.INVALID_RECORD, f"{which} has no key; nothing was stored"), pending.count
     given = 0
     try:
-        for value, key, timestamp_ms, headers in natives(outgoing, topic.compact, topic.partitioner == CRC32C):
+        for value, key, timestamp_ms, headers in records:
             put(
                 name, value, key, partition, on_delivery, None, timestamp_ms, headers
             )  # keyword arguments take 50% longer

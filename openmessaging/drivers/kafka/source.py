@@ -10,9 +10,11 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+import logging
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from itertools import count, groupby
 from operator import attrgetter
 from typing import Any
@@ -22,10 +24,12 @@ from openmessaging.drivers.kafka.failures import is_passing, translate_error
 from openmessaging.drivers.kafka.feed import Feed
 from openmessaging.drivers.kafka.membership import GROUP_SETTINGS, Broadcast, Membership
 from openmessaging.drivers.kafka.offsets import OffsetTracker
+from openmessaging.drivers.kafka.reader import Reader
 from openmessaging.drivers.kafka.topics import Topic
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.model.spi import GroupConfig
 
+logger = logging.getLogger("openmessaging.driver.kafka")
 COMMIT_WITHIN = 30.0
 """How long a commit is retried while the broker is unreachable, in seconds."""
 _PARKED = 2_000
@@ -52,6 +56,7 @@ class Member:
         self.topic = topic
         self._in_order = config.order == "key"
         self._ended = ended
+        self._starts = starts
         self._consumers: list[KafkaSource] = []
         self._ready: deque[Received] = deque()
         """Due retries and messages whose key became free; delivered before new ones."""
@@ -78,6 +83,11 @@ class Member:
     def failure(self) -> OMSRuntimeException | None:
         """The error that ended the membership, if any."""
         return self.group.failure
+
+    @property
+    def has_consumers(self) -> bool:
+        """Whether it is still in use."""
+        return bool(self._consumers)
 
     def ready_since(self) -> float:
         """The time since which it has joined and reads its partitions; the present until then. Thread-safe."""
@@ -219,6 +229,24 @@ class Member:
     async def seek(self, positions: dict[int, int]) -> None:
         """Seek the assigned partitions."""
         await asyncio.wrap_future(self.group.seek(positions))
+
+    async def begin_again(self, topic: Topic, reader: Reader) -> None:
+        """Go on with a topic that was deleted and made again.
+
+        The client notices that only if its offset is beyond the new end. Otherwise it skips the records before it.
+        """
+        self.topic = topic
+        self._starts.clear()
+        trackers = dict(self._feed.trackers)
+        behind = set(trackers)
+        for at, tracker in trackers.items():
+            with suppress(OMSRuntimeException):  # in doubt, twice is better than never
+                if at >= topic.partitions or (tracker.first and await reader.has(topic, at, *tracker.first)):
+                    behind.remove(at)
+        if behind:
+            text = "the topic %s was deleted and made again: partitions %s are read from their beginning"
+            logger.warning(text, topic.native, sorted(behind))
+            self.group.seek(dict.fromkeys(behind, 0))
 
 
 class KafkaSource:

@@ -68,6 +68,8 @@ class Topic(msgspec.Struct, frozen=True):
     compact: bool
     max_bytes: int
     """The size of the largest record; 0 if unknown."""
+    id: str
+    """Tells it from an earlier topic of its name."""
     partitioner: str | None = None
     """Set once it is stated or chosen."""
 
@@ -138,7 +140,7 @@ class Topics:
                 config = await self._configuration(native)
         replicas = len(found.partitions[0].replicas)
         facts = durability_of(config, replicas), is_compacted(config), int(config.get(LARGEST) or 0)
-        return Topic(name, native, len(found.partitions), replicas, config, rights, *facts)
+        return Topic(name, native, len(found.partitions), replicas, config, rights, *facts, str(found.topic_id))
 
     async def _described(self, native: str) -> TopicDescription:
         async def ask(seconds: float) -> TopicDescription:
@@ -147,16 +149,17 @@ class Topics:
 
         return await self._retry(ask)
 
-    async def sizes(self, topics: Sequence[Topic]) -> list[int | OMSRuntimeException]:
-        """The present number of partitions of each topic, or the error for it, from one request."""
+    async def are_current(self, topics: Sequence[Topic]) -> list[bool | OMSRuntimeException]:
+        """Whether each topic still has its id and number of partitions, or the error for it, from one request."""
         if not topics:
             return []
         natives = TopicCollection(list({topic.native for topic in topics}))
         answers = self._admin.describe_topics(natives, request_timeout=_REQUEST_TIMEOUT)
-        found: list[int | OMSRuntimeException] = []
+        found: list[bool | OMSRuntimeException] = []
         for topic in topics:
             try:
-                found.append(len((await awaited(answers[topic.native], topic.native)).partitions))
+                now = await awaited(answers[topic.native], topic.native)
+                found.append((len(now.partitions), str(now.topic_id)) == (topic.partitions, topic.id))
             except OMSRuntimeException as failure:
                 found.append(failure)
         return found

@@ -7,6 +7,7 @@ from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
 import openmessaging as oms
+from openmessaging.chaos.proxy import Proxy
 from openmessaging.drivers.kafka.partitioners import murmur2
 from openmessaging.model.checking import Use
 from openmessaging.model.errors import OMSRuntimeException
@@ -97,3 +98,23 @@ async def test_a_change_of_a_topic_is_announced_and_logged(kafka, queue, caplog)
         assert "retention.ms from 60000 to -1" in caplog.text
         with pytest.raises(OMSRuntimeException, match="purging a compacted topic"):
             await point.resource_manager().purge_queue(queue)
+
+
+async def test_a_topic_that_is_made_again_behind_a_consumer_is_read_from_its_beginning(kafka, queue):
+    async with (
+        opened(kafka, queue) as direct,
+        Proxy("127.0.0.1", *kafka.between) as proxy,
+        oms.connect(f"oms:kafka://127.0.0.1:{proxy.port}/local", {"OPERATION_TIMEOUT": 60_000}) as point,
+        point.create_pull_consumer(queue, broadcast=True, start="earliest") as consumer,
+    ):
+        await send(direct, queue, b"old", b"old")
+        await receive(consumer, 2)
+        proxy.hold()
+        await direct.resource_manager().delete_queue(queue)
+        await direct.resource_manager().create_queue(queue)
+        async with oms.connect(kafka.url) as writer:
+            await send(writer, queue, b"0", b"1", b"2", b"3")
+        proxy.flow()
+        missing = {b"0", b"1", b"2", b"3"}
+        while missing:
+            missing.discard((await consumer.receive(60)).data)

@@ -6,10 +6,11 @@ from typing import Any
 import pytest
 from confluent_kafka import KafkaError, KafkaException
 
+import openmessaging as oms
 from openmessaging.drivers.kafka.feed import Feed
 from openmessaging.drivers.kafka.groups import committed
-from openmessaging.drivers.kafka.membership import Broadcast, Membership
-from tests.drivers.kafka.conftest import opened, run
+from openmessaging.drivers.kafka.membership import Broadcast, Membership, instance_id
+from tests.drivers.kafka.conftest import opened, run, send
 from tests.waiting import until
 
 
@@ -112,3 +113,21 @@ def test_a_consumer_that_is_closed_while_it_joins_leaves_the_group(kafka: Any, q
                 await asyncio.gather(*(join_and_move(access_point, f"{queue}-{turn}-{n}", n / 50) for n in range(6)))
 
     run(test())
+
+
+async def test_a_static_member_reads_two_queues(kafka: Any, queue: str) -> None:
+    queues = [queue, f"{queue}-other"]
+    async with (
+        oms.connect(kafka.url, {"KAFKA_SETTINGS": {"group.instance.id": "pod-0"}}) as point,
+        point.create_pull_consumer(queues, queue, invisible_time=6.0) as consumer,
+    ):
+        for each in queues:
+            await send(point, each, each.encode())
+        missing = set(queues)
+        while missing:
+            missing.discard((await consumer.receive(30.0)).text)
+
+
+def test_an_instance_id_fits_and_differs_by_topic_and_order() -> None:
+    ids = {instance_id("pod-0", "t" * 248 + last, order) for last in "ab" for order in ("key", "none")}
+    assert [len(each) for each in ids] == [249] * 4

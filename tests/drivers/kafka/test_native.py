@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import time
 from typing import Any
 
@@ -12,6 +13,7 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 
 import openmessaging as oms
 from openmessaging.model.errors import OMSRuntimeException
+from tests.drivers.kafka.conftest import native as settings_of
 from tests.drivers.kafka.conftest import opened, receive, run, send
 from tests.waiting import until
 
@@ -39,8 +41,8 @@ async def writing(kafka: Any, queue: str) -> None:
         headers = dict(native.headers())
         assert headers.items() >= {
             "oms-traceId": b"t", "s": b"x", "n": b"7", "f": b"2.5",
-            "b": b"true", "raw": b"/w==", "oms-p-oms-x": b"y",
-            "oms-types": b"n=long,f=double,b=boolean,raw=binary",
+            "b": b"true", "raw": b"\xff", "oms-p-oms-x": b"y",
+            "oms-types": b"n=long,f=double,b=boolean",
         }.items()  # fmt: skip
         assert headers["oms"].startswith(f"{result.message_id} +{native.timestamp()[1]} ".encode())
         assert native.timestamp()[0] == confluent_kafka.TIMESTAMP_CREATE_TIME
@@ -229,3 +231,22 @@ async def joining(kafka: Any, queue: str) -> None:
 
 def test_groups_with_another_strategy_can_be_joined(kafka: Any, queue: str) -> None:
     run(joining(kafka, queue))
+
+
+@pytest.mark.parametrize("compression", ["gzip", "none"])
+async def test_a_record_that_just_fits_its_topic_becomes_a_dead_letter(
+    kafka: Any, queue: str, compression: str
+) -> None:
+    body = b'{"a":1}' * 300_000 if compression == "gzip" else os.urandom(1_048_300)
+    async with opened(kafka, queue) as point, point.create_pull_consumer(queue, queue) as consumer:
+        producer = confluent_kafka.Producer(
+            settings_of(kafka, message_max_bytes=5_000_000, compression_type=compression)
+        )
+        producer.produce(queue, body)
+        assert await asyncio.to_thread(producer.flush, 30) == 0
+        await (await consumer.receive(30)).reject("no")
+        await consumer.flush()
+        assert [each.data == body for each in await point.resource_manager().dead_letters(queue, queue)] == [True]
+        if compression == "gzip":
+            assert (await point.resource_manager().redrive(queue, queue)).redriven == 1
+            assert (await consumer.receive(30)).data == body

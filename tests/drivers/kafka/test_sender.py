@@ -137,3 +137,11 @@ async def whole(kafka: Any, queue: str) -> None:
 
 def test_a_list_over_queues_and_partitions_is_stored_whole_or_not_at_all(kafka: Any, queue: str) -> None:
     run(whole(kafka, queue))
+
+
+async def test_a_message_without_a_key_fails_alone_on_a_compacted_topic(kafka: Any, queue: str) -> None:
+    async with opened(kafka, queue, 2, compact=True) as point:
+        await point.send(queue, b"first", key="k")
+        sends = [point.send(queue, b"x", key=key) for key in ("a", "b", None, "c")]
+        outcomes = await asyncio.gather(*sends, return_exceptions=True)
+        assert [getattr(each, "code", None) for each in outcomes] == [None, None, 1400, None]
