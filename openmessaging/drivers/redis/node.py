@@ -115,7 +115,7 @@ class Dialer(msgspec.Struct, frozen=True):
                 raise hello
         except (AuthenticationError, AuthorizationError, ResponseError) as cause:
             step = "Check the account of the URL and the attribute ACCOUNT_KEY; for Sentinels, SENTINEL_PASSWORD"
-            raise error(1401, f"{shown(node.address)}: {cause}", next_step=step) from cause
+            raise error(1401, f"{shown(node.address)}: {str(cause).rstrip('.')}", next_step=step) from cause
         except (RedisError, OSError, ConnectionLost) as cause:
             raise ConnectionLost(str(cause) or f"{shown(node.address)} did not answer in time") from cause
         if not isinstance(hello, ResponseError):

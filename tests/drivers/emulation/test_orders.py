@@ -36,8 +36,8 @@ def test_a_month_of_real_orders(server, tmp_path):
     folder = shutil.copytree(ROOT / "examples/orders", tmp_path / "orders")
     shop = folder / "shop.py"
     weaker = {"priorities": True} if server.name == "rabbitmq" else {}
-    url = with_options(server.url, {**server.attributes, **weaker, "emulate": "all"})
-    shop.write_text(shop.read_text().replace('"./store"', repr(url)))
+    url = with_options(server.url, {**weaker, "emulate": "all"})
+    shop.write_text(shop.read_text().replace('"./store"', f"{url!r}, {server.attributes!r}"))
     ran = subprocess.run(
         [sys.executable, "-m", "tests.drivers.emulation.orders_month"],
         cwd=folder,
