@@ -290,6 +290,8 @@ class Kit:
         if arguments.get("start") not in (None, "earliest"):
             raise Skip("the start of a group is chosen by whoever makes it")
         group = None if arguments.get("broadcast") else arguments.get("group")
+        if group is not None and not (isinstance(group, str) and re.fullmatch(r"[\w.-]{1,100}", group, re.ASCII)):
+            return False  # nobody makes such a group, and the implementation must refuse its name
         for queue in dict.fromkeys(queues):
             await self.system.provide(
                 queue,

@@ -216,6 +216,8 @@ class Guest(Real):
         wanted: list[tuple[str, str | None]] = [(queue, None)]
         if group is not None:
             wanted += [(queue, group), (queue_of(queue, group), None)]
+        if self._made.issuperset(wanted):  # a case that times its sends must not wait for other cases' queues
+            return
         async with self._making:
             for name, of in wanted:
                 if (name, of) not in self._made:

@@ -127,7 +127,7 @@ async def consumer_killed(kit: Kit) -> None:
         child.kill()
         seen: set[int] = set()
         while len(seen) < 60:
-            got = await consumer.batch(60, 20.0)
+            got = await consumer.batch(60, 45.0)  # a group that others made may keep its own lease, often 30 s
             that(got, f"{len(seen)} of 60 messages came; the killed consumer held {len(held)}")
             seen |= {int(each.text) for each in got}
             await consumer.ack(*got)
