@@ -87,7 +87,9 @@ async def asked_of_system(app: App, chosen: Selection, access_point: AccessPoint
         config = GroupConfig(listener.start, listener.order, listener.invisible_time, listener.retry)
         config = replace(config, filter=listener.filter)
         uses += [
-            Use(full(each), group=listener.group, config=config) for each in listener.queues if not is_pattern(each)
+            Use(full(each), group=listener.group, config=config, transactional=_sends(listener))
+            for each in listener.queues
+            if not is_pattern(each)
         ]
     uses += [Use(full(each.queue), group=each.group) for each in chosen.services]
     targets = [each.sends_to for each in chosen.listeners if each.sends_to is not None]

@@ -22,6 +22,8 @@ class Use(msgspec.Struct, frozen=True):
     settings: dict[str, Any] | None = None
     """The queue's settings, as for `Driver.create_queue`, if the program declares it."""
     partitions: int = 1
+    transactional: bool = False
+    """Whether the group's messages are acknowledged in transactions, if the access point has them."""
 
 
 class Problem(msgspec.Struct, frozen=True):

@@ -101,10 +101,13 @@ class TransactionLayer(Layer):
 
     async def problems(self, uses: Sequence[Use]) -> list[Problem]:
         """Return what keeps a program that receives and sends from committing."""
-        if not any(use.sends for use in uses) or not any(use.group for use in uses):
+        commits = any(use.transactional for use in uses)
+        if not commits and not (any(use.sends for use in uses) and any(use.group for use in uses)):
             return []
-        problems = await self.commits.state.problems(self.native)
-        return [msgspec.structs.replace(each, fatal=False) for each in problems]  # it may commit nothing
+        return [
+            Problem(each.reason, f"{each.next_step}. Or do not emulate `transactions`", commits) if each.fatal else each
+            for each in await self.commits.state.problems(self.native)
+        ]
 
     async def subscribe(self, spec: SubscriptionSpec) -> Subscription:
         """Join a consumer group."""

@@ -83,3 +83,16 @@ async def test_a_check_names_refused_settings_and_other_teams_keys_and_changes_n
         )
         assert [fatal for fatal, _ in found] == [True, True, False], found
         assert await client.dbsize() == before
+
+
+async def test_an_app_whose_emulated_transactions_would_all_fail_is_told_so(server, queue):
+    await account(server, queue, f"~{queue}* +@stream")
+    app = oms.App(f"redis://{queue}@127.0.0.1:{server.port}?emulate=all", {"ACCOUNT_KEY": "secret"})
+
+    @app.listener(queue, sends_to=f"{queue}-out")
+    async def bill(order: str) -> str:
+        return order
+
+    (fatal,) = [each for each in await app.check() if each.fatal]
+    assert fatal.reason.startswith("oms-commits")
+    assert fatal.next_step.endswith("do not emulate `transactions`")
