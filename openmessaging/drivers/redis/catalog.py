@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Any
 
 import msgspec
+from redis.exceptions import OutOfMemoryError
 
 from openmessaging.drivers.naming import in_use
 from openmessaging.drivers.redis import names, scripts
@@ -144,9 +145,12 @@ class Catalog:
         return found
 
     async def begin_epoch(self, keys: Keys) -> None:
-        """Give the server of a queue an epoch, unless it has one."""
+        """Give the server of a queue an epoch, unless it has one, or no memory for it."""
+        command = ("HSETNX", keys.config, names.EPOCH, secrets.token_hex(8))
         with suppress(OMSSecurityException):
-            await self.link.write(("HSETNX", keys.config, names.EPOCH, secrets.token_hex(8)))
+            answers, _ = await self.link.try_write(command)
+            if not isinstance(answers[0], OutOfMemoryError):
+                checked([command], answers)
 
     async def namespaces(self) -> list[str]:
         """The namespaces, sorted."""

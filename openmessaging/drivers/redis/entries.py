@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
@@ -10,6 +11,7 @@ import msgspec
 
 from openmessaging.drivers.mapping import PREFIX, from_fields, to_fields
 from openmessaging.drivers.redis.names import time_and_offset
+from openmessaging.model.dead_letter import REDRIVES
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.field_map import FIELD_MAP
 from openmessaging.model.headers import check_header
@@ -74,6 +76,17 @@ def to_field_map(record: Record) -> list[Argument]:
     for name, value in to_fields(Record(b"", None, properties, headers)):
         entry += (name if name.startswith(PREFIX) else _PROPERTY + name, value)
     return _counted(entry)
+
+
+def to_redriven(record: Record) -> list[Argument]:
+    """Encode a record as `to_entry`, but a redriven field map as the fields that it had."""
+    properties = record.properties
+    if properties and properties.get(FIELD_MAP) and REDRIVES in properties:
+        with suppress(OMSRuntimeException):  # its body was changed, and is no field map now
+            entry = to_field_map(record)
+            if BODY not in entry[1::2]:
+                return entry
+    return to_entry(record)
 
 
 def _counted(entry: list[Argument]) -> list[Argument]:

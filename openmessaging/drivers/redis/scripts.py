@@ -367,7 +367,11 @@ return 1
 JOIN = """
 -- Create a group where it is missing. KEYS: groups of the queue, registry, then its streams. ARGV: group, settings,
 -- 1 to replace them, queue, partitions, consumer, then per stream where a new group begins. Returns the effective
--- settings.
+-- settings. A server without memory refuses most writes, and must still let consumers join a group that exists.
+local function unless_full(...)
+  local answer = redis.pcall(...)
+  if type(answer) == 'table' and answer.err and not string.find(answer.err, 'OOM ', 1, true) then error(answer) end
+end
 local known = redis.call('HGET', KEYS[2], ARGV[4])
 if not known and ARGV[5] == '1' and redis.call('EXISTS', KEYS[3]) == 1 then known = '1' end
 if known ~= ARGV[5] then return redis.error_reply('OMSCHANGED ' .. ARGV[4]) end
@@ -377,14 +381,11 @@ for at = 3, #KEYS do
     for _, group in ipairs(redis.call('XINFO', 'GROUPS', KEYS[at])) do there = there or group[2] == ARGV[1] end
   end
   if not there then redis.call('XGROUP', 'CREATE', KEYS[at], ARGV[1], ARGV[at + 4], 'MKSTREAM') end
-  redis.call('XGROUP', 'CREATECONSUMER', KEYS[at], ARGV[1], ARGV[6])
+  unless_full('XGROUP', 'CREATECONSUMER', KEYS[at], ARGV[1], ARGV[6])
 end
-if ARGV[3] == '1' then
-  redis.call('HSET', KEYS[1], ARGV[1], ARGV[2])
-else
-  redis.call('HSETNX', KEYS[1], ARGV[1], ARGV[2])
-end
-return redis.call('HGET', KEYS[1], ARGV[1])
+local settings = ARGV[3] ~= '1' and redis.call('HGET', KEYS[1], ARGV[1]) or ARGV[2]
+unless_full('HSET', KEYS[1], ARGV[1], settings)
+return settings
 """
 
 REFUSED = """

@@ -20,7 +20,7 @@ from openmessaging.drivers.mapping import unpacked
 from openmessaging.drivers.partial import Outcome, check_partition, closed
 from openmessaging.drivers.redis import names, scripts
 from openmessaging.drivers.redis.catalog import Catalog, Queue
-from openmessaging.drivers.redis.entries import Argument, to_entry, to_field_map
+from openmessaging.drivers.redis.entries import Argument, to_entry, to_field_map, to_redriven
 from openmessaging.drivers.redis.failures import fenced, translate_error
 from openmessaging.drivers.redis.link import Link, script
 from openmessaging.drivers.redis.producers import Producers
@@ -207,8 +207,9 @@ class Writer:
                 text = f"{name} is compacted, so every message needs a key"
                 raise error(1418, text, next_step="Send it with key=…", field="messageKey")
             encode = to_field_map if queue.options.fields else to_entry
+            with_properties = encode if queue.options.fields or queue.options.compact else to_redriven
             for record in part.records:
-                part.arguments += encode(record)
+                part.arguments += with_properties(record) if record.properties else encode(record)
             arguments += len(part.arguments)
             if unique is not None:
                 if unique.key is not None:

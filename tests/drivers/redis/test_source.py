@@ -3,12 +3,14 @@
 import asyncio
 import time
 
+import pytest
 import redis.asyncio as redis
 
 import openmessaging as oms
 from openmessaging.drivers.redis.names import WAITING
 from openmessaging.testing.servers import Server
 from tests.drivers.redis.test_driver import run
+from tests.waiting import PATIENCE
 
 
 async def send(access_point: oms.AccessPoint, queue: str, count: int) -> None:
@@ -182,3 +184,35 @@ async def test_one_consumer_of_a_large_group_searches_expired_leases_for_all(ser
             assert (await consumer.receive(30)).data == b"29"
             assert await consumer.receive(0.3) is None
         assert await client.hexists(f"__oms:groups/{queue}", "g/sweep")
+
+
+async def test_a_group_is_joined_and_drained_on_a_full_server(server: Server, queue: str) -> None:
+    async with redis.Redis(port=server.port) as client:
+        async with oms.connect(server.url) as mq, mq.create_pull_consumer(queue, group="g", prefetch=0):
+            await send(mq, queue, 1)
+        await client.config_set("maxmemory", 1)
+        try:
+            async with oms.connect(server.url) as mq:
+                async with mq.create_pull_consumer(queue, group="g", invisible_time=90, update=True) as consumer:
+                    await (await consumer.receive(PATIENCE)).nack(0)
+                    await (await consumer.receive(PATIENCE)).ack()
+                    await consumer.flush()
+                with pytest.raises(oms.OMSRuntimeException, match="1502"):
+                    await mq.create_pull_consumer(queue, group="new").startup()
+        finally:
+            await client.config_set("maxmemory", 0)
+
+
+async def test_a_redriven_field_map_has_its_fields(server: Server, queue: str) -> None:
+    fields = {b"blob": b"\xff\x00\x80", b"number": b"7", b"key": b"alice"}
+    async with redis.Redis(port=server.port) as client, oms.connect(server.url) as mq:
+        await client.xadd(queue, fields)
+        async with mq.create_pull_consumer(queue, group="g") as consumer:
+            first = await consumer.receive(PATIENCE)
+            await first.reject("no")
+            await consumer.flush()
+            await mq.resource_manager().redrive(queue, "g")
+            again = await consumer.receive(PATIENCE)
+        assert (again.data, again.key) == (first.data, "alice")
+        _, stored = (await client.xrange(queue))[-1]
+        assert {name: value for name, value in stored.items() if not name.startswith(b"oms-")} == fields
