@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from openmessaging.drivers.consuming import Received
 from openmessaging.drivers.emulation.holding import LONGER, HoldingSource, HoldingSubscription, records_of
-from openmessaging.drivers.emulation.layer import Layer, log_obstacle
+from openmessaging.drivers.emulation.layer import Layer, log_obstacle, unless_missing
 from openmessaging.drivers.emulation.replica import View
 from openmessaging.drivers.emulation.state import SharedState, shared_state, state_obstacle
 from openmessaging.drivers.emulation.turns import Place, Progress, Turns
@@ -21,6 +21,7 @@ from openmessaging.drivers.mapping import is_expired
 from openmessaging.model import dead_letter
 from openmessaging.model.checking import Problem, Use
 from openmessaging.model.errors import Code, OMSRuntimeException
+from openmessaging.model.message import Record
 from openmessaging.model.spi import Capability, Driver, GroupConfig, GroupInfo, Subscription, SubscriptionSpec
 
 logger = logging.getLogger("openmessaging.emulation")
@@ -41,6 +42,8 @@ _FLOORS_BLOCKED, _FLOORS_FLOWING = 0.5, 10.0
 """Seconds between looks at the committed offsets."""
 _IDLE = 1.0
 """Seconds without a pull after which a consumer that handles nothing gives up the messages that wait."""
+Gets = Callable[[Record], bool]
+"""Tells whether a group gets a message of its queue. No message waits for one that it does not get."""
 
 
 def _below(config: GroupConfig) -> GroupConfig:
@@ -95,10 +98,19 @@ class OrderLayer(Layer):
             return await self.inner.subscribe(spec)
         if not spec.broadcast:
             await self._state.update(lambda _: None)  # an account that may not use it fails now
+        gets = await self._filter_of(spec)
         inner = await self.subscribe_below(replace(spec, config=_below(config), update=True))
         spec = replace(spec, config=config)
-        source = OrderingSource(self.inner, inner, spec, None if spec.broadcast else self._state)
+        source = OrderingSource(self.inner, inner, spec, None if spec.broadcast else self._state, gets)
         return HoldingSubscription(self, source, spec)
+
+    async def _filter_of(self, spec: SubscriptionSpec) -> Gets | None:
+        """Return the filter that an existing group has in the system, if the driver has `group_filter`."""
+        gets: Gets | None = None
+        if not spec.broadcast and (group_filter := getattr(self.native, "group_filter", None)) is not None:
+            with unless_missing():
+                gets = await group_filter(spec.destination, spec.group)
+        return gets
 
     async def describe_group(self, queue: str, group: str) -> GroupInfo:
         """Describe a group, with the settings that its consumers gave."""
@@ -153,11 +165,19 @@ def _described(info: GroupInfo) -> GroupInfo:
 class OrderingSource(HoldingSource):
     """The messages of a subscription, each when it has its turn. `state` is None for a group of one consumer."""
 
-    def __init__(self, driver: Driver, inner: Subscription, spec: SubscriptionSpec, state: SharedState | None) -> None:
+    def __init__(
+        self,
+        driver: Driver,
+        inner: Subscription,
+        spec: SubscriptionSpec,
+        state: SharedState | None,
+        gets: Gets | None = None,
+    ) -> None:
         super().__init__(inner, spec.config.invisible_time)
         self._driver = driver
         self._queue, self._group = spec.destination, spec.group
         self._state = state
+        self._gets = gets
         self._key = _key_of(spec.destination, spec.group)
         self._turns: Turns[Received] = Turns()
         self._out: set[Received] = set()
@@ -266,6 +286,7 @@ class OrderingSource(HoldingSource):
                     for delivery in deliveries
                     for offset, record in records_of(delivery)
                     if not dead_letter.is_for_another(record.properties or {}, self._queue, self._group)
+                    and (self._gets is None or self._gets(record))
                 ]
                 turns.learn_keys(number, start, deliveries[-1].base_offset + deliveries[-1].last, keys)
 

@@ -23,7 +23,7 @@ from openmessaging.drivers.nats.connection import (
 from openmessaging.drivers.nats.groups import MARGIN, Group, Groups, plan
 from openmessaging.drivers.nats.settings import changed_config
 from openmessaging.drivers.nats.stream import Stream
-from openmessaging.drivers.nats.streams import RELEASED, Streams
+from openmessaging.drivers.nats.streams import RELEASED, START_ITS_OWNER, Streams, may_hide
 from openmessaging.drivers.nats.subjects import covers, overlap
 from openmessaging.model import dead_letter
 from openmessaging.model.checking import Problem, Use
@@ -108,7 +108,11 @@ class Check:
                 raise
             config = self._streams.plan(queue, declared.partitions if declared else 1, settings)
             self._need(f"creating {queue}", f"{API}STREAM.CREATE.{config['name']}", fatal)
+            if declared is None and (reason := may_hide(queue)):
+                self._warn(reason, START_ITS_OWNER)
             return Stream.of(queue, config), False
+        if (hiding := await self._streams.hiding(stream)) is not None:
+            self._problems.append(hiding)
         with self._noting():
             config = changed_config(queue, info, settings, self._connection.version) if settings else info["config"]
             if config != info["config"]:
@@ -166,7 +170,7 @@ class Check:
             reason = f"{about} has max_deliver {group.max_deliver}: restarts can make dead letters of unseen messages"
             self._warn(reason, f"{edit} --max-deliver=-1")
         if (waits := group.config.invisible_time + MARGIN) + MARGIN < spec.config.invisible_time:
-            reason = f"{about} keeps its ack_wait of {waits:g} s, less than the {spec.config.invisible_time:g} s wanted"
+            reason = f"{about} keeps its ack_wait of {waits:g} s: a process that stalls that long loses its leases"
             self._warn(reason, f"{edit} --wait={spec.config.invisible_time:g}s")
         if (idle := config.get("inactive_threshold", 0) / 1e9) or config.get("mem_storage"):
             when = f"after {idle:g} s without a consumer" if idle else "when its servers stop"

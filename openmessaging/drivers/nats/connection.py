@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 
 if TYPE_CHECKING:
     from nats.aio.client import Client
@@ -277,6 +277,18 @@ class Connection:
         self.connected.clear()
         await self.client.close()
         await self.on_disconnect()
+
+
+async def once_known(find: Callable[[], Awaitable[T]]) -> T:
+    """Look up what another client is creating. A cluster refuses a second one before it admits to the first."""
+    for _ in range(round(REPLY_TIMEOUT / PAUSE)):
+        try:
+            return await find()
+        except OMSRuntimeException as failure:
+            if failure.code != Code.DESTINATION_NOT_FOUND:
+                raise
+        await asyncio.sleep(PAUSE)
+    return await find()
 
 
 async def unsubscribe(subscription: Subscription) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from openmessaging.drivers.consuming import ForeignSubscription
 from openmessaging.drivers.nats.attempts import Attempts
 from openmessaging.drivers.nats.checks import Check
+from openmessaging.drivers.nats.codec import SUBJECT
 from openmessaging.drivers.nats.connection import Connection
 from openmessaging.drivers.nats.delays import Delays
 from openmessaging.drivers.nats.groups import MARGIN, Group, Groups
@@ -22,6 +23,7 @@ from openmessaging.drivers.nats.settings import settings_of
 from openmessaging.drivers.nats.source import NatsSource
 from openmessaging.drivers.nats.stream import Stream
 from openmessaging.drivers.nats.streams import Streams
+from openmessaging.drivers.nats.subjects import covers
 from openmessaging.drivers.nats.times import milliseconds
 from openmessaging.drivers.nats.trimmer import Trimmer
 from openmessaging.drivers.partial import Outcome, PartialDriver, check_partition, check_spec
@@ -29,10 +31,10 @@ from openmessaging.drivers.partial import dead_letter as store_dead_letters
 from openmessaging.model import dead_letter
 from openmessaging.model.checking import Problem, Use
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException
+from openmessaging.model.message import Record
 from openmessaging.model.spi import (
     Capability,
     Delivery,
-    GroupConfig,
     GroupInfo,
     OutgoingBatch,
     QueueInfo,
@@ -65,7 +67,13 @@ class NatsDriver(PartialDriver):
     """Whether a send honours the `unique.key` of a batch, within the queue's `deduplication_window`."""
 
     def __init__(
-        self, connection: Connection, auto_create: bool, partitions: int, replicas: int | None, sync_always: bool
+        self,
+        connection: Connection,
+        auto_create: bool,
+        partitions: int,
+        replicas: int | None,
+        sync_always: bool,
+        native_delays: bool = True,
     ) -> None:
         super().__init__()
         self._connection = connection
@@ -84,6 +92,8 @@ class NatsDriver(PartialDriver):
             Capability.RECALL: (2, 12),
         }
         self.capabilities = _ALWAYS | {each for each, since in newer.items() if version >= since}
+        if not native_delays:
+            self.capabilities -= {Capability.DELAY, Capability.RECALL}
 
     # ---- sending ---------------------------------------------------------------------------------------------------
 
@@ -131,16 +141,26 @@ class NatsDriver(PartialDriver):
 
         path, max_delivery = f"{stream.native}.{group.consumer}", group.config.backoff.max_delivery
         attempts = Attempts(self._connection, self._streams, path, max_delivery, group.max_deliver, not spec.broadcast)
-        ack_wait = group.config.invisible_time + MARGIN
-        source = NatsSource(
-            self._connection, stream, puller, attempts, self._trimmer, ack_wait, leave if spec.broadcast else None
-        )
-        # Another program's consumer keeps its `ack_wait`. A shorter lease that was asked for ends with a nack.
-        asked = spec.config.invisible_time
-        is_shorter = not group.ours and asked != GroupConfig().invisible_time and asked < group.config.invisible_time
-        config = replace(group.config, invisible_time=asked) if is_shorter else group.config
+        ack_wait, lease = group.config.invisible_time + MARGIN, group.lease_for(spec.config.invisible_time)
+        on_close = leave if spec.broadcast else None
+        source = NatsSource(self._connection, stream, puller, attempts, self._trimmer, ack_wait, lease, on_close)
+        config = replace(group.config, invisible_time=lease)
         found = SubscriptionSpec(spec.destination, spec.group, config, spec.broadcast)
-        return ForeignSubscription(source, found, partial(store_dead_letters, self.put), redelivers=not is_shorter)
+        redelivers = lease == group.config.invisible_time  # any other lease ends with a nack
+        return ForeignSubscription(source, found, partial(store_dead_letters, self.put), redelivers=redelivers)
+
+    async def group_filter(self, queue: str, group: str) -> Callable[[Record], bool] | None:
+        """Return the test of which messages of a queue a group's consumer gets; None if it gets all."""
+        stream = await self._streams.get(queue)
+        subjects = (await self._groups.find(stream, group)).subjects
+        if stream.ours or stream.subject or subjects == [">"]:
+            return None
+
+        def gets(record: Record) -> bool:
+            subject = (record.properties or {}).get(SUBJECT)
+            return subject is None or any(covers(each, str(subject)) for each in subjects)
+
+        return gets
 
     async def read(
         self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0

@@ -52,6 +52,7 @@ class NatsFactory(FactoryDefaults):
         with requires(access_point, "nats-py", "nats"):
             from nats.aio.client import Client
         auto_create, sync_always = _flag(attributes, "auto_create", True), _flag(attributes, "sync_always", False)
+        native_delays = _flag(attributes, "native_delays", True)
         partitions = _count(attributes, "partitions", MAX_PARTITIONS) or 1
         replicas = _count(attributes, "replicas", _MAX_REPLICAS)
         connection = await _connected(Client(), access_point, attributes)
@@ -60,7 +61,7 @@ class NatsFactory(FactoryDefaults):
         except BaseException:
             await connection.close()
             raise
-        return NatsDriver(connection, auto_create, partitions, replicas, sync_always)
+        return NatsDriver(connection, auto_create, partitions, replicas, sync_always, native_delays)
 
 
 async def _greet(connection: Connection, url: str) -> None:

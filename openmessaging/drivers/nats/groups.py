@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import secrets
 import time
 from collections.abc import AsyncIterator, Sequence
@@ -18,13 +17,11 @@ from msgspec.structs import replace
 
 from openmessaging.drivers.naming import in_use
 from openmessaging.drivers.nats.attempts import forget_releases
-from openmessaging.drivers.nats.connection import PAUSE, Connection, code_of
+from openmessaging.drivers.nats.connection import PAUSE, Connection, code_of, once_known
 from openmessaging.drivers.nats.stream import MAX_NAME_BYTES, NAMES, Stream, check_length
 from openmessaging.drivers.nats.times import rfc3339
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import Backoff, GroupConfig, SubscriptionSpec
-
-logger = logging.getLogger("openmessaging")
 
 _NAME, _CONFIG = "oms-group", "oms-config"
 """Metadata keys of the consumers that this driver creates."""
@@ -80,6 +77,13 @@ class Group(msgspec.Struct):
         last = self.info["ack_floor" if self.info.get("num_ack_pending") else "delivered"]["stream_seq"]
         return max(int(last) + 1, int(self.info["config"].get("opt_start_seq", 0)))
 
+    def lease_for(self, asked: float) -> float:
+        """The invisible time of a consumer that asks for one. Another program's `ack_wait` stays as it is, and the
+        default does not shorten it."""
+        own = self.config.invisible_time
+        is_shorter = asked < own and asked != GroupConfig().invisible_time
+        return asked if not self.ours and (is_shorter or asked > own + 2 * MARGIN) else own
+
     def check(self, stream: Stream, backoff: Backoff) -> None:
         """Raise OMSRuntimeException 1418 if a setting of the consumer would lose messages, or withhold them."""
         config, step = self.info["config"], "Use another group"
@@ -116,9 +120,6 @@ class Groups:
         group.check(stream, backoff)
         if not group.ours:
             self._backoffs[stream.native, group.consumer] = backoff
-            if spec.update and group.config.invisible_time + 2 * MARGIN < spec.config.invisible_time:
-                text = "the group %s of %s was made by another program, and keeps its invisible time of %g s"
-                logger.warning(text, spec.group, stream.queue, group.config.invisible_time + MARGIN)
             return replace(group, config=replace(group.config, backoff=backoff))
         config = group.info["config"] | _settings(spec.group, spec.config, group.info["config"]["metadata"])
         if not spec.update or config == group.info["config"]:
@@ -143,7 +144,7 @@ class Groups:
         except OMSRuntimeException as failure:
             if code_of(failure) not in _EXISTS:
                 raise
-            return await self.find(stream, spec.group)  # created concurrently
+            return await once_known(lambda: self.find(stream, spec.group))  # created concurrently
 
     async def find(self, stream: Stream, name: str) -> Group:
         """A group. Raises 1403, 1404."""

@@ -44,7 +44,7 @@ _ACK_TIMEOUT = 1.0
 
 
 class NatsSource:
-    """A `Source` on one JetStream consumer."""
+    """A `Source` on one JetStream consumer. A `lease` that is longer than its `ack_wait` is kept up by renewals."""
 
     def __init__(
         self,
@@ -54,6 +54,7 @@ class NatsSource:
         attempts: Attempts,
         trimmer: Trimmer,
         ack_wait: float,
+        lease: float,
         leave: Callable[[], Awaitable[object]] | None,
     ) -> None:
         self._connection = connection
@@ -62,6 +63,7 @@ class NatsSource:
         self._attempts = attempts
         self._trimmer = trimmer
         self._ack_wait = ack_wait
+        self._lease = lease
         self._on_close = leave
         """Deletes a broadcast consumer's group on close."""
         self._loop = asyncio.get_running_loop()
@@ -88,6 +90,8 @@ class NatsSource:
             if expired:
                 await self._send_acks([each.receipt for each in expired], _ACK)
                 received = [each for each in received if each not in expired]
+            if self._lease > self._ack_wait:
+                self._keep([each.receipt for each in received], self._lease + MARGIN)
             if again := [each for each in received if each.attempt > 1]:
                 await self._attempts.correct(again)
             if received or not messages:
@@ -149,8 +153,11 @@ class NatsSource:
         receipts = [each.receipt for each in messages]
         await self._send_acks(receipts, _PROGRESS)
         if seconds > self._ack_wait:
-            self._extended |= dict.fromkeys(receipts, self._loop.time() + seconds)
-            self._schedule_renewal()
+            self._keep(receipts, seconds)
+
+    def _keep(self, receipts: list[str], seconds: float) -> None:
+        self._extended |= dict.fromkeys(receipts, self._loop.time() + seconds)
+        self._schedule_renewal()
 
     async def _send_acks(self, receipts: list[str], what: bytes) -> int:
         """Send acks of one type until they are confirmed, and return how many the server has forgotten.

@@ -15,10 +15,11 @@ from time import monotonic
 from typing import Any
 
 from openmessaging.drivers.naming import in_use
-from openmessaging.drivers.nats.connection import PAUSE, Connection, code_of
+from openmessaging.drivers.nats.connection import PAUSE, Connection, code_of, once_known
 from openmessaging.drivers.nats.settings import changed_config, new_config
 from openmessaging.drivers.nats.stream import MAX_NAME_BYTES, NAMES, Stream, check_length
 from openmessaging.drivers.nats.subjects import is_literal, is_subject
+from openmessaging.model.checking import Problem
 from openmessaging.model.destination import DEFAULT_NAMESPACE, split_name
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 
@@ -35,6 +36,7 @@ _DERIVED = re.compile(
     r"\.(dead-letter|job-states|job-cancellations|answers)\Z|\.rpc-service\.|\Arpc\.mailbox\.|[.-]oms-"
 )
 """The names that this library derives from a queue's."""
+START_ITS_OWNER = "If it is meant as another program's subject, create that stream first. Else declare the queue"
 _NOT_CLUSTERED, _NO_PEERS = 10074, 10005
 _TOO_MANY_COPIES = frozenset((_NO_PEERS, 10002, 10023, 10028, 10047, 10120))
 _PLACEMENT_TRIES = 20
@@ -57,16 +59,34 @@ class Streams:
         if known is not None:
             return known[0]
         try:
-            return await self.refresh(queue)
+            stream = await self.refresh(queue)
         except OMSRuntimeException as missing:
             if missing.code != Code.DESTINATION_NOT_FOUND or not create or not self.auto_create:
                 raise
+        else:
+            if (hiding := await self.hiding(stream)) is not None:
+                logger.warning("%s. %s", hiding.reason, hiding.next_step)
+            return stream
         try:
-            return await self._create(queue, self._partitions, {})
+            stream = await self._create(queue, self._partitions, {})
         except OMSRuntimeException as failure:
             if failure.code != Code.DESTINATION_ALREADY_EXISTS:
                 raise
-            return await self.refresh(queue)  # created concurrently
+            return await once_known(lambda: self.refresh(queue))  # created concurrently
+        if reason := may_hide(queue):
+            logger.warning("%s. %s", reason, START_ITS_OWNER)
+        return stream
+
+    async def hiding(self, stream: Stream) -> Problem | None:
+        """The problem of a queue with a stream of its own, if another program's stream takes its name as a subject."""
+        if stream.ours and (subject := _dotted(stream.queue)):
+            with contextlib.suppress(OMSRuntimeException):
+                if (info := await self._by_subject(stream.queue, subject)) is not None:
+                    other = info["config"]["name"]
+                    reason = f"{subject} is the stream {stream.native}, which hides that subject of the stream {other}"
+                    step = f"To use {other}, consume the queue, delete it, and restart its clients"
+                    return Problem(reason, step, fatal=False)
+        return None
 
     async def recent(self, queue: str) -> Stream:
         """Like `get`, but notice a queue that was made again with other partitions."""
@@ -283,6 +303,18 @@ def _as_subject(queue: str) -> str | None:
     namespace, name = split_name(queue)
     is_usable = namespace == DEFAULT_NAMESPACE and is_subject(name) and not name.startswith(("$", "_INBOX"))
     return name if is_usable else None
+
+
+def _dotted(queue: str) -> str | None:
+    """A queue's name, if it looks like a subject that its user chose."""
+    subject = _as_subject(queue)
+    return subject if subject and "." in subject and not _DERIVED.search(subject) else None
+
+
+def may_hide(queue: str) -> str | None:
+    """The warning for a queue that gets a stream on first use, if its name looks like a subject."""
+    subject = _dotted(queue)
+    return subject and f"no stream takes the subject {subject}, so it gets its own, which other clients will not use"
 
 
 def _queues(names: list[str]) -> set[str]:

@@ -39,3 +39,25 @@ async def test_all_problems_are_listed_at_once(mq, js, queue) -> None:
     assert len(problems) == len(expected), problems
     for problem, (words, fatal) in zip(problems, expected, strict=True):
         assert (words in problem.reason, problem.fatal) == (True, fatal), problem
+
+
+@connected
+async def test_a_stream_that_can_hide_a_subject_is_named_before_and_after(server, mq, js, queue, caplog) -> None:
+    name = f"default://{queue}.paid"
+
+    async def problems():
+        return [(each.fatal, each.reason) for each in await (await mq.get_driver()).check_uses([Use(name, sends=True)])]
+
+    ((fatal, before),) = await problems()
+    await mq.send(name, b"")
+    assert not fatal
+    assert "no stream takes the subject" in before
+    assert before in caplog.text
+    assert await problems() == []
+    await js.add_stream(name=queue.upper(), subjects=[f"{queue}.>"])
+    ((fatal, after),) = await problems()
+    async with oms.connect(server.url) as later:
+        await later.send(name, b"")
+    assert not fatal
+    assert f"hides that subject of the stream {queue.upper()}" in after
+    assert after in caplog.text

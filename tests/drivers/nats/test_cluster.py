@@ -46,6 +46,16 @@ async def test_the_least_rights_suffice_and_missing_ones_are_named(cluster, queu
         await oms.connect(guest.url, {"ACCOUNT_KEY": cluster.password}).startup()
 
 
+async def test_clients_that_create_a_queue_and_its_group_at_once_all_get_them(cluster, queue) -> None:
+    async def join() -> None:
+        async with oms.connect(cluster.url, cluster.attributes) as mq:
+            for number in range(3):
+                async with mq.create_pull_consumer(f"{queue}-{number}", group="g"):
+                    await mq.send(f"{queue}-{number}", b"")
+
+    await asyncio.gather(*(join() for _ in range(4)))
+
+
 async def test_a_user_that_may_look_nothing_up_sends_and_receives() -> None:
     consumer = '"$JS.API.CONSUMER.INFO.ORDERS.*", "$JS.API.CONSUMER.MSG.NEXT.ORDERS.billing", "$JS.ACK.>"'
     server = Guarded()

@@ -119,3 +119,26 @@ async def test_messages_do_not_wait_for_a_request_that_max_ack_pending_holds_up(
     await (await js.pull_subscribe_bind("g", queue)).fetch(1, timeout=30)
     async with mq.create_pull_consumer(queue, group="g") as consumer:
         assert [each.text for each in await take(consumer, 5)] == list("12345")
+
+
+@connected
+async def test_a_lease_may_be_longer_than_their_ack_wait(mq, js, queue) -> None:
+    await their_stream(js, queue)
+    await js.add_consumer(queue, durable_name="g", ack_wait=1.5)
+    await js.publish(f"{queue}.paid", b"7")
+    async with mq.create_pull_consumer(queue, group="g", invisible_time=600) as consumer:
+        message = await consumer.receive(timeout=60)
+        assert await consumer.receive(timeout=2.0) is None
+        await message.ack()
+        await consumer.flush()
+
+
+@connected
+async def test_emulated_order_does_not_wait_for_what_their_filter_leaves_out(server, js, queue) -> None:
+    await their_stream(js, queue)
+    await js.add_consumer(queue, durable_name="g", filter_subject=f"{queue}.*.paid")
+    async with oms.connect(server.url, emulate=["key-order"]) as mq:
+        for subject in ("eu.created", "eu.paid", "us.created", "us.paid"):
+            await mq.send(f"{queue}.{subject}", subject, key="alice")
+        async with mq.create_pull_consumer(queue, group="g", order="key") as consumer:
+            assert [each.text for each in await take(consumer, 2)] == ["eu.paid", "us.paid"]

@@ -1,5 +1,7 @@
 """Queues in streams that other programs made: their names, subjects and settings stay theirs."""
 
+import time
+
 import pytest
 
 import openmessaging as oms
@@ -117,3 +119,16 @@ async def test_a_stream_is_read_without_direct_gets(mq, js, queue) -> None:
     await js.add_consumer(theirs, durable_name="g")
     group = await mq.resource_manager().describe_group(theirs, "g")
     assert (group.lag, group.oldest_ms is not None) == (40, True)
+
+
+@connected
+async def test_their_stream_has_delays_by_emulation(server, mq, js, queue) -> None:
+    await their_stream(js, queue)
+    with pytest.raises(OMSRuntimeException, match=r"1418.*native_delays=false&emulate=delay"):
+        await mq.send(f"{queue}.due", b"7", delay=60)
+    async with oms.connect(f"{server.url}?native_delays=false&emulate=delay") as emulating:
+        due = time.time() + 0.5
+        await emulating.send(f"{queue}.due", b"7", deliver_at=due)
+        async with emulating.create_pull_consumer(f"{queue}.due", group="g") as consumer:
+            assert (await take(consumer, 1))[0].data == b"7"
+            assert time.time() > due - 0.002
