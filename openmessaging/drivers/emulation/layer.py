@@ -104,6 +104,11 @@ class Layer:
         """Return the problems of the driver below, and those of this layer."""
         return [*await self.inner.check_uses(self.uses_below(uses)), *await self.problems(uses)]
 
+    async def is_exchange(self, queue: str) -> bool:
+        """Return whether a destination only routes, each message by itself. A driver says so with this method."""
+        ask = getattr(self.native, "is_exchange", None)
+        return ask is not None and bool(await ask(queue))
+
     async def subscribe_below(self, spec: SubscriptionSpec) -> Subscription:
         """Subscribe at the driver below."""
         return complete_subscription(await self.inner.subscribe(spec))

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import groupby
+from itertools import accumulate, groupby
 from typing import NamedTuple
 
 import msgspec
@@ -21,8 +21,9 @@ from openmessaging.drivers.emulation.layer import Layer, LayerSubscription
 from openmessaging.drivers.emulation.lookup import partitions_of
 from openmessaging.drivers.emulation.replica import View, digest, encoded
 from openmessaging.drivers.emulation.state import COMMITS_QUEUE, shared_state, state_obstacle
+from openmessaging.drivers.mapping import unpacked
 from openmessaging.model import dead_letter
-from openmessaging.model.batch import HOLE, with_own
+from openmessaging.model.batch import HOLE, encode_own, with_own
 from openmessaging.model.checking import Problem, Use
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.replay import Delivery, Refused, contents
@@ -125,6 +126,8 @@ class TransactionLayer(Layer):
         if not held and sum(each.batch.count for each in batches) <= 1:
             return await self.inner.send(batches) if batches else []
         await self._check_queues({each.destination for each in batches})
+        parts = [await self._parts(each) for each in batches]
+        batches = [each for some in parts for each in some]
         repeated: list[tuple[TransactionalSubscription, _Held]] = []
 
         def decide(view: View, commit_id: str) -> Sequence[OutgoingBatch]:
@@ -149,7 +152,14 @@ class TransactionLayer(Layer):
             raise error(1418, text, next_step="Handle the others when they come again", field="receipt")
         for subscription, messages in held.items():
             subscription.acknowledge(messages)
-        return placements
+        return [placements[first] for first in accumulate(map(len, parts), initial=0) if first < len(placements)]
+
+    async def _parts(self, batch: OutgoingBatch) -> list[OutgoingBatch]:
+        """Split a batch for an exchange, which may take some of its messages and refuse others."""
+        if batch.batch.count == 1 or not await self.is_exchange(batch.destination):
+            return [batch]
+        now_ms = self.commits.state.now_ms()
+        return [msgspec.structs.replace(batch, batch=encode_own([each], now_ms)) for each in unpacked(batch)]
 
     def _held(self, settlements: Sequence[Settlement]) -> dict[TransactionalSubscription, list[_Held]]:
         held: dict[TransactionalSubscription, list[_Held]] = {}

@@ -24,7 +24,7 @@ from openmessaging.drivers.emulation.side_queues import SideQueueLayer, describe
 from openmessaging.drivers.mapping import unpacked
 from openmessaging.model.batch import encode_own
 from openmessaging.model.destination import split_name
-from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException
+from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException, unsupported
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.message import Record
 from openmessaging.model.spi import (
@@ -100,6 +100,9 @@ class WaitingLayer(SideQueueLayer):
         # The identity of a unique batch is for this queue.
         if period_for(left, self._periods) is None or batch.unique is not None or batch.destination in self._forbidden:
             return held
+        if await self.is_exchange(batch.destination):  # the consumers of its queues would not move them
+            what = f"a delay of {1.5 * self._periods[0]:g} s or more to the exchange {batch.destination}"
+            raise unsupported(what, next_step="Send the message to a queue that is bound to it")
         count = self.inner.partition_count(batch.destination)  # creates it on first use, or raises
         if not isinstance(count, int):
             await count

@@ -87,6 +87,11 @@ class RabbitmqDriver(RabbitmqChecks):
             raise no_queue(name, "Create it, or switch auto_create on")
         return layout
 
+    async def is_exchange(self, name: str) -> bool:
+        """Whether a destination is an exchange without a queue of its name."""
+        layout = await self._topology.find(name)
+        return layout is not None and not layout.queues
+
     # ---- sending ---------------------------------------------------------------------------------------------------
 
     async def put(self, batches: Sequence[OutgoingBatch]) -> Sequence[Outcome]:
