@@ -80,10 +80,12 @@ class RabbitmqAdmin(PartialDriver):
     async def _facts(self, native: str) -> probes.Facts:
         """The declaration of a native queue, with its policy if the management API answers. Raises 1403."""
         facts = await probes.facts(self._link, native)
+        facts.may_have_limit = facts.kind == "quorum" and facts.delivery_limit is None
         with suppress(OMSRuntimeException, TimeoutError):
             async with asyncio.timeout(_POLICY_WAIT):
                 told = self._management and await self._management.get("queues", native)
             if told:
+                facts.may_have_limit = False
                 policy = told.get("effective_policy_definition") or {}
                 given = {f"x-{name}": policy[name] for name in _FROM_POLICIES if name in policy}
                 facts.arguments = {**given, **(told.get("arguments") or {}), **facts.arguments}
@@ -95,9 +97,10 @@ class RabbitmqAdmin(PartialDriver):
     async def create_queue(self, name: str, partitions: int, config: dict[str, Any]) -> None:
         """Create a queue. Raises 1406 if it exists, and as `plan_of`."""
         self._topology.forget(name)
-        _, new = await self._topology.create(name, plan_of(partitions, config, self._options.streams))
+        layout, new = await self._topology.create(name, plan_of(partitions, config, self._options.streams))
         if not new:
-            raise error(1406, f"queue {name} already exists", next_step="Use it, or delete it first")
+            exists = "already exists" if layout.queues else "already exists, as an exchange without a queue of its name"
+            raise error(1406, f"queue {name} {exists}", next_step="Use it, or delete it first (`oms queue delete`)")
 
     async def update_queue(self, name: str, config: dict[str, Any]) -> None:
         """Add the bindings and the streams that a queue lacks. Raises 1418 for any other change, and as `plan_of`."""

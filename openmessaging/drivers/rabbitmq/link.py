@@ -77,7 +77,11 @@ class Link:
         except Exception as cause:
             hosts = ", ".join(f"{host}:{port}" for host, port in self._servers.addresses)
             step = "Start it, and check host, port and vhost"
-            reason = f"RabbitMQ at {hosts}, vhost {self._vhost}: {cause or 'no answer'}"
+            problem = str(cause) or "no answer"
+            if "Connection.OpenOk" in problem:
+                problem = f"it is missing, or {self.user} has no permissions in it"
+                step = "Check the vhost (rabbitmqctl list_vhosts, list_user_permissions)"
+            reason = f"RabbitMQ at {hosts}, vhost {self._vhost}: {problem}"
             raise error(10000, reason, next_step=step) from cause
 
     async def connection(self, within: float = RECONNECT_TIMEOUT) -> Any:
@@ -223,9 +227,11 @@ def _translated(failure: BaseException, text: str) -> OMSRuntimeException:
         case ChannelNotFoundEntity():
             return error(1404, text, next_step=_NEXT[1404])
         case PublishError():
-            return error(
-                1404, f"{text} (no queue takes it)", next_step="Create the queue, or bind one for the routing key"
+            step = (
+                "Bind a queue for the routing key. If only the exchange of a deleted queue is left, "
+                "remove it with `oms queue delete`, and the queue can be created again"
             )
+            return error(1404, f"{text} (no queue takes it)", next_step=step)
         case DeliveryError():
             return error(1502, f"{text} (RabbitMQ did not take it)", next_step="Try later; check the queue's policy")
         case ChannelAccessRefused():

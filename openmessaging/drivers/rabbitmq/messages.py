@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from datetime import UTC, datetime
 from typing import Any
 
@@ -38,6 +39,7 @@ _JSON = "application/json"
 _IMPLIED = {"content_type": _JSON, "priority": DEFAULT_PRIORITY - 1}
 """Values that the driver sets unasked, and therefore does not show in a message of its own."""
 _BORN = f"{PREFIX}bornTimestamp"
+_EXPIRES = f"{PREFIX}expireTime"
 _ANY_JSON = msgspec.json.Decoder(msgspec.Raw)
 MAX_NAME_BYTES = 128
 """The longest header name in AMQP 0-9-1."""
@@ -196,4 +198,7 @@ def copy_of(header: Header, attempts: int, headers: dict[str, Any], **changes: A
     """The properties for republishing a message after `attempts` deliveries, with more headers and other changes."""
     names = header.properties.headers or ()
     without = {name for name in names if name in _TRANSIENT or name.startswith(_TRANSIENT_PREFIXES)}
+    ttl = header.properties.expiration
+    if ttl and ttl.isdecimal() and _EXPIRES not in names:  # another client's, which a delay replaces
+        headers = {**headers, _EXPIRES: time.time_ns() // 1_000_000 + min(int(ttl), MAX_EXPIRATION_MS)}
     return Edited(header, {"delivery_mode": 2, **changes}, without, {**headers, ATTEMPTS: attempts})

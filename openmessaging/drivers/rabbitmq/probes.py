@@ -53,6 +53,8 @@ class Facts(msgspec.Struct):
     durable: bool = True
     auto_delete: bool = False
     arguments: dict[str, Any] = {}
+    may_have_limit: bool = False
+    """Whether a policy that the account cannot see may limit deliveries."""
 
     @property
     def delivery_limit(self) -> int | None:

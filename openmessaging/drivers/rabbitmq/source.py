@@ -331,7 +331,7 @@ class RabbitmqSource(PushedSource):
         if message.redelivered:
             if _fingerprint(message) in self._rescued and ATTEMPTS not in (properties.headers or ()):  # the original
                 self._rescued.remove(_fingerprint(message))
-                self._discard(received)
+                self._start(self._settle([received]))
                 return
             if (known := self._requeued.pop(_fingerprint(message), None)) is not None:
                 received.attempt = known[0] + max(received.attempt - known[1], 1)
@@ -358,7 +358,7 @@ class RabbitmqSource(PushedSource):
             self._deliver(received)
 
     def _discard(self, message: Received) -> None:
-        self._start(self._settle([message]))
+        self._start(self._settle([message], rejected=True))  # as RabbitMQ does when it expires one
 
     # ---- settling --------------------------------------------------------------------------------------------------
 
@@ -422,11 +422,15 @@ class RabbitmqSource(PushedSource):
             raise error(1503, reason, next_step="They are delivered again")
 
     async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
-        """Nack messages. A counted, immediate retry is requeued in place; any other is republished to the end of the
-        queue with its attempt count. If the account may not do that, it waits here and is then requeued."""
+        """Nack messages. A counted, immediate retry is requeued where that is safe; any other is republished to the
+        end of the queue with its attempt count. If the account may not do that, it waits here and is requeued."""
         await self._await_pull_or_cancel()
         in_place = {each for each in messages if counted and delay <= 0 and _counts(each.receipt.message)}
-        await self._requeue([each for each in messages if each in in_place], counted)
+        at_once = [each for each in messages if each in in_place]
+        if self._facts.may_have_limit and self._max_delivery < ENDLESS:  # at that limit, a requeue drops the message
+            with suppress(OMSRuntimeException):
+                await self._copy(at_once, 0.0, counted)
+        await self._requeue(at_once, counted)
         others = [each for each in messages if each not in in_place]
         try:
             await self._copy(others, delay, counted)

@@ -152,7 +152,7 @@ async def test_two_consumers_share_and_one_that_dies_leaves_its_messages_to_the_
 ) -> None:
     async with connected(rabbit) as access_point, connected(rabbit) as doomed:
         await send(access_point, queue, *(b"%d" % number for number in range(40)))
-        one = doomed.create_pull_consumer(queue, group="g")
+        one = doomed.create_pull_consumer(queue, group="g", prefetch=0)  # or it may take them all
         await one.startup()
         async with access_point.create_pull_consumer(queue, group="g") as two:
             held = await take(one, 10)

@@ -1,5 +1,7 @@
 """Exchanges and queues that other teams declared, and their messages."""
 
+import time
+
 import aio_pika
 import aiormq
 import pytest
@@ -181,3 +183,59 @@ async def test_a_native_service_answers_a_request(rabbit, name):
             await producer.request(producer.create_message(name, b"hi"), timeout=PATIENCE)
         await queue.consume(answer, no_ack=True)
         assert (await producer.request(producer.create_message(name, b"hi"), timeout=PATIENCE)).data == b"HI"
+
+
+async def test_retries_outlast_the_delivery_limit_of_a_policy_that_cannot_be_seen(rabbit, name):
+    rabbit.manage("PUT", "policies", "/", name, body={"pattern": f"^{name}$", "definition": {"delivery-limit": 1}})
+    async with oms.connect(rabbit.url) as mq:
+        await mq.send(name, b"1")
+        async with mq.create_pull_consumer(name, group="g", backoff=oms.Backoff(max_delivery=4)) as consumer:
+            for attempt in range(1, 5):
+                (found,) = await take(consumer, 1)
+                assert found.delivery_count == attempt
+                await found.nack(0)
+        assert (await anext(mq.receive(f"{name}.g.dead-letter", timeout=PATIENCE))).data == b"1"
+
+
+async def test_a_retry_ends_at_the_expiration_that_another_client_set(rabbit, name):
+    async with oms.connect(rabbit.url) as mq, native(rabbit) as channel:
+        await channel.declare_queue(name, durable=True)
+        await channel.default_exchange.publish(aio_pika.Message(b"1", expiration=1_000), name)
+        async with mq.create_pull_consumer(name, group="g") as consumer:
+            before_ms = time.time() * 1000
+            await (await take(consumer, 1))[0].nack(0.01)
+            (again,) = await take(consumer, 1)
+            assert before_ms - 1 <= again.extension_header.expire_time - 1_000_000 <= time.time() * 1000
+
+
+async def test_emulations_say_what_an_exchange_cannot_do(rabbit, name):
+    rabbit.manage("PUT", "vhosts", name)  # its unfinished commit concerns no other test
+    rabbit.manage("PUT", "permissions", name, "guest", body=dict.fromkeys(("configure", "write", "read"), ".*"))
+    async with (
+        oms.connect(rabbit.url, {"vhost": name}, emulate="all") as mq,
+        await aio_pika.connect(host="127.0.0.1", port=rabbit.port, virtualhost=name) as connection,
+    ):
+        channel = await connection.channel()
+        bound = await channel.declare_queue(exclusive=True)
+        await bound.bind(await channel.declare_exchange(name, "topic"), "yes")
+        with pytest.raises(oms.OMSUnsupportException, match="to the exchange"):
+            await mq.send(name, b"late", key="yes", delay=60)
+        async with mq.create_producer() as producer:
+
+            async def commit(*keys):
+                async with producer.transaction() as transaction:
+                    for key in keys:
+                        await transaction.send(producer.create_message(name, key, message_key=key))
+
+            with pytest.raises(oms.OMSRuntimeException, match="1404"):
+                await commit("no", "yes")
+            await commit("yes", "yes")
+            with pytest.raises(oms.OMSRuntimeException, match="1504"):
+                await commit("yes", "no")
+        assert [(await get(bound)).body for _ in range(3)] == [b"yes"] * 3
+        assert await bound.get(fail=False) is None
+
+
+async def test_a_missing_virtual_host_is_named(rabbit, name):
+    with pytest.raises(oms.OMSRuntimeException, match=f"vhost {name}: it is missing"):
+        await oms.connect(rabbit.url, {"vhost": name}).startup()
