@@ -40,8 +40,8 @@ from openmessaging.model.spi import (
 logger = logging.getLogger("openmessaging.emulation")
 
 _SUFFIXES = {priority: f".oms-priority-{priority}" for priority in OTHER_PRIORITIES}
-_INHERITED = ("retention", "retention_age", "retention_bytes", "deduplication_window")
-"""The settings that a side queue has from its queue."""
+_INHERITED = ("retention", "retention_age", "retention_bytes", "deduplication_window", "rocketmq")
+"""The settings that a side queue has from its queue. The last has the type that decides which messages it takes."""
 _DESCRIBED_FOR = 5.0
 """Seconds for which a producer trusts what it knows of a queue."""
 
@@ -102,8 +102,10 @@ class PriorityLayer(SideQueueLayer):
     async def _recent(self, queue: str) -> QueueInfo:
         now = asyncio.get_running_loop().time()
         if queue not in self._queues or self._queues[queue][0] < now:
-            await self._count(queue)  # creates it on first use
-            self._queues[queue] = now + _DESCRIBED_FOR, await outline(self.inner, queue)
+            count = await self._count(queue)  # creates it on first use, or leaves that to the first message
+            if (info := await described(self.inner, queue)) is None:
+                await create_missing(self.inner, queue, count, {})
+            self._queues[queue] = now + _DESCRIBED_FOR, info or await outline(self.inner, queue)
         return self._queues[queue][1]
 
     async def _make(self, queue: str, side: str) -> bool:

@@ -71,8 +71,11 @@ class TableLayer(Layer):
     def obstacle(cls, inner: Driver, capability: Capability) -> str | None:  # noqa: ARG003 - it has one
         """Return why tables cannot be emulated."""
         native = inner.native if isinstance(inner, Layer) else inner
-        if {Capability.BROWSE, Capability.ADMIN} <= inner.capabilities or getattr(native, "keeps_logs", False):
+        browses = {Capability.BROWSE, Capability.ADMIN} <= inner.capabilities
+        if getattr(native, "keeps_logs", browses):
             return None
+        if browses:
+            return "it deletes every message after some time, also the newest of a key"
         return "its queues cannot be read without consuming them"
 
     # Views

@@ -26,7 +26,7 @@ from openmessaging.drivers.rocketmq.topics import Topics
 from openmessaging.filters import compile_condition
 from openmessaging.model.checking import Problem, Use
 from openmessaging.model.destination import DEFAULT_NAMESPACE, split_name
-from openmessaging.model.errors import error, unsupported
+from openmessaging.model.errors import Code, OMSRuntimeException, error, unsupported
 from openmessaging.model.spi import (
     Capability,
     DelayedInfo,
@@ -249,8 +249,17 @@ class RocketmqDriver(PartialDriver):
 
     async def list_groups(self, queue: str | None = None) -> list[GroupInfo]:
         """All groups, or those of one queue."""
-        groups, queues = _needed(self._groups), [queue] if queue is not None else await self._topics.names()
-        return [info for name in queues for info in await groups.list(name, await self._topics.find(name))]
+        groups = _needed(self._groups)
+        if queue is not None:
+            return await groups.list(queue, await self._topics.find(queue))
+        found: list[GroupInfo] = []
+        for name in await self._topics.names():
+            try:
+                found += await self.list_groups(name)
+            except OMSRuntimeException as failure:
+                if failure.code != Code.DESTINATION_NOT_FOUND:  # it may have been deleted since it was listed
+                    raise
+        return found
 
     async def describe_group(self, queue: str, group: str) -> GroupInfo:
         """Describe a group. Raises 1404 when missing."""

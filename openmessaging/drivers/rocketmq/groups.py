@@ -209,7 +209,9 @@ class Groups:
     async def delete(self, queue: str, topic: Topic, group: str) -> None:
         """Delete a group. Raises 1404; 1418 if it reads other topics too, because it would lose its place in all."""
         native = await self._existing(queue, topic, group)
-        others = sorted(name for name in (await self.look_up(native)).topics - {topic.native} if name[0] != "%")
+        read = (await self.look_up(native)).topics - {topic.native}
+        sides = f"{queue}.oms-"  # the queues of its emulated priorities
+        others = sorted(name for name in read if name[0] != "%" and not (NAMES.queue_of(name) or "").startswith(sides))
         if others:
             step = f"To delete it for all topics: mqadmin deleteSubGroup -g {native} -r true"
             raise error(1418, f"group {group} also reads {', '.join(others[:5])}", next_step=step, field="group")

@@ -59,6 +59,8 @@ _PAUSE = 0.3
 _IDLE = 3.0
 """Seconds after which unpulled messages are released. A poll outlives its pull, because brokers would still deliver to
 a cancelled one."""
+_ANSWER_WAIT = 0.5
+"""Seconds that a pull without a wait gives a broker with a backlog. No poll answers "nothing" at once."""
 _CLOSE_WAIT = 0.2
 """How long `close` waits for messages in transit, in seconds."""
 _GONE = frozenset((40013, 40401))
@@ -99,6 +101,8 @@ class RocketmqSource:
         self._loop = asyncio.get_running_loop()
         self._key_order: KeyOrder | None = KeyOrder() if self.fifo else None
         self._polls: dict[str, asyncio.Task[None]] = {}
+        self._backlog: set[str] = set()
+        """The brokers whose last poll brought as many messages as it asked for."""
         self._ready: deque[Received] = deque()
         self._held: dict[Received, None] = {}
         self._woken = asyncio.Event()
@@ -120,6 +124,8 @@ class RocketmqSource:
                 for broker in self._member.brokers:
                     if broker not in self._polls:
                         self._polls[broker] = self._loop.create_task(self._poll(broker, maximum))
+                        if wait <= 0 and broker in self._backlog:
+                            deadline = self._loop.time() + _ANSWER_WAIT
                 self._woken.clear()
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(deadline):
@@ -210,6 +216,7 @@ class RocketmqSource:
         used = client.proxy.current
         call = client.proxy.stream("ReceiveMessage", client.name, request, timeout=POLL + CALL_TIMEOUT)
         messages = []
+        self._backlog.discard(broker)
         try:
             async for answer in call:
                 if answer.WhichOneof("content") == "message":
@@ -224,6 +231,8 @@ class RocketmqSource:
             raise client.proxy.lost(used, failure) from failure
         finally:
             call.cancel()
+            if len(messages) >= maximum:
+                self._backlog.add(broker)
             for message in messages:  # together, or a batch listener would get them one by one
                 self._arrived(client, broker, message, until)
 

@@ -56,6 +56,8 @@ def settings_of(config: Mapping[str, Any], kept: float) -> TopicSettings:
         step = 'Leave it out; or try emulate="all", with which the client provides what it can'
         if name.startswith("retention"):
             step = f"Brokers keep all messages for {how_long(kept)}: change their setting fileReservedTime"
+        elif name == "compact":
+            step = f"Use another system for tables: brokers keep also the newest message of a key for {how_long(kept)}"
         raise unsupported(f"{name}={value!r}", next_step=step)
     given = config.get("rocketmq") or {}
     if not isinstance(given, Mapping):

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+import openmessaging as oms
 from openmessaging.drivers.rocketmq.remoting import Brokers
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.testing.servers import Rocketmq, free_port
@@ -124,6 +125,9 @@ async def as_shipped(server: Rocketmq, queue: str) -> None:
                     await producer.send(late)
                     await producer.send(producer.create_message(f"{queue}-plain", b""))
                 assert [await kind(found, f"{queue}-{name}") for name in ("late", "plain")] == ["DELAY", "NORMAL"]
+            async with oms.connect(server.url, server.attributes, emulate="all") as mq:
+                await mq.send(f"{queue}-urgent", b"", priority=9)  # the first message of its queue
+                assert (await mq.resource_manager().describe_queue(f"{queue}-urgent")).messages == 1
         finally:
             await found.ask_all(_SET, {}, b"enableMixedMessageType=true\n")
 
