@@ -116,7 +116,7 @@ async def refusing(server: Rocketmq, queue: str) -> None:
         assert Capability.ADMIN not in access_point.capabilities
         async with access_point.create_producer() as producer:
             with pytest.raises(OMSRuntimeException, match="1404") as caught:
-                await producer.send(producer.create_message(queue, b""))
+                await producer.send(producer.create_message(f"{queue}-none", b""))  # a proxy remembers a miss for 20 s
             assert "name_server" in caught.value.next_step
     async with connect(server, auto_create=False) as access_point, access_point.create_producer() as producer:
         with pytest.raises(OMSRuntimeException, match="1404"):

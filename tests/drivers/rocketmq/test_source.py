@@ -3,6 +3,8 @@
 import asyncio
 import time
 
+import pytest
+
 from openmessaging.model.spi import Backoff
 from openmessaging.testing.servers import Rocketmq
 from tests.drivers.rocketmq.conftest import connect, taken
@@ -28,6 +30,7 @@ async def holding(server: Rocketmq, queue: str) -> None:
             assert (await taken(two)).data == b"next"
 
 
+@pytest.mark.soak
 def test_what_is_held_stays_hidden(server: Rocketmq, queue: str) -> None:
     asyncio.run(holding(server, queue))
 
