@@ -63,7 +63,12 @@ class ProxyError(Exception):
     @property
     def retriable(self) -> bool:
         """Whether a retry may succeed."""
-        return (self.code >= 50000 and self.code not in _PERMANENT) or self.unreachable
+        return (self.code >= 50000 and self.code not in _PERMANENT) or self.transient
+
+    @property
+    def transient(self) -> bool:
+        """Whether it is worth all the patience. Brokers call themselves busy when a request has waited for 0.2 s."""
+        return self.code == BUSY or self.unreachable
 
     @property
     def unreachable(self) -> bool:
@@ -187,7 +192,7 @@ class Proxy:
             try:
                 return await act()
             except ProxyError as refused:
-                until = deadline if refused.unreachable else begun + _SERVER_ERROR_TIMEOUT
+                until = deadline if refused.transient else begun + _SERVER_ERROR_TIMEOUT
                 if not refused.retriable or loop.time() >= until:
                     raise refused.translate_error(about) from refused
                 await asyncio.sleep(_PAUSE)

@@ -26,7 +26,6 @@ from openmessaging.drivers.rocketmq.client import Client
 from openmessaging.drivers.rocketmq.codec import from_native
 from openmessaging.drivers.rocketmq.dead_letters import DLQ, describe_letter
 from openmessaging.drivers.rocketmq.proxy import (
-    BUSY,
     CALL_TIMEOUT,
     NO_MESSAGE,
     NO_TOPIC,
@@ -180,7 +179,7 @@ class RocketmqSource:
                     patient = patient or (failure.unreachable and len(self._member.topic.shares) > 1)
                     if failure.code == NO_TOPIC and await self._has_left(broker):
                         return
-                    if not (patient and (failure.retriable or failure.code == BUSY)):
+                    if not (patient and failure.retriable):
                         self._failure = failure.translate_error(self._about)
                         return
                 except OMSRuntimeException as failure:  # of the function that gives the account's key

@@ -1,4 +1,4 @@
-"""Acknowledgements of which the proxy refuses some, against a stand-in."""
+"""Acknowledgements and other calls of which the proxy refuses some, against a stand-in."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -6,9 +6,10 @@ from typing import Any
 import pytest
 
 from openmessaging.drivers.rocketmq.client import Client
-from openmessaging.drivers.rocketmq.proxy import Proxy
+from openmessaging.drivers.rocketmq.proxy import BUSY, Proxy, ProxyError
 from openmessaging.drivers.rocketmq.route import NORMAL, Share, Topic
 from openmessaging.drivers.rocketmq.source import RocketmqSource
+from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import GroupConfig, SubscriptionSpec
 from openmessaging.testing.servers import free_port
 
@@ -53,3 +54,21 @@ async def test_only_what_failed_for_the_moment_is_sent_again_also_behind_a_dead_
         await proxy.close()
         await server.stop(None)
     assert acks.asked == [["done", "flaky", "late"], ["flaky"]]
+
+
+async def test_a_busy_broker_is_asked_again_while_there_is_patience() -> None:
+    proxy, calls_made = Proxy(grpc.aio.insecure_channel, [("localhost", free_port())], 60.0), []
+
+    async def send() -> str:
+        calls_made.append(1)
+        if len(calls_made) % 2:
+            raise ProxyError(BUSY, "[TIMEOUT_CLEAN_QUEUE]broker busy, start flow control for a while")
+        return "stored"
+
+    try:
+        assert await proxy.retry("q", send) == "stored"
+        proxy.patience = 0.0
+        with pytest.raises(OMSRuntimeException, match="1502"):
+            await proxy.retry("q", send)
+    finally:
+        await proxy.close()
