@@ -111,8 +111,10 @@ class Groups:
             return
         ordered, old = spec.config.order == "key", next(iter(found.settings.values()), None)
         brokers = (await self._brokers.masters()).keys() - found.settings.keys()
-        # One above our limit, so that the driver dead-letters poison messages itself, with a reason.
-        retries = spec.config.backoff.max_delivery + 1 + (SPARE_ATTEMPTS if ordered else 0)
+        # One above our limit, so that the driver dead-letters poison messages itself, with a reason. Never below the
+        # default, because the group's consumers of other topics may have that.
+        limit = max(spec.config.backoff.max_delivery, GroupConfig().backoff.max_delivery)
+        retries = limit + 1 + (SPARE_ATTEMPTS if ordered else 0)
         settings = {**(old or {ORDERLY: ordered, RETRIES: retries}), "groupName": native}
         converts = old is not None and ordered and found.is_blank
         if converts:

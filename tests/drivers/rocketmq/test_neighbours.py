@@ -122,6 +122,12 @@ async def test_settings_of_a_queue_and_the_check_of_uses(server: Rocketmq, queue
     assert [(word, each.fatal) for each in problems for word in expected if word in each.reason] == [*expected.items()]
 
 
+async def test_a_low_delivery_limit_does_not_bind_a_group_in_other_queues(server: Rocketmq, queue: str) -> None:
+    async with connect(server) as mq, mq.create_pull_consumer(queue, group=queue, backoff=Backoff(max_delivery=2)):
+        driver = await mq.get_driver()
+        assert await driver.check_uses([Use(f"default://{queue}-other", group=queue)]) == []
+
+
 async def test_a_name_server_beside_the_proxy_is_taken_up_if_it_answers(server: Rocketmq) -> None:
     async with connect(server, name_server="") as mq:
         driver: Any = await mq.get_driver()
