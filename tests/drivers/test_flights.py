@@ -22,8 +22,9 @@ LEASE = 6.0
 """Seconds after which what the killed one had comes to another; Kafka's brokers wait no shorter."""
 TAKEN = 2_000
 """Flights that it settles before it is killed, with more in its hands."""
-AHEAD = {"mosquitto": 800}
-"""So far the sender is ahead of the consumers at most, else 4,000: Mosquitto rewrites its backlog at each change."""
+AHEAD = {"mosquitto": 800, "rocketmq-cluster": 400}
+"""So far the sender is ahead of the consumers at most, else 4,000: Mosquitto rewrites its backlog at each change, and
+RocketMQ takes a call for each message with a key."""
 VICTIM = """
 import asyncio, json, sys, openmessaging as oms
 async def main(url, attributes, queue, lease, taken):
@@ -166,7 +167,7 @@ def test_all_flights_arrive_though_a_consumer_is_killed(system: str, count: int,
 )
 def test_all_flights_arrive_though_a_node_and_a_consumer_are_killed(name: str, request: Any) -> None:
     with contextmanager(serve)(request, name) as cluster:
-        journey = Journey(4_000, 20_000)
+        journey = Journey(AHEAD.get(name, 4_000), 20_000)
         travel(journey, cluster, 400)
         assert journey.node_killed
 
