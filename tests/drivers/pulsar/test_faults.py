@@ -14,6 +14,7 @@ from openmessaging.testing.servers import Pulsar, Server, free_port
 from tests.drivers.pulsar.conftest import SYNCED
 from tests.drivers.pulsar.test_driver import connect
 from tests.drivers.workload import PATIENT, Workload, cut_after_lost_responses
+from tests.waiting import until_async
 
 pytestmark = pytest.mark.timeout(900)  # a machine may need two minutes for each start of a server
 MESSAGES = 1_200
@@ -106,3 +107,24 @@ async def unreachable() -> None:
 
 def test_a_server_that_is_not_there_is_told_soon() -> None:
     asyncio.run(unreachable())
+
+
+async def test_reading_by_offset_goes_on_over_cut_connections(pulsar_server: Pulsar, queue: str) -> None:
+    async def read() -> list[int]:
+        return [each.base_offset for each in await driver.read(f"default://{queue}", 0, offset, 1)]
+
+    async def reconnected() -> None:
+        before = proxy.connections
+        proxy.cut()
+        await until_async(lambda: proxy.connections > before)
+
+    async with Proxy("127.0.0.1", *pulsar_server.between) as proxy:
+        url, offset = f"oms:pulsar://127.0.0.1:{proxy.port}/local", 0
+        async with oms.connect(url, {**pulsar_server.attributes, **PATIENT}) as access_point:
+            driver = await access_point.get_driver()
+            for _ in range(2):
+                for sent in [await access_point.send(queue, b"x") for _ in range(2)]:
+                    assert await read() == [sent.offset]
+                    offset = sent.offset + 1
+                    await reconnected()
+                assert await read() == []
