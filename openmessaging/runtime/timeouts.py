@@ -98,6 +98,7 @@ async def _ends_within(seconds: float, function: Callable[[], Awaitable[object]]
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
     assert task is not None
     before, ours = task.cancelling(), 0
+    timer: asyncio.TimerHandle
 
     def cancel() -> None:
         nonlocal ours, timer
