@@ -4,7 +4,7 @@ import csv
 import openmessaging.blocking as oms
 from intake import Form, app
 
-with oms.connect(app.url) as mq, mq.create_producer(name="loader") as producer:
+with oms.connect(app.url, app.attributes) as mq, mq.create_producer(name="loader") as producer:
     with open("cdnow.csv", encoding="utf-8") as file:
         for row in csv.DictReader(file):
             form = Form(int(row["number"]), row["customer"], int(row["quantity"]), float(row["total"]))
