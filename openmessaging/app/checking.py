@@ -29,10 +29,18 @@ logger = logging.getLogger("openmessaging.app")
 SEE_ALL = "`oms check MODULE:APP --url URL` shows this list without starting anything"
 
 
-def missing_features(app: App, chosen: Selection, has: frozenset[Capability]) -> list[Problem]:
+def missing_features(app: App, chosen: Selection, access_point: AccessPoint) -> list[Problem]:
     """The problems that follow from a system's capabilities alone."""
+    has = access_point.capabilities
+
+    def step_for(capability: Capability) -> str:
+        has_its_own = (access_point.system, capability) == ("rabbitmq", Capability.PRIORITY)
+        if capability in access_point.not_emulated and not has_its_own:
+            return f"It cannot be emulated here (emulate={capability.value!r} says why). Use another system"
+        return next_step_for(capability)
+
     found = [
-        Problem(f"{who} needs {capability}", next_step_for(capability))
+        Problem(f"{who} needs {capability}", step_for(capability))
         for who, capability in _needs(app, chosen)
         if capability not in has
     ]
@@ -41,11 +49,11 @@ def missing_features(app: App, chosen: Selection, has: frozenset[Capability]) ->
         found += [Problem(f"the service {each.name} needs request and reply", step) for each in chosen.services]
     if Capability.TRANSACTIONS not in has and (senders := [each.name for each in chosen.listeners if _sends(each)]):
         text = f"the results of {', '.join(senders)} are sent before the acknowledgement, and twice after a crash"
-        found.append(Problem(text, next_step_for(Capability.TRANSACTIONS), fatal=False))
+        found.append(Problem(text, step_for(Capability.TRANSACTIONS), fatal=False))
     functions = [each.function for each in (*chosen.listeners, *chosen.services, *chosen.routes)]
     for call in feature_calls(functions, has):
         text = f"{call.place} seems to use {call.what}, which needs {call.capability}"
-        found.append(Problem(text, next_step_for(call.capability), fatal=False))
+        found.append(Problem(text, step_for(call.capability), fatal=False))
     return found
 
 

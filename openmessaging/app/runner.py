@@ -84,7 +84,7 @@ class AppResources(Connection):
 
     async def _check_and_start(self, chosen: Selection) -> None:
         """Start, and name all that the app lacks. Only a missing feature is sure enough to refuse without trying."""
-        missing = checking.missing_features(self._app, chosen, self.access_point.capabilities)
+        missing = checking.missing_features(self._app, chosen, self.access_point)
         problems = missing + await checking.asked_of_system(self._app, chosen, self.access_point)
         if len(problems) > 1 and any(each.fatal for each in missing):
             raise checking.refusal(self._app.url, problems)

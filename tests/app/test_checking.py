@@ -124,3 +124,10 @@ async def test_a_tombstone_is_none_to_a_listener_that_allows_it(app):
     async with app, asyncio.timeout(PATIENCE):
         await app.send("customers", b"", key="alice")
         assert await arrived.get() is None
+
+
+def test_an_emulation_that_the_system_refuses_is_not_advised(mosquitto_server):
+    app = oms.App(f"{mosquitto_server.url}?emulate=all")
+    app.listener("orders", order="key")(lambda order: None)
+    (problem,) = asyncio.run(app.check())
+    assert "cannot be emulated here" in problem.next_step

@@ -153,6 +153,11 @@ class AccessPoint(Openable):
         return self._opened().emulated
 
     @property
+    def not_emulated(self) -> frozenset[Capability]:
+        """The capabilities that `emulate="all"` allows, but that cannot be emulated safely here. Raises 1503."""
+        return self._requirements.emulate - self.capabilities
+
+    @property
     def max_body_bytes(self) -> int:
         """The largest body that the system accepts; `sys.maxsize` until the connection is open."""
         drivers = [scope.driver for scope in list(self._scopes.values()) if scope.driver is not None]
