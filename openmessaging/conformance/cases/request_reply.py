@@ -7,7 +7,7 @@ import time
 from contextlib import suppress
 
 from openmessaging.conformance.case import case, equal, that
-from openmessaging.conformance.kit import Got, Kit, message
+from openmessaging.conformance.kit import SOON, Got, Kit, message
 from openmessaging.conformance.protocol import Refusal
 
 RULE = "specification 1.0.0, use case 8: RPC"
@@ -82,7 +82,7 @@ async def timeout(kit: Kit) -> None:
     producer = await kit.producer()
     async with kit.refused(1410, "OMSTimeOutException", "the request"):
         await producer.do("request", message=message(queue, b"?"), timeout=5.0)
-    found = await kit.call("served", service=service, count=1, cancelled=1, timeout=5.0)
+    found = await kit.call("served", service=service, count=1, cancelled=1, timeout=SOON)
     equal((len(found["seen"]), found["cancelled"]), (1, 1), "handled and cancelled")
 
 
@@ -93,7 +93,8 @@ async def cancel(kit: Kit) -> None:
     service = await kit.service(queue, "hold")
     producer = await kit.producer()
     asking = asyncio.ensure_future(producer.do("request", message=message(queue, b"?"), timeout=20.0))
-    await kit.call("served", service=service, count=1)
+    begun = await kit.call("served", service=service, count=1, timeout=SOON)
+    equal(len(begun["seen"]), 1, "handlers that have begun")  # one that has not is never called, nor cancelled
     asking.cancel()
     with suppress(asyncio.CancelledError):
         try:
