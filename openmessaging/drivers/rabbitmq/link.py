@@ -58,6 +58,7 @@ class Link:
         self._connection: Any = None
         self._lock = asyncio.Lock()
         self._closed = False
+        self._ending: set[asyncio.Task[None]] = set()
         self.user = servers.user
         self.locks: dict[str, Any] = {}
         """The locks that are held through this link, by name (`locks.py`)."""
@@ -115,9 +116,13 @@ class Link:
                 encoded=False,
             )
             connection = Connection(url, context=servers.tls)
+            connecting = asyncio.ensure_future(connection.connect())  # it too would swallow a cancellation
+            connecting.add_done_callback(lambda task: task.cancelled() or task.exception())
             try:
-                async with asyncio.timeout(CONNECT_TIMEOUT):
-                    await connection.connect()
+                await asyncio.wait([connecting], timeout=CONNECT_TIMEOUT)
+                if not connecting.done() or connecting.cancelled():
+                    raise TimeoutError
+                connecting.result()
             except Exception as cause:
                 if is_login_failure(cause):
                     raise refused(servers.user) from cause
@@ -125,6 +130,8 @@ class Link:
                 servers.addresses.append(servers.addresses.pop(0))
             else:
                 return connection
+            finally:
+                connecting.cancel()
         raise failure
 
     async def channel(self, confirms: bool = False, within: float = RECONNECT_TIMEOUT) -> Channel:
@@ -144,9 +151,25 @@ class Link:
         channel = await self.channel()
         try:
             yield channel
-        finally:
+        except asyncio.CancelledError:
+            self.end(channel)
+            raise
+        except Exception:
+            await asyncio.wait([self.end(channel)])
+            raise
+        await asyncio.wait([self.end(channel)])
+
+    def end(self, channel: Channel) -> asyncio.Task[None]:
+        """Close a channel in a task of its own. aiormq would swallow a cancellation of the task that calls it."""
+
+        async def close() -> None:
             with suppress(Exception):
                 await channel.close()
+
+        task = asyncio.ensure_future(close())
+        self._ending.add(task)
+        task.add_done_callback(self._ending.discard)
+        return task
 
     async def call(self, what: str, act: Callable[[Channel], Coroutine[Any, Any, T]]) -> T:
         """Run `act` on a temporary channel, because a failed declaration closes its channel. Retries if the connection

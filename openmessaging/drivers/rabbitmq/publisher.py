@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -48,7 +47,6 @@ class Publisher:
         self._timeout = timeout
         self._free: list[Channel] = []
         self._slots = asyncio.Semaphore(CHANNELS)
-        self._ending: set[asyncio.Task[None]] = set()
 
     async def _open(self) -> Channel:
         while self._free:
@@ -61,9 +59,7 @@ class Publisher:
         if answered:
             self._free.append(channel)
         else:
-            ending = asyncio.ensure_future(_end(channel))
-            self._ending.add(ending)
-            ending.add_done_callback(self._ending.discard)
+            self._link.end(channel)
 
     async def publish(self, publications: Sequence[Publication]) -> list[OMSRuntimeException | None]:
         """Publish messages in order and return each one's error, or None if confirmed. After a confirm timeout, the
@@ -127,11 +123,6 @@ class Publisher:
     def _unconfirmed(self) -> OMSRuntimeException:
         step = "Check whether the queue has a leader (rabbitmq-queues quorum_status); it may have been stored anyway"
         return error(1410, f"RabbitMQ did not confirm it within {self._timeout:g} s", next_step=step)
-
-
-async def _end(channel: Channel) -> None:
-    with suppress(Exception):
-        await channel.close()
 
 
 def _result(task: asyncio.Task[None], lost: Exception) -> BaseException | None:

@@ -521,8 +521,7 @@ class RabbitmqSource(PushedSource):
         channel, self._channel = self._channel, None
         self._forget_deliveries()
         if channel is not None:
-            with suppress(Exception):
-                await channel.close()
+            await asyncio.wait([self._link.end(channel)])
 
 
 def _node_of(channel: Channel) -> tuple[str | None, int | None]:

@@ -174,3 +174,23 @@ async def test_refusals_and_abandoned_reads_hold_up_no_other_channel(rabbit: Rab
             await asyncio.wait([reading])
         assert await probes.has_queue(driver._link, name)
         assert await driver._link.connection() is connection
+
+
+async def test_a_call_ends_at_whatever_moment_it_is_cancelled(rabbit: Rabbitmq, name: str) -> None:
+    async with oms.connect(rabbit.url) as mq:
+        link = (await mq.get_driver())._link
+
+        async def look() -> None:
+            while not asyncio.current_task().cancelling():
+                await probes.has_queue(link, name)
+                await probes.has_exchange(link, "amq.topic")
+
+        for turns in range(300):
+            looking = asyncio.ensure_future(look())
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            if turns % 3 == 0:
+                await probes.has_queue(link, name)
+            looking.cancel()
+            await asyncio.wait([looking])
+            assert looking.cancelled()
