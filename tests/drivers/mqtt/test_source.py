@@ -9,6 +9,7 @@ from openmessaging.chaos.proxy import Proxy
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.testing.servers import Server
 from tests.drivers.mqtt.test_driver import run
+from tests.waiting import until_async
 
 
 def test_attempts_delays_and_dead_letters(server: Server, queue: str) -> None:
@@ -42,17 +43,24 @@ def test_attempts_delays_and_dead_letters(server: Server, queue: str) -> None:
             with pytest.raises(OMSRuntimeException, match="1404"):
                 await consumer.flush()  # nobody takes the dead letter, so the message stays
             async with access_point.create_pull_consumer(f"{queue}.g.dead-letter", group="look") as graves:
-                again = await consumer.receive(30)
-                assert again is not None
-                await again.nack(reason="broken")
-                await consumer.flush()
-                dead = await graves.receive(30)
+                dead = await graves.receive(30)  # stored by the next attempt, without another delivery
                 assert dead is not None
                 assert dead.data == b"0"
                 assert dead.properties["dead-letter.reason"] == "broken"
                 await dead.ack()
+            await until_async(lambda: is_flushed(consumer))  # the broker's confirmation may come after its delivery
+            assert await consumer.receive(0) is None
 
     run(server, work)
+
+
+async def is_flushed(consumer: oms.PullConsumer) -> bool:
+    try:
+        await consumer.flush()
+    except OMSRuntimeException as failure:
+        assert failure.code == 1404
+        return False
+    return True
 
 
 def test_consumers_of_a_group_share_and_a_lease_that_ends_comes_again(server: Server, queue: str) -> None:
