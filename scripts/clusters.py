@@ -54,5 +54,5 @@ def clusters_table() -> Iterator[str]:
 def _cell(run: Counts | None) -> str:
     if run is None:
         return "not run"
-    failed = f"{', '.join(f'`{case}`' for case in run.failed)} fail" if run.failed else "none fails"
-    return f"{run.passed} pass, {run.skipped} skipped, {failed}"
+    failed = f"failed: {', '.join(f'`{case}`' for case in run.failed)}" if run.failed else "none failed"
+    return f"{run.passed} passed, {run.skipped} skipped, {failed}"
