@@ -20,7 +20,7 @@ from openmessaging.drivers.rabbitmq.checks import RabbitmqChecks, no_groups_on_s
 from openmessaging.drivers.rabbitmq.link import Link
 from openmessaging.drivers.rabbitmq.mailboxes import Mailboxes
 from openmessaging.drivers.rabbitmq.management import Management
-from openmessaging.drivers.rabbitmq.messages import to_native
+from openmessaging.drivers.rabbitmq.messages import PUBLISHED, to_native
 from openmessaging.drivers.rabbitmq.ordered import OrderedSource
 from openmessaging.drivers.rabbitmq.publisher import Publication
 from openmessaging.drivers.rabbitmq.settings import plan_of
@@ -146,6 +146,8 @@ class RabbitmqDriver(RabbitmqChecks):
 
     def _publication(self, address: tuple[str, str], record: Record, now_ms: int) -> Publication:
         properties = to_native(record, now_ms, self._link.user, self._options.priorities)
+        if self._options.streams and properties.headers is not None:
+            properties.headers[PUBLISHED] = time.time_ns() // 1_000_000  # `now_ms` is from before its queue was made
         return Publication(*address, properties, record.data, not address[1].startswith(DIRECT_REPLY))
 
     def partition_count(self, destination: str) -> int | Awaitable[int]:

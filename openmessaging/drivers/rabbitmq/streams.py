@@ -20,7 +20,7 @@ from openmessaging.drivers.partial import check_partition
 from openmessaging.drivers.rabbitmq import probes
 from openmessaging.drivers.rabbitmq.link import Link
 from openmessaging.drivers.rabbitmq.locks import Lock, Locks
-from openmessaging.drivers.rabbitmq.messages import from_native
+from openmessaging.drivers.rabbitmq.messages import PUBLISHED, from_native
 from openmessaging.drivers.rabbitmq.retries import Copier, Copy
 from openmessaging.drivers.rabbitmq.topology import STREAM, Layout, binding_key, no_queue
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSUnsupportException, unsupported
@@ -59,14 +59,14 @@ class Streams:
         return _delivery(name, layout, partition, found) if found and _offset(found[0]) < offset else None
 
     async def find_time(self, layout: Layout, partition: int, timestamp_ms: int) -> int:
-        """The first offset at or after a time. RabbitMQ resolves store times to the second; within a second the born
-        time decides, which may be slightly before that second."""
-        second_ms = min(max(timestamp_ms // 1000, 0), (1 << 32) - 1) * 1000
-        start: Start = datetime.fromtimestamp(second_ms // 1000, UTC)
+        """The first offset at or after a time. RabbitMQ resolves store times to the second; within that second the
+        time of publishing decides."""
+        second = min(max(timestamp_ms // 1000, 0), (1 << 32) - 2)
+        start: Start = datetime.fromtimestamp(second, UTC)
+        later = await self._read(layout, partition, datetime.fromtimestamp(second + 1, UTC), 1)
         while found := await self._read(layout, partition, start, _MAX_PREFETCH):
             for message in found:
-                born_ms = (from_native(b"", message.header.properties).headers or {}).get("bornTimestamp", timestamp_ms)
-                if not second_ms - _MAX_LATENCY_MS <= born_ms < timestamp_ms:
+                if (later and _offset(message) >= _offset(later[0])) or not _precedes(message, timestamp_ms):
                     return _offset(message)
             start = _offset(found[-1]) + 1
         return (await self.ends(layout, partition))[1]
@@ -175,6 +175,16 @@ class Streams:
 def _no_stream(layout: Layout) -> OMSUnsupportException:
     step = 'Create it with retention="keep", or with the attribute `streams` on'
     return unsupported(f"reading {layout.name} by offset, which has no stream", next_step=step)
+
+
+def _precedes(message: DeliveredMessage, timestamp_ms: int) -> bool:
+    """Whether a message that was stored in the second of a time was published before that time."""
+    headers: dict[str, Any] = message.header.properties.headers or {}
+    if type(published_ms := headers.get(PUBLISHED)) is int:
+        return published_ms < timestamp_ms
+    # A much older born time is that of a copied message, and says nothing of when it came here.
+    born_ms: int = (from_native(b"", message.header.properties).headers or {}).get("bornTimestamp", timestamp_ms)
+    return timestamp_ms // 1000 * 1000 - _MAX_LATENCY_MS <= born_ms < timestamp_ms
 
 
 def _identity(message: DeliveredMessage) -> tuple[str, int]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
@@ -51,6 +51,8 @@ class Connection(aiormq.Connection):
         super().__init__(*arguments, **named)
         self.write_queue = _WriteQueue(self.FRAME_BUFFER_SIZE)
         self._number = 0
+        self.on_blocked: Callable[[str], object] = lambda _: None
+        """Called with the reason when RabbitMQ stops taking messages, such as `low on memory`."""
 
     async def channel(self, *_: Any, **named: Any) -> Any:
         """Open a channel under the next free number.
@@ -65,6 +67,10 @@ class Connection(aiormq.Connection):
                 return await super().channel(self._number, frame_buffer_size=0, **named)
         step = "Use fewer consumers in one access point, or raise channel_max of RabbitMQ"
         raise error(1502, f"all {most} channels of the connection are in use", next_step=step)
+
+    async def _Connection__handle_connection_blocked(self, blocked: Any) -> None:  # noqa: N802 - aiormq's, as below
+        self.on_blocked(blocked.reason)
+        await super()._Connection__handle_connection_blocked(blocked)  # type: ignore[misc]
 
     async def _Connection__reader(self, receiver: FrameReceiver) -> None:  # noqa: N802 - aiormq's private method
         await super()._Connection__reader(_Receiver(receiver.reader))  # type: ignore[misc]

@@ -8,6 +8,7 @@ import aio_pika
 import pytest
 
 import openmessaging as oms
+from openmessaging.runtime import clock
 from openmessaging.testing.servers.rabbitmq import Rabbitmq
 from tests.drivers.rabbitmq.test_driver import connected, queue, send, take
 
@@ -50,6 +51,21 @@ async def test_times_between_messages_of_a_second(rabbit: Rabbitmq, queue: str) 
         for number, then in enumerate(times):
             assert (await texts(access_point, queue, start=f"ts:{then}"))[0] == str(number)
         assert await texts(access_point, queue, start=f"ts:{times[-1] + 60_000}") == []
+
+
+async def test_a_time_after_messages_that_were_long_under_way(
+    rabbit: Rabbitmq, queue: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first send to a queue waits until it is made, which takes seconds on a busy server."""
+    async with connected(rabbit, streams=True) as access_point:
+        monkeypatch.setattr(clock, "time_ns", lambda: time.time_ns() - 5_000_000_000)
+        times = []
+        for number in range(4):
+            times.append(time.time_ns() // 1_000_000)
+            await send(access_point, queue, str(number).encode())
+            await asyncio.sleep(0.05)  # so that their times differ
+        for number, then in enumerate(times):
+            assert (await texts(access_point, queue, start=f"ts:{then}"))[0] == str(number)
 
 
 async def test_a_queue_that_was_made_without_a_stream(rabbit: Rabbitmq, queue: str) -> None:
