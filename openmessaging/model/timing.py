@@ -24,6 +24,8 @@ Seconds: TypeAlias = float | timedelta
 """A duration argument."""
 FOREVER = 1e9
 """Seconds that stand for no timeout."""
+MAX_SECONDS = 366 * 86_400.0
+"""The longest lease, back-off or delay of a nack."""
 NEVER = 0
 """The expiry of a message that has none."""
 
@@ -40,6 +42,12 @@ def wait_seconds(given: Seconds, field: str) -> float:
     """`seconds` for a timeout. Infinity becomes `FOREVER`, which locks and timers take."""
     length = seconds(given, field)
     return length if length < FOREVER else FOREVER
+
+
+def check_nack_delay(delay: float | None) -> None:
+    """Raise OMSRuntimeException 1418 for a delay that is negative or over a year."""
+    if delay is not None and not 0 <= delay <= MAX_SECONDS:
+        raise error(1418, f"delay: {delay!r} is not from 0 to a year, in seconds", field="delay")
 
 
 class Timing(msgspec.Struct, gc=False):

@@ -11,6 +11,7 @@ import base64
 import binascii
 import threading
 from collections.abc import Callable, Iterable, Sequence
+from itertools import count, repeat
 from typing import Any, Protocol, TypeVar, overload
 
 import msgspec
@@ -171,12 +172,9 @@ class Lease:
         For `before`, see `DeliveryOrigin`. Raises OMSRuntimeException 1501 for damaged bytes.
         """
         origin = DeliveryOrigin(delivery, before)
-        destination = delivery.destination
-        base = delivery.base_offset
-        return [
-            kind(record, destination, origin, place, self, base + place, origin)
-            for place, record in enumerate(origin.members, delivery.first)
-        ]
+        destination, origins, places = repeat(delivery.destination), repeat(origin), count(delivery.first)
+        offsets = count(delivery.base_offset + delivery.first)
+        return list(map(kind, origin.members, destination, origins, places, repeat(self), offsets, origins))
 
     def begin(self, behind: int) -> None:
         """Mark the unsettled messages before the offset `behind` as in flight."""
@@ -215,11 +213,11 @@ class Lease:
                 self.pending.update(fresh)
                 raise
             if self._report_in_flight is not None:
-                first, count = self._first, len(fresh)
+                first, size = self._first, len(fresh)
                 if not self.pending:
                     self._report_in_flight(ALL, ALL)
-                elif 2 * sum(fresh) == count * (2 * first + count - 1):
-                    self._first = first + count  # only the next `count` offsets have this sum: `begin` need not search
+                elif 2 * sum(fresh) == size * (2 * first + size - 1):
+                    self._first = first + size  # only the next `size` offsets have this sum: `begin` need not search
 
     def check(self, offset: int) -> None:
         """Raises OMSRuntimeException 1418 for a message that is settled."""

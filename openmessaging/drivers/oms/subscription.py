@@ -24,6 +24,7 @@ from openmessaging.drivers.oms.link import settle
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, error
 from openmessaging.model.replay import Delivery, Refused
 from openmessaging.model.spi import SubscriptionDefaults, SubscriptionSpec
+from openmessaging.model.timing import check_nack_delay
 from openmessaging.system.loops import runs_here
 from openmessaging.wire import Delivered, Fetch, Kind, Settle, Settled, Verb
 from openmessaging.wire.bodies import RETURNED, Step
@@ -187,7 +188,8 @@ class OmsSubscription(SubscriptionDefaults):
         self._step(Step(Verb.ACK, lease_id, listed(offsets)))
 
     def nack(self, lease_id: int, offsets: Sequence[int] | None, delay: float | None, reason: str) -> None:
-        """Mark messages as failed."""
+        """Mark messages as failed. Raises OMSRuntimeException 1418 for a delay that the server would refuse."""
+        check_nack_delay(delay)
         self._step(Step(Verb.NACK, lease_id, listed(offsets), delay, reason))
 
     def reject(self, lease_id: int, offsets: Sequence[int] | None, reason: str) -> None:
@@ -225,9 +227,12 @@ class OmsSubscription(SubscriptionDefaults):
             return False
         if step.verb != Verb.ACK or last.verb != Verb.ACK or last.lease_id != step.lease_id:
             return False
-        if last.offsets is None or step.offsets is None:
+        if last.offsets is None:
             return False
-        last.offsets += step.offsets
+        if step.offsets is None:  # the rest of the lease, so no offset needs to be sent
+            last.offsets = None
+        else:
+            last.offsets += step.offsets
         return True
 
     def _send_steps(self) -> None:

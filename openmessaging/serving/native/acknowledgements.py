@@ -53,7 +53,7 @@ def _settle(subscription: Subscription, step: Step) -> None:
         case Verb.ACK:
             subscription.ack(step.lease_id, step.offsets)
         case Verb.NACK:
-            subscription.nack(step.lease_id, step.offsets, step.seconds, step.reason)
+            _nack(subscription, step)
         case Verb.REJECT:
             subscription.reject(step.lease_id, step.offsets, step.reason)
         case Verb.RELEASE:
@@ -62,6 +62,17 @@ def _settle(subscription: Subscription, step: Step) -> None:
             subscription.extend(step.lease_id, step.seconds)
         case _:
             raise error(1418, f"there is no settlement {step.verb}", field="verb")
+
+
+def _nack(subscription: Subscription, step: Step) -> None:
+    """Nack, after the group's back-off if the delay is refused. The client has not waited for this step, and takes
+    the messages for settled: its acknowledgement of the rest of the lease would include them."""
+    try:
+        subscription.nack(step.lease_id, step.offsets, step.seconds, step.reason)
+    except OMSRuntimeException as refusal:
+        if refusal.field == "delay":
+            subscription.nack(step.lease_id, step.offsets, None, step.reason)
+        raise
 
 
 class Confirmations:

@@ -1,4 +1,4 @@
-"""Settlements that are resent after a lost connection."""
+"""Acknowledgements that are batched, or resent after a lost connection."""
 
 import asyncio
 import re
@@ -60,6 +60,33 @@ def test_what_may_have_been_done_takes_nothing_new_with_it(tmp_path: Path, break
         assert await settled(driver, "group") == (0, 0)
         for each in (one, other, last):
             await each.close()
+        await driver.close()
+
+    with serving(f"oms:embedded://{tmp_path}/store") as server:
+        asyncio.run(asyncio.wait_for(talk(server.url), 60))
+
+
+def test_acknowledgements_that_finish_a_lease_together_send_no_offsets(tmp_path: Path) -> None:
+    async def talk(url: str) -> None:
+        await filled(url, 5)
+        driver = await factory.open(parse(url), {})
+        one = await driver.subscribe(SubscriptionSpec(QUEUE, "group", GroupConfig()))
+        (delivery,) = await one.fetch(10, 1 << 20, 20)
+        lease_id = delivery.lease_id
+        one.ack(lease_id, [0])
+        one.release(lease_id, [1])
+        one.ack(lease_id, [2])
+        one.ack(lease_id, [3])
+        one.ack(lease_id, None)
+        assert [(step.verb, step.offsets) for step in one._steps] == [
+            (Verb.ACK, [0]),
+            (Verb.RELEASE, [1]),
+            (Verb.ACK, None),
+        ]
+        await one.flush()
+        (again,) = await one.fetch(10, 1 << 20, 20)
+        assert (again.first, again.last) == (1, 2)
+        await one.close()
         await driver.close()
 
     with serving(f"oms:embedded://{tmp_path}/store") as server:
@@ -198,3 +225,22 @@ def test_an_error_names_a_few_and_counts_the_others() -> None:
     steps = [Step(Verb.ACK, number, [number, 7]) for number in range(8)]
     failure = too_late(SubscriptionSpec(QUEUE, "group", GroupConfig()), steps)
     assert re.search(r"lease 0, offsets 0, 7; lease 1.*; 3 more", failure.reason)
+
+
+@pytest.mark.parametrize("delay", [-1.0, 400 * 86_400.0])
+@pytest.mark.parametrize("client_checks", [True, False])
+async def test_a_nack_with_a_wrong_delay_loses_nothing(tmp_path: Path, delay: float, client_checks: bool) -> None:
+    """Released clients send such a nack, and then acknowledge the rest of the lease without naming it."""
+    with serving(f"oms:embedded://{tmp_path}/store") as server:
+        await filled(server.url, 2)
+        async with oms.connect(server.url) as access_point, access_point.create_pull_consumer("queue", "g") as consumer:
+            failed, done = await consumer.batch_receive(2)
+            if client_checks:
+                with pytest.raises(OMSRuntimeException, match="from 0 to a year"):
+                    await failed.nack(delay)
+            else:
+                failed.lease.settler._step(Step(Verb.NACK, failed.lease.id, [0], delay))
+                failed.lease.settled([0])
+            await done.ack()
+            await consumer.flush()
+            assert (await access_point.resource_manager().describe_group("queue", "g")).lag == 1
