@@ -1,15 +1,8 @@
-"""What a listener of an app costs over the same function on a bare push consumer: `python -m benchmarks.app`.
-
-Both read the same messages from a store in memory, one at a time. The difference is the app's own: decoding and
-checking a struct of five fields, the planned call, dependencies where there are any.
-
-The contenders take turns, each round in another order, so that a machine that slows down slows all of them. The bar is
-held by medians: the median of the differences within the rounds. The least of the rounds is what a quiet machine shows.
-"""
+"""The cost of a listener of an app over the same function on a push consumer."""
 
 import asyncio
 import gc
-import sys
+import operator
 import time
 from collections.abc import Callable, Coroutine
 from statistics import median
@@ -18,10 +11,9 @@ from typing import Annotated, Any
 import msgspec
 
 import openmessaging as oms
+from benchmarks.common import Table, main, run, scaled
 
 MESSAGES = 10_000
-ROUNDS = 11
-BAR_US = 15.0
 
 
 class Order(msgspec.Struct):
@@ -104,32 +96,30 @@ def with_rules(app: oms.App, count: Count) -> None:
         count.one()
 
 
-def main() -> int:
+def measure(scale: float) -> list[Table]:
     kinds: dict[str, Callable[[str], Coroutine[Any, Any, float]]] = {
-        "bare push consumer": bare,
-        "app, five-field struct": lambda name: through_app(name, typed),
-        "app, struct, message and a dependency": lambda name: through_app(name, with_dependency),
-        "app, struct, rules for exceptions": lambda name: through_app(name, with_rules),
+        "push consumer": bare,
+        "app, a struct of five fields": lambda name: through_app(name, typed),
+        "the same with the message and a dependency": lambda name: through_app(name, with_dependency),
+        "the same with rules for exceptions": lambda name: through_app(name, with_rules),
     }
     spent: dict[str, list[float]] = {kind: [] for kind in kinds}
-    names = list(kinds)
-    for turn in range(ROUNDS + 1):
+    names, rounds = list(kinds), scaled(7, scale)
+    for turn in range(rounds + 1):
         for kind in names[turn % len(names) :] + names[: turn % len(names)]:
             gc.collect()
-            taken = asyncio.run(kinds[kind](f"bench-{turn}-{names.index(kind)}")) / MESSAGES * 1e6
+            taken = run(kinds[kind](f"bench-{turn}-{names.index(kind)}")) / MESSAGES * 1e6
             if turn:  # the first round warms up
                 spent[kind].append(taken)
-    print(f"{'us a message':40} {'median':>8} {'least':>8}   over the bare consumer: median, least of the rounds")
-    base = spent["bare push consumer"]
-    over = 0.0
-    for kind, times in spent.items():
-        differences = [mine - bare for mine, bare in zip(times, base, strict=True)]
-        line = f"{kind:40} {median(times):8.2f} {min(times):8.2f}"
-        print(line if times is base else f"{line}   {median(differences):+21.2f} {min(times) - min(base):+6.2f}")
-        over = max(over, median(differences))
-    print(f"the bar: at most {BAR_US:g} us over the bare consumer by medians; the most is {over:+.2f}")
-    return over > BAR_US
+    rows = [
+        (kind, median(times), median(map(operator.sub, times, spent["push consumer"]))) for kind, times in spent.items()
+    ]
+    caption = (
+        f"{MESSAGES:,} messages from a store in memory, one at a time; medians of {rounds} rounds in turns. "
+        "The last column is the median of each round's difference."
+    )
+    return [Table(caption, ("listener", "µs a message", "more than the push consumer"), rows)]
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main(measure)

@@ -1,113 +1,83 @@
-"""A backlog of many small messages: memory, receive rate, and how long the store takes to open again.
-
-    python benchmarks/backlog.py [--messages 10000000] [--batch 500] [--folder DIR] [--json]
-
-Prints the growth of the process's memory while the backlog is sent, the rate of receiving the first messages before and
-after, and the time to open after a clean stop and after SIGKILL. Linux only (/proc).
-"""
+"""A large backlog: memory, receive rate, and the time to open its store."""
 
 from __future__ import annotations
 
-import argparse
-import json
 import os
 import signal
 import subprocess
-import sys
 import time
 
-from benchmarks.common import folder
+from benchmarks.common import (
+    BATCH,
+    Table,
+    call,
+    folder,
+    main,
+    resident_mb,
+    scaled,
+)
 from openmessaging import blocking
 
 BODY = os.urandom(100)
 
 
-def resident_mb() -> float:
-    """Resident memory of this process, MB."""
-    with open("/proc/self/statm", encoding="ascii") as file:
-        return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 1e6
-
-
-def send(access_point: blocking.AccessPoint, total: int, batch: int) -> float:
+def send(access_point: blocking.AccessPoint, total: int) -> None:
     with access_point.create_producer() as producer:
-        create = producer.create_message
-        start = time.perf_counter()
-        for _ in range(total // batch):
-            producer.send([create("queue", BODY) for _ in range(batch)])
-        return total / (time.perf_counter() - start)
+        for _ in range(total // BATCH):
+            producer.send([producer.create_message("queue", BODY) for _ in range(BATCH)])
 
 
 def receive(access_point: blocking.AccessPoint, total: int) -> float:
-    with access_point.create_pull_consumer("queue", group="group", prefetch=500) as consumer:
+    with access_point.create_pull_consumer("queue", group="group", prefetch=BATCH) as consumer:
         got, start = 0, time.perf_counter()
         while got < total:
-            messages = consumer.batch_receive(500, timeout=5)
+            messages = consumer.batch_receive(BATCH, timeout=5)
             consumer.ack(messages)
             got += len(messages)
         return got / (time.perf_counter() - start)
 
 
-def opening(url: str) -> float:
-    """Seconds to connect and ask for the queue, in a process of its own (imports not counted)."""
-    code = (
-        "import sys, time; from openmessaging import blocking; import openmessaging.drivers.embedded\n"
-        "start = time.perf_counter()\n"
-        "with blocking.connect(sys.argv[1]) as access_point:\n"
-        "    access_point.resource_manager().list_queues()\n"
-        "    print(time.perf_counter() - start)\n"
-    )
-    return float(subprocess.run([sys.executable, "-c", code, url], capture_output=True, text=True, check=True).stdout)
+def _open(url: str) -> None:
+    import openmessaging.drivers.embedded  # noqa: F401 - so that it is not timed
+
+    start = time.perf_counter()
+    with blocking.connect(url) as access_point:
+        access_point.resource_manager().list_queues()
+        print(time.perf_counter() - start)
 
 
-def kill_a_holder(url: str) -> None:
-    """Open the store in a process, send a little, and kill it."""
-    code = (
-        "import sys; from openmessaging import blocking\n"
-        "access_point = blocking.connect(sys.argv[1])\n"
-        "producer = access_point.create_producer(); producer.start()\n"
-        "for _ in range(20000): producer.send(producer.create_message('other', b'x' * 100))\n"
-        "print('ready', flush=True); sys.stdin.read()\n"
-    )
-    process = subprocess.Popen([sys.executable, "-c", code, url], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-    assert process.stdout is not None
-    process.stdout.readline()
-    process.send_signal(signal.SIGKILL)
-    process.wait()
+def _send_and_die(url: str, count: int) -> None:
+    with blocking.connect(url) as access_point, access_point.create_producer() as producer:
+        for _ in range(count):
+            producer.send(producer.create_message("other", BODY))
+        os.kill(os.getpid(), signal.SIGKILL)
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--messages", type=int, default=10_000_000)
-    parser.add_argument("--batch", type=int, default=500)
-    parser.add_argument("--folder")
-    parser.add_argument("--json", action="store_true")
-    options = parser.parse_args()
-    with folder(options.folder) as path:
+def measure(scale: float) -> list[Table]:
+    total, sample, last = scaled(10_000_000, scale, BATCH), scaled(200_000, scale, BATCH), scaled(5_000, scale)
+    with folder() as path:
         url = f"oms:embedded://{path}"
         with blocking.connect(url, {"flush": "interval"}) as access_point:
-            send(access_point, 200_000, options.batch)
-            quiet = receive(access_point, 200_000)
+            send(access_point, sample)
+            quiet = receive(access_point, sample)
             before = resident_mb()
-            rate = send(access_point, options.messages, options.batch)
+            send(access_point, total)
             full = resident_mb()
-            loaded = receive(access_point, 200_000)
-            after = resident_mb()
-        result = {
-            "messages": options.messages,
-            "batch": options.batch,
-            "send_per_s": rate,
-            "memory_before_mb": before,
-            "memory_full_mb": full,
-            "memory_after_receiving_mb": after,
-            "memory_growth_mb": max(full, after) - before,
-            "receive_per_s_without_backlog": quiet,
-            "receive_per_s_with_backlog": loaded,
-            "open_after_clean_stop_s": opening(url),
-        }
-        kill_a_holder(url)
-        result["open_after_kill_s"] = opening(url)
-    print(json.dumps(result, indent=1) if options.json else "\n".join(f"{k:32} {v:,.2f}" for k, v in result.items()))
+            loaded = receive(access_point, sample)
+            grown = max(full, resident_mb()) - before
+        clean = float(subprocess.check_output(call(_open, url)))
+        assert subprocess.call(call(_send_and_die, url, last)) == -signal.SIGKILL
+        killed = float(subprocess.check_output(call(_open, url)))
+    rows = [
+        ("growth of the process's memory, MB", grown),
+        ("messages received a second, without the backlog", quiet),
+        ("the same with it", loaded),
+        ("seconds to open the store after a clean stop", clean),
+        (f"the same after {last:,} more single sends and SIGKILL", killed),
+    ]
+    caption = f"{total:,} waiting messages of {len(BODY)} B in the embedded store, synced later; one run."
+    return [Table(caption, ("what", "result"), rows)]
 
 
 if __name__ == "__main__":
-    main()
+    main(measure)

@@ -1,87 +1,106 @@
-"""What the benchmarks share: repetition, medians, and the bare loops that show what the machine can do."""
+"""The shape of a benchmark program, and the measuring tools that several of them use."""
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import os
+import signal
+import sys
 import tempfile
 import time
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from pathlib import Path
+from typing import Any, NamedTuple, TypeVar
 
-Result = TypeVar("Result")
-SECONDS = 1.5
-"""How long a closed loop runs."""
+import psutil
+
+from openmessaging.benchmark.suite import loop_factory
+
+T = TypeVar("T")
+BATCH = 500
+
+
+class Table(NamedTuple):
+    """Figures, after a caption that says what was measured and with which durability. A float is rounded."""
+
+    caption: str
+    columns: Sequence[str]
+    rows: Sequence[Sequence[str | float]]
+
+    def __str__(self) -> str:
+        head, *rows = (f"| {' | '.join(map(cell, row))} |" for row in (self.columns, *self.rows))
+        return "\n".join((self.caption, "", head, "|---" * len(self.columns) + "|", *rows))
+
+
+def cell(value: str | float) -> str:
+    """A text as it is, and a number with its whole part, or three digits if that is more."""
+    if isinstance(value, str):
+        return value
+    decimals = 0 if isinstance(value, int) else (abs(value) < 99.95) + (abs(value) < 9.995)
+    return f"{value:,.{decimals}f}"
+
+
+def main(measure: Callable[[float], Sequence[Table]]) -> None:
+    """Run a program's `measure(scale)`, and print its tables as Markdown."""
+    parser = argparse.ArgumentParser(description=sys.modules["__main__"].__doc__)
+    parser.add_argument("--scale", type=_positive, default=1.0, help="a factor for sizes, durations and repeats")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that servers and files are removed
+    print(*measure(parser.parse_args().scale), sep="\n\n")
+
+
+def _positive(text: str) -> float:
+    if not 0 < (number := float(text)) <= 1000:
+        raise argparse.ArgumentTypeError("give a number above 0, up to 1000")
+    return number
+
+
+def scaled(count: int, scale: float, step: int = 1) -> int:
+    """A count times a scale, in whole steps and at least one."""
+    return max(1, round(count * scale / step)) * step
+
+
+def call(function: Callable[..., object], *arguments: object) -> list[str]:
+    """The command that calls a function of a program in a process of its own."""
+    module = sys.modules[function.__module__].__spec__.name
+    return [sys.executable, "-c", f"from {module} import {function.__name__} as function; function(*{arguments!r})"]
 
 
 @contextmanager
-def folder(base: str | None) -> Iterator[str]:
-    """A fresh directory, removed at the end."""
-    with tempfile.TemporaryDirectory(dir=base, prefix="oms-bench-") as path:
-        yield path
+def folder() -> Iterator[Path]:
+    """A fresh temporary directory."""
+    with tempfile.TemporaryDirectory(prefix="oms-bench-") as path:
+        yield Path(path)
 
 
-def closed_loop(work: Callable[[], object], seconds: float = SECONDS) -> float:
-    """Calls per second of one caller."""
-    clock = time.perf_counter
-    for _ in range(20):
-        work()
-    count, start = 0, clock()
-    end = start + seconds
-    while clock() < end:
-        for _ in range(16):
-            work()
-        count += 16
-    return count / (clock() - start)
+def run(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine on the event loop that `oms bench` uses."""
+    with asyncio.Runner(loop_factory=loop_factory()) as runner:
+        return runner.run(coroutine)
 
 
-@contextmanager
-def bare_sync(base: str | None, size: int) -> Iterator[Callable[[], object]]:
-    """One pwrite + fdatasync on a preallocated, zeroed file, as a step to repeat."""
-    span, at, body = 64 << 20, 0, os.urandom(size)
-    with folder(base) as path:
-        handle = os.open(f"{path}/bare", os.O_CREAT | os.O_RDWR)
-        for start in range(0, span, 1 << 20):
-            os.pwrite(handle, bytes(1 << 20), start)
-        os.fsync(handle)
-
-        def step() -> None:
-            nonlocal at
-            os.pwrite(handle, body, at)
-            os.fdatasync(handle)
-            at = (at + size) % (span - size)
-
-        try:
-            yield step
-        finally:
-            os.close(handle)
+def percentile(values: Sequence[float], share: float) -> float:
+    """The value that a share of the values does not exceed."""
+    return sorted(values)[min(int(len(values) * share), len(values) - 1)]
 
 
-def bare_sync_loop(base: str | None, size: int) -> float:
-    """pwrite + fdatasync per second: the machine's limit for one durable sender."""
-    with bare_sync(base, size) as step:
-        return closed_loop(step)
+def resident_mb(pid: int | None = None) -> float:
+    """The resident memory of a process; by default of this one."""
+    return psutil.Process(pid).memory_info().rss / 1e6
 
 
-def run(coroutine: Coroutine[Any, Any, Result]) -> Result:
-    """Run on uvloop where it is installed."""
-    try:
-        import uvloop
-    except ImportError:
-        return asyncio.run(coroutine)
-    return uvloop.run(coroutine)
+def cpu_seconds(pid: int) -> float:
+    """The CPU time that a process and its ended children have used."""
+    return sum(psutil.Process(pid).cpu_times()[:4])
 
 
-def bare_write_bandwidth(base: str | None, total: int = 1 << 30) -> float:
-    """Bytes per second of a sequential write of `total` bytes in 1 MiB pieces, one sync at the end."""
-    with folder(base) as path:
-        handle = os.open(f"{path}/bare", os.O_CREAT | os.O_RDWR)
-        block = os.urandom(1 << 20)
+def disk_mb_per_second(mib: int) -> float:
+    """The speed of a sequential write with one sync at its end."""
+    block = os.urandom(1 << 20)
+    with tempfile.TemporaryFile(buffering=0) as file:
         start = time.perf_counter()
-        for at in range(0, total, 1 << 20):
-            os.pwrite(handle, block, at)
-        os.fsync(handle)
-        took = time.perf_counter() - start
-        os.close(handle)
-        return total / took
+        for _ in range(mib):
+            file.write(block)
+        os.fsync(file.fileno())
+        return mib * len(block) / 1e6 / (time.perf_counter() - start)

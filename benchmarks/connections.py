@@ -1,36 +1,32 @@
-"""Many connections, and clients that behave badly: what they cost the others.
-
-    python -m benchmarks.connections [--idle 1000] [--busy 200] [--rate 1000] [--seconds 5] [--json FILE]
-
-`--rate` sends a second are spread over the busy connections, each timed from when it was meant to go until it was
-acknowledged (synced first: `flush=always`). They are measured with one connection, then with all of them beside the
-idle ones, then while others beside them do what they should not. A row's `p99` is to be compared with that of the first
-row, `longest` of the bad clients with that of the row before; `rss_mb` is the server's.
-"""
+"""The latency of sends beside many connections, and beside clients that misbehave."""
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import contextlib
-import json
 import socket
-import sys
 import time
 from collections.abc import Awaitable, Callable
-from pathlib import Path
 from typing import Any
 
 import msgspec
-from rich.console import Console
-from rich.table import Table
 
 import openmessaging as oms
+from benchmarks.common import (
+    Table,
+    call,
+    main,
+    percentile,
+    resident_mb,
+    scaled,
+)
 from openmessaging.model.spi import GroupConfig, SubscriptionSpec
 from openmessaging.testing.servers import OmsServer
 from openmessaging.wire import MAGIC, VERSION, Fetch, FrameReader, Hello, Kind, encode_frame
 
 QUEUE = "busy"
+RATE = 1000
+BAD_CLIENTS = 20
 HELLO = encode_frame(Kind.HELLO, 1, Hello(MAGIC, [VERSION], "bench", "bad").encoded())
 
 
@@ -42,15 +38,19 @@ async def connected(url: str, count: int) -> list[oms.AccessPoint]:
     return found
 
 
-async def idle(url: str, count: int) -> None:
+def idle(url: str, count: int) -> None:
     """Hold connections until this process is ended."""
-    held = await connected(url, count)
-    print(len(held), flush=True)
-    await asyncio.Event().wait()
+
+    async def hold() -> None:
+        held = await connected(url, count)
+        print(len(held), flush=True)
+        await asyncio.Event().wait()
+
+    asyncio.run(hold())
 
 
 async def sent(producers: list[oms.Producer], rate: int, seconds: float) -> list[float]:
-    """How long each send took from when it was due, ms, ascending."""
+    """Send at a rate, and return the milliseconds of each send from when it was due."""
     taken: list[float] = []
     clock = time.perf_counter
     start = clock()
@@ -68,16 +68,7 @@ async def sent(producers: list[oms.Producer], rate: int, seconds: float) -> list
         sending.add(task)
         task.add_done_callback(sending.discard)
     await asyncio.gather(*sending)
-    return sorted(taken)
-
-
-def rss_mb(pid: int) -> float:
-    """Memory of a process."""
-    pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
-    return pages * 4096 / 1e6
-
-
-# ---- bad clients -----------------------------------------------------------------------------------------------------
+    return taken
 
 
 def raw(port: int, data: bytes) -> socket.socket:
@@ -118,21 +109,21 @@ def forged_length(port: int, _: int) -> socket.socket:
 
 
 BAD: dict[str, Callable[[int, int], socket.socket]] = {
-    "20 that never read": never_reads,
-    "20 that send garbage": garbage,
-    "20 with half a frame": half_a_frame,
-    "20 with a forged length": forged_length,
+    "never read": never_reads,
+    "send garbage": garbage,
+    "send half a frame": half_a_frame,
+    "forge a length": forged_length,
 }
 
 
-async def misbehaved(port: int, bad: Callable[[int, int], socket.socket], work: Awaitable[Any]) -> Any:
-    """Do the work while 20 clients do something bad, one of them each tenth of a second."""
+async def misbehaved(port: int, bad: Callable[[int, int], socket.socket], seconds: float, work: Awaitable[Any]) -> Any:
+    """Do the work while clients begin to do something bad, one after the other over half its time."""
     sockets: list[socket.socket] = []
 
     async def one_after_the_other() -> None:
-        for number in range(20):
+        for number in range(BAD_CLIENTS):
             sockets.append(await asyncio.to_thread(bad, port, number))
-            await asyncio.sleep(0.1)
+            await asyncio.sleep(seconds / 2 / BAD_CLIENTS)
 
     meddling = asyncio.create_task(one_after_the_other())
     try:
@@ -143,62 +134,44 @@ async def misbehaved(port: int, bad: Callable[[int, int], socket.socket], work: 
             each.close()
 
 
-async def measure(options: argparse.Namespace, url: str, pid: int) -> list[dict[str, Any]]:
-    """All rows."""
-    port = int(url.rsplit(":", 1)[1].split("/")[0])
-    rows: list[dict[str, Any]] = []
+async def latencies(server: OmsServer, busy: int, held: int, seconds: float) -> list[tuple[str | float, ...]]:
+    rows = []
 
     def row(name: str, taken: list[float]) -> None:
-        ranks = {"p50": 0.5, "p99": 0.99, "longest": 1.0}
-        rows.append(
-            {"what": name, **{key: round(taken[int(rank * (len(taken) - 1))], 3) for key, rank in ranks.items()}}
-        )
-        rows[-1]["rss_mb"] = round(rss_mb(pid), 1)
+        times = (percentile(taken, share) for share in (0.5, 0.99, 1))
+        rows.append((name, *times, resident_mb(server.process.pid)))
 
     async with contextlib.AsyncExitStack() as stack:
-        access_points = await connected(url, options.busy)
+        access_points = await connected(server.url, busy)
         for each in access_points:
             stack.push_async_callback(each.shutdown)
         producers = [await stack.enter_async_context(each.create_producer()) for each in access_points]
-        await sent(producers[:1], options.rate, 1)
-        row("1 connection", await sent(producers[:1], options.rate, options.seconds))
-        command = (sys.executable, "-m", "benchmarks.connections", "--hold", url, "--idle", str(options.idle))
-        holding = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
+        await sent(producers[:1], RATE, seconds / 4)
+        row("1 connection", await sent(producers[:1], RATE, seconds))
+        holding = await asyncio.create_subprocess_exec(*call(idle, server.url, held), stdout=asyncio.subprocess.PIPE)
         try:
-            assert holding.stdout is not None
-            await holding.stdout.readline()
-            await sent(producers, options.rate, 1)
-            row(f"{options.busy} busy, {options.idle} idle", await sent(producers, options.rate, options.seconds))
+            assert await holding.stdout.readline(), "the idle connections were not opened"
+            await sent(producers, RATE, seconds / 4)
+            row(f"{busy:,} connections, beside {held:,} idle ones", await sent(producers, RATE, seconds))
             for name, bad in BAD.items():
-                row(f"beside {name}", await misbehaved(port, bad, sent(producers, options.rate, options.seconds)))
+                taken = await misbehaved(server.port, bad, seconds, sent(producers, RATE, seconds))
+                row(f"the same, and {BAD_CLIENTS} that {name}", taken)
         finally:
             holding.terminate()
             await holding.wait()
     return rows
 
 
-def main(options: argparse.Namespace) -> None:
-    """Serve, measure, show."""
+def measure(scale: float) -> list[Table]:
+    seconds = max(0.2, 2.5 * scale)
     with OmsServer() as server:
-        rows = asyncio.run(measure(options, server.url, server.process.pid))
-    table = Table(*rows[0], title=f"{options.rate} sends a second, synced; ms")
-    for each in rows:
-        table.add_row(*map(str, each.values()))
-    Console().print(table)
-    if options.json:
-        Path(options.json).write_text(json.dumps(rows, indent=1))
+        # Not uvloop, whose timers have whole milliseconds.
+        rows = asyncio.run(latencies(server, scaled(200, scale), scaled(1000, scale), seconds))
+    caption = (
+        f"{RATE:,} sends a second to `oms serve`, synced, for {seconds:g} s. Times count from when a send was due."
+    )
+    return [Table(caption, ("sent over", "p50, ms", "p99", "max", "server's memory, MB"), rows)]
 
 
 if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--idle", type=int, default=1000)
-    parser.add_argument("--busy", type=int, default=200)
-    parser.add_argument("--rate", type=int, default=1000)
-    parser.add_argument("--seconds", type=float, default=5)
-    parser.add_argument("--json")
-    parser.add_argument("--hold", metavar="URL", help=argparse.SUPPRESS)
-    parsed = parser.parse_args()
-    if parsed.hold:
-        asyncio.run(idle(parsed.hold, parsed.idle))
-    else:
-        main(parsed)
+    main(measure)

@@ -1,46 +1,41 @@
-"""Delayed messages: how fast they are taken, what millions of them cost in memory, how late they come.
-
-    python -m benchmarks.delays [--pending 10000000] [--fires 1000] [--seconds 5] [--folder DIR]
-
-Three figures of one process. The rate of batched sends, each message with a delay of its own, beside that of plain ones
-(in turns, so that a slow moment hits both); how much the process has grown with that many pending; and with all of them
-pending, how late messages come that are due at a steady rate.
-"""
+"""Delayed messages: their send rate, the memory of millions, and how late they are delivered."""
 
 from __future__ import annotations
 
-import argparse
 import os
 import random
 import statistics
 import time
 
-from benchmarks.common import folder
+from benchmarks.common import (
+    BATCH,
+    Table,
+    folder,
+    main,
+    percentile,
+    resident_mb,
+    scaled,
+)
 from openmessaging import blocking
 
 BODY = os.urandom(100)
-SIZE = 500
-
-
-def resident_mb() -> float:
-    """Memory of this process."""
-    with open("/proc/self/statm") as file:
-        return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 1e6
+ROUNDS = 10
+DUE_RATE = 1_000
 
 
 def plain(producer: blocking.Producer, total: int) -> float:
     """Messages per second, their creation included."""
     start = time.perf_counter()
-    for _ in range(total // SIZE):
-        producer.send([producer.create_message("plain", BODY) for _ in range(SIZE)])
+    for _ in range(total // BATCH):
+        producer.send([producer.create_message("plain", BODY) for _ in range(BATCH)])
     return total / (time.perf_counter() - start)
 
 
 def delayed(producer: blocking.Producer, total: int, chance: random.Random) -> float:
     """As `plain`, each with a delay of its own, of an hour to a month; drawing it does not count."""
     spent = 0.0
-    for _ in range(total // SIZE):
-        delays = [3_600_000 + int(chance.random() * 2_600_000_000) for _ in range(SIZE)]
+    for _ in range(total // BATCH):
+        delays = [3_600_000 + int(chance.random() * 2_600_000_000) for _ in range(BATCH)]
         start = time.perf_counter()
         producer.send([producer.create_message("later", BODY, delay_time=delay) for delay in delays])
         spent += time.perf_counter() - start
@@ -49,10 +44,10 @@ def delayed(producer: blocking.Producer, total: int, chance: random.Random) -> f
 
 def lateness(access_point: blocking.AccessPoint, producer: blocking.Producer, rate: int, seconds: float) -> list[float]:
     """How late each message was received, ms, when `rate` of them are due each second."""
-    first = time.time() + 3
+    first = time.time() + 2
     count = int(rate * seconds)
-    for begin in range(0, count, SIZE):
-        some = range(begin, min(begin + SIZE, count))
+    for begin in range(0, count, BATCH):
+        some = range(begin, min(begin + BATCH, count))
         producer.send(
             [
                 producer.create_message("timed", b"%.6f" % (first + at / rate), deliver_at=first + at / rate)
@@ -62,40 +57,40 @@ def lateness(access_point: blocking.AccessPoint, producer: blocking.Producer, ra
     late: list[float] = []
     with access_point.create_pull_consumer("timed", group="g") as consumer:
         while len(late) < count:
-            messages = consumer.batch_receive(SIZE, timeout=10)
+            messages = consumer.batch_receive(BATCH, timeout=10)
             now = time.time()
             late += [(now - float(message.data)) * 1000 for message in messages]
             consumer.ack(messages)
     return late
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--pending", type=int, default=10_000_000)
-    parser.add_argument("--fires", type=int, default=1_000, help="messages due per second")
-    parser.add_argument("--seconds", type=float, default=5.0)
-    parser.add_argument("--folder", metavar="DIR", help="where the store is made; on the disk to be measured")
-    options = parser.parse_args()
-    chance = random.Random(1)
+def measure(scale: float) -> list[Table]:
+    part, chance = scaled(1_000_000, scale, 10 * BATCH), random.Random(1)
     with (
-        folder(options.folder) as path,
+        folder() as path,
         blocking.connect(f"oms:embedded://{path}", {"flush": "interval"}) as access_point,
         access_point.create_producer() as producer,
     ):
         plain(producer, 50_000)
         delayed(producer, 50_000, chance)
         before = resident_mb()
-        part = max(options.pending // 10, SIZE)
-        rounds = range(options.pending // part)
-        rates = [(plain(producer, part // 10), delayed(producer, part, chance)) for _ in rounds]
-        print(f"plain sends    {statistics.median(rate for rate, _ in rates):>12,.0f}/s")
-        print(f"delayed sends  {statistics.median(rate for _, rate in rates):>12,.0f}/s")
-        print(f"ratio          {statistics.median(late / now for now, late in rates):>12.2f}")
-        print(f"memory grown   {resident_mb() - before:>12.1f} MB with {options.pending:,} pending", flush=True)
-        late = sorted(lateness(access_point, producer, options.fires, options.seconds))
-        median, p99 = late[len(late) // 2], late[len(late) * 99 // 100]
-        print(f"late at {options.fires:,}/s: median {median:.1f} ms, p99 {p99:.1f} ms, worst {late[-1]:.1f} ms")
+        rates = [(plain(producer, part // 10), delayed(producer, part, chance)) for _ in range(ROUNDS)]
+        grown = resident_mb() - before
+        late = lateness(access_point, producer, DUE_RATE, max(0.1, 4 * scale))
+    without, with_delay = map(statistics.median, zip(*rates, strict=True))
+    rows = [
+        ("messages sent a second, each with a delay of its own", with_delay),
+        ("the same without delays", without),
+        (f"growth of the process's memory with {ROUNDS * part:,} pending, MB", grown),
+        (f"lateness of {DUE_RATE:,} due each second meanwhile, median, ms", percentile(late, 0.5)),
+        ("the same, 99th percentile", percentile(late, 0.99)),
+    ]
+    caption = (
+        f"Batches of {BATCH} messages of {len(BODY)} B on the embedded store, synced later. "
+        f"Rates are medians of {ROUNDS} rounds in turns."
+    )
+    return [Table(caption, ("what", "result"), rows)]
 
 
 if __name__ == "__main__":
-    main()
+    main(measure)

@@ -1,33 +1,28 @@
-"""Consumption with a filter: how many messages a second are looked at when one in so many matches.
-
-    python -m benchmarks.filtering [--messages 1000000] [--batch 500] [--one-in 100] [--order none|key] [--json]
-
-Beside it, in the same run: the same queue received without a filter and compared in the consumer, and the parts of the
-work on their own (decoding what the condition needs, and the condition).
-"""
+"""A group with a filter, beside comparing in the consumer."""
 
 from __future__ import annotations
 
-import argparse
-import json
 import os
 import time
-from typing import Any
 
-from benchmarks.common import folder
+from benchmarks.common import (
+    BATCH,
+    Table,
+    folder,
+    main,
+    scaled,
+)
 from openmessaging import blocking
-from openmessaging.filters import compile_condition
-from openmessaging.model.batch import opened
 
 BODY = os.urandom(100)
 CONDITION = "color = 'red' AND weight > 5"
 
 
-def fill(access_point: blocking.AccessPoint, total: int, batch: int, one_in: int) -> None:
+def fill(access_point: blocking.AccessPoint, total: int, one_in: int) -> None:
     """Matches are spread evenly: one in each `one_in`."""
     with access_point.create_producer() as producer:
         create = producer.create_message
-        for first in range(0, total, batch):
+        for first in range(0, total, BATCH):
             producer.send(
                 [
                     create(
@@ -40,20 +35,18 @@ def fill(access_point: blocking.AccessPoint, total: int, batch: int, one_in: int
                             "shop": "north",
                         },
                     )
-                    for at in range(first, min(first + batch, total))
+                    for at in range(first, min(first + BATCH, total))
                 ]
             )
 
 
-def filtered(access_point: blocking.AccessPoint, total: int, one_in: int, order: Any) -> float:
+def filtered(access_point: blocking.AccessPoint, total: int, one_in: int) -> float:
     """Messages looked at a second, until the last match was received and acknowledged."""
     expected = -(-total // one_in)
-    with access_point.create_pull_consumer(
-        "queue", group=f"filtered-{order}", filter=CONDITION, order=order
-    ) as consumer:
+    with access_point.create_pull_consumer("queue", group="filtered", filter=CONDITION, order="none") as consumer:
         got, start = 0, time.perf_counter()
         while got < expected:
-            messages = consumer.batch_receive(500, timeout=5)
+            messages = consumer.batch_receive(BATCH, timeout=5)
             assert messages
             consumer.ack(messages)
             got += len(messages)
@@ -66,7 +59,7 @@ def compared_by_the_consumer(access_point: blocking.AccessPoint, total: int, one
         got = found = 0
         start = time.perf_counter()
         while got < total:
-            messages = consumer.batch_receive(500, timeout=5)
+            messages = consumer.batch_receive(BATCH, timeout=5)
             assert messages
             for message in messages:
                 properties = message.properties
@@ -77,49 +70,20 @@ def compared_by_the_consumer(access_point: blocking.AccessPoint, total: int, one
         return total / (time.perf_counter() - start)
 
 
-def parts(access_point: blocking.AccessPoint, batch: int) -> dict[str, float]:
-    """ns per message of a batch: decoding, and the condition."""
-    (delivery, *_) = access_point.get_driver().read("default://queue", 0, 0, batch)
-    payload = opened(delivery.data).payload
-    condition = compile_condition(CONDITION)
-    best = {"decode_ns": 1e9, "condition_ns": 1e9}
-    for _ in range(200):
-        start = time.perf_counter()
-        records = condition.decode(payload)
-        between = time.perf_counter()
-        condition.select(records, 0, None)
-        end = time.perf_counter()
-        best["decode_ns"] = min(best["decode_ns"], (between - start) / len(records) * 1e9)
-        best["condition_ns"] = min(best["condition_ns"], (end - between) / len(records) * 1e9)
-    return best
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--messages", type=int, default=1_000_000)
-    parser.add_argument("--batch", type=int, default=500)
-    parser.add_argument("--one-in", type=int, default=100)
-    parser.add_argument("--order", choices=("none", "key"), default="none")
-    parser.add_argument("--folder")
-    parser.add_argument("--json", action="store_true")
-    options = parser.parse_args()
-    with (
-        folder(options.folder) as path,
-        blocking.connect(f"oms:embedded://{path}", {"flush": "interval"}) as access_point,
-    ):
-        access_point.resource_manager().create_queue("queue", retention="keep")
-        fill(access_point, options.messages, options.batch, options.one_in)
-        result = {
-            "messages": options.messages,
-            "batch": options.batch,
-            "one_in": options.one_in,
-            "filtered_per_s": filtered(access_point, options.messages, options.one_in, options.order),
-            "compared_by_the_consumer_per_s": compared_by_the_consumer(access_point, options.messages, options.one_in),
-            **parts(access_point, options.batch),
-        }
-        result["ratio"] = result["filtered_per_s"] / result["compared_by_the_consumer_per_s"]
-    print(json.dumps(result, indent=1) if options.json else "\n".join(f"{k:34} {v:,.2f}" for k, v in result.items()))
+def measure(scale: float) -> list[Table]:
+    total, rows = scaled(400_000, scale, BATCH), []
+    for one_in in (100, 2):
+        with folder() as path, blocking.connect(f"oms:embedded://{path}", {"flush": "interval"}) as access_point:
+            access_point.resource_manager().create_queue("queue", retention="keep")
+            fill(access_point, total, one_in)
+            rates = filtered(access_point, total, one_in), compared_by_the_consumer(access_point, total, one_in)
+            rows.append((f"1 in {one_in}", *rates))
+    caption = (
+        f"Messages looked at a second for `{CONDITION}`, "
+        f"of {total:,} with {len(BODY)} B in the embedded store, synced later; one run."
+    )
+    return [Table(caption, ("matches", "filter of the group", "compared in the consumer"), rows)]
 
 
 if __name__ == "__main__":
-    main()
+    main(measure)

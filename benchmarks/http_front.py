@@ -1,28 +1,25 @@
-"""HTTP: what a server of one core does, by a client of another, in one run.
+"""Sends and receives over HTTP/1.1, on one core of the server.
 
-    python -m benchmarks.http_front [--seconds 3] [--only NAME;…] [--folder DIR] [--json FILE]
-
-The server is `oms serve` on a store on disk, with a sync before each acknowledgement. The client is this process: it
-writes requests made beforehand and looks at no more of an answer than where it ends, so that the figures are the
-server's. Where the system allows it, server and client are held to a core each; what the server used of its core is
-beside each figure.
+The client writes requests made beforehand and only looks for the end of an answer, so the figures are the server's.
 """
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import contextlib
-import json
 import os
 import sys
 import time
 from collections.abc import Iterator
-from pathlib import Path
 
 import msgspec
 
-from benchmarks.common import folder
+from benchmarks.common import (
+    Table,
+    cpu_seconds,
+    main,
+    run,
+)
 from openmessaging.model.batch import encode, encode_shared
 from openmessaging.model.message import Record
 from openmessaging.server.http.sends import BATCH, RECORDS
@@ -42,14 +39,12 @@ class Sender(asyncio.Protocol):
     """One connection: the next request goes when the answer is there."""
 
     done = 0
-    bytes_in = 0
 
     def __init__(self, data: bytes) -> None:
         self._request = data
         self._received = b""
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
+    def connection_made(self, transport: asyncio.Transport) -> None:
         self._transport = transport
         transport.write(self._request)
 
@@ -63,7 +58,6 @@ class Sender(asyncio.Protocol):
             return
         if not received.startswith(b"HTTP/1.1 200"):
             sys.exit(received[:500].decode())
-        Sender.bytes_in += len(received)
         self._received = b""
         Sender.done += 1
         self._transport.write(self._request)
@@ -73,19 +67,20 @@ async def rate(port: int, data: bytes, connections: int, seconds: float) -> floa
     """Requests per second."""
     loop = asyncio.get_running_loop()
     opened = [(await loop.create_connection(lambda: Sender(data), "127.0.0.1", port))[0] for _ in range(connections)]
-    await asyncio.sleep(0.5)
+    await asyncio.sleep(seconds / 5)
     before, start = Sender.done, time.perf_counter()
     await asyncio.sleep(seconds)
     found = (Sender.done - before) / (time.perf_counter() - start)
+    assert Sender.done, "no request was answered"
     for transport in opened:
         transport.abort()
     return found
 
 
 @contextlib.contextmanager
-def server(base: str | None) -> Iterator[tuple[int, int]]:
+def server() -> Iterator[tuple[int, int]]:
     """Port and process id of a server, held to the last core."""
-    with folder(base) as path, OmsServer(Path(path), http=True) as started:
+    with OmsServer(http=True) as started:
         pid, cores = started.process.pid, os.cpu_count() or 1
         if cores > 1 and hasattr(os, "sched_setaffinity"):
             for thread in os.listdir(f"/proc/{pid}/task"):
@@ -95,64 +90,43 @@ def server(base: str | None) -> Iterator[tuple[int, int]]:
         yield started.http_port, pid
 
 
-def cpu_seconds(process: int) -> float:
-    """What a process has used; 0 where the system does not say."""
-    try:
-        fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
-    except OSError:
-        return 0.0
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
-def scenarios() -> dict[str, tuple[bytes, int, int]]:
-    """By name, a request, the connections, and the messages in one request."""
+def scenarios() -> list[tuple[str, bytes, int, int]]:
+    """For each row its name, its request, the connections, and the messages of one request."""
     path = "/v1/queues/{}/messages"
     single = request(path.format("one"), PLAIN, BODY.encode())
     documents = {"messages": [{"text": BODY}] * MANY}
     records = [Record(BODY.encode())] * MANY
     batch = encode(records, shared=encode_shared({}), born_ms=1, producer_id=1, first_sequence=0)
-    return {
-        "one sender": (single, 1, 1),
-        "32 senders": (single, 32, 1),
-        "128 senders": (single, 128, 1),
-        "32 senders, JSON document": (request(path.format("doc"), JSON, msgspec.json.encode({"text": BODY})), 32, 1),
-        "lists, JSON": (request(path.format("json"), JSON, msgspec.json.encode(documents)), 2, MANY),
-        "lists, MessagePack": (
-            request(path.format("pack"), MSGPACK, msgspec.msgpack.encode(documents), MSGPACK), 2, MANY,
+    receive, limits = "/v1/queues/pack/groups/{}/receive", b'{"maxMessages":%d,"maxBytes":8388608}' % MANY
+    return [
+        *(("single send", single, connections, 1) for connections in (1, 32, 128)),
+        ("single send as JSON", request(path.format("doc"), JSON, msgspec.json.encode({"text": BODY})), 32, 1),
+        ("list as JSON", request(path.format("json"), JSON, msgspec.json.encode(documents)), 2, MANY),
+        (
+            "list as MessagePack",
+            request(path.format("pack"), MSGPACK, msgspec.msgpack.encode(documents), MSGPACK),
+            2,
+            MANY,
         ),
-        "records": (request(path.format("records"), RECORDS, msgspec.msgpack.encode(records)), 2, MANY),
-        "stored batches": (request(path.format("batch"), BATCH, batch.head + batch.payload), 2, MANY),
-        "receive, JSON": (
-            request("/v1/queues/pack/groups/g/receive", JSON, b'{"maxMessages":1000,"maxBytes":8388608}'), 1, MANY,
-        ),
-        "receive, MessagePack": (
-            request("/v1/queues/pack/groups/h/receive", JSON, b'{"maxMessages":1000,"maxBytes":8388608}', MSGPACK),
-            1, MANY,
-        ),
-    }  # fmt: skip
+        ("list as records", request(path.format("pack"), RECORDS, msgspec.msgpack.encode(records)), 2, MANY),
+        ("list as a stored batch", request(path.format("batch"), BATCH, batch.head + batch.payload), 2, MANY),
+        # Two rows have filled their queue, so that no answer is empty.
+        ("receive as JSON", request(receive.format("g"), JSON, limits), 1, MANY),
+        ("receive as MessagePack", request(receive.format("h"), JSON, limits, MSGPACK), 1, MANY),
+    ]
 
 
-def main() -> None:
-    options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    options.add_argument("--seconds", type=float, default=3.0)
-    options.add_argument("--only", default="")
-    options.add_argument("--folder")
-    options.add_argument("--json")
-    given = options.parse_args()
-    wanted = set(filter(None, given.only.split(";")))
-    found: dict[str, dict[str, float]] = {}
-    with server(given.folder) as (port, process):
-        for name, (data, connections, messages) in scenarios().items():
-            if wanted and name not in wanted:
-                continue
+def measure(scale: float) -> list[Table]:
+    seconds, rows = max(0.2, 1.5 * scale), []
+    with server() as (port, process):
+        for name, data, connections, messages in scenarios():
             before, start = cpu_seconds(process), time.perf_counter()
-            requests = asyncio.run(rate(port, data, connections, given.seconds))
+            requests = run(rate(port, data, connections, seconds))
             share = (cpu_seconds(process) - before) / (time.perf_counter() - start)
-            found[name] = {"messages": requests * messages, "cpu": share}
-            print(f"{name:<28} {requests * messages:>12,.0f} messages/s   {share:>4.0%} of a core", flush=True)
-    if given.json:
-        Path(given.json).write_text(json.dumps(found, indent=1))
+            rows.append((name, connections, requests * messages, round(100 * share)))
+    caption = f"`oms serve` on one core, synced, for {seconds:g} s. Messages have {len(BODY)} B; lists have {MANY:,}."
+    return [Table(caption, ("request", "connections", "messages a second", "server's CPU, % of a core"), rows)]
 
 
 if __name__ == "__main__":
-    main()
+    main(measure)

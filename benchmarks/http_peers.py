@@ -1,29 +1,26 @@
-"""HTTP: the same client as in `benchmarks.http_front`, at the front of another system.
+"""The client of `benchmarks.http_front` on the HTTP API of RabbitMQ.
 
-    python -m benchmarks.http_peers [--seconds 3]
-
-RabbitMQ takes messages over HTTP through its management plugin, one in a request; the plugin's own page calls that not
-ideal for high performance. Redis, NATS and Kafka have no HTTP front of their own. The server has all cores.
+That is its management plugin, which is not meant for high rates. Redis, NATS and Kafka have no HTTP API of their own.
 """
 
 from __future__ import annotations
 
-import argparse
-import asyncio
 import base64
 import json
 import subprocess
 
+from benchmarks.common import (
+    Table,
+    main,
+    run,
+)
 from benchmarks.http_front import BODY, JSON, rate, request
 from openmessaging.testing.servers.rabbitmq import Rabbitmq
 
 QUEUE = {"durable": True, "arguments": {"x-queue-type": "quorum"}}
 
 
-def main() -> None:
-    options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    options.add_argument("--seconds", type=float, default=3.0)
-    given = options.parse_args()
+def measure(scale: float) -> list[Table]:
     signed = base64.b64encode(b"guest:guest").decode()
     message = {"properties": {"delivery_mode": 2}, "routing_key": "q", "payload": BODY, "payload_encoding": "string"}
     publish = request("/api/exchanges/%2F/amq.default/publish", JSON, json.dumps(message).encode())
@@ -32,10 +29,10 @@ def main() -> None:
         base = f"http://127.0.0.1:{server.management_port}/api"
         made = ["curl", "-fsS", "-u", "guest:guest", "-X", "PUT", f"{base}/queues/%2F/q", "--json", json.dumps(QUEUE)]
         subprocess.run(made, check=True)
-        for connections in (1, 32, 128):
-            found = asyncio.run(rate(server.management_port, publish, connections, given.seconds))
-            print(f"RabbitMQ, {connections} connections: {found:,.0f} messages/s", flush=True)
+        rows = [(count, run(rate(server.management_port, publish, count, 3 * scale))) for count in (1, 32, 128)]
+    caption = f"Single sends of {len(BODY)} B to a quorum queue, synced. The server has all cores."
+    return [Table(caption, ("connections", "messages a second"), rows)]
 
 
 if __name__ == "__main__":
-    main()
+    main(measure)

@@ -1,19 +1,13 @@
-"""What asking for a job costs when many are kept: `python -m benchmarks.jobs [JOBS]`.
-
-A worker runs the jobs on `oms serve`. Then a second app, as a web process would, asks for the newest job, for enough
-others to read every partition, and for random ones again.
-"""
+"""The cost of asking for a job when many are kept."""
 
 import asyncio
 import random
 import statistics
-import sys
-import tempfile
 import time
 import tracemalloc
-from pathlib import Path
 
 import openmessaging as oms
+from benchmarks.common import BATCH, Table, main, run, scaled
 from openmessaging.testing.servers.oms import OmsServer
 
 
@@ -38,12 +32,12 @@ async def timed(app: oms.App, ids: list[str]) -> list[float]:
     return times
 
 
-async def measure(url: str, count: int) -> None:
-    """Run the jobs and print the figures."""
+async def lookups(url: str, count: int) -> list[tuple[str, float]]:
+    """Run jobs. Then ask as a web process would: for the newest, for enough to read every partition, and again."""
     ids: list[str] = []
     async with application(url) as worker:
-        for first in range(0, count, 1000):
-            sent = await worker.send([worker.message("jobs", number) for number in range(first, first + 1000)])
+        for first in range(0, count, BATCH):
+            sent = await worker.send([worker.message("jobs", number) for number in range(first, first + BATCH)])
             ids += [each.message_id for each in sent]
         while (await worker.access_point.resource_manager().describe_group("jobs", "default")).lag:  # noqa: ASYNC110
             await asyncio.sleep(0.5)
@@ -52,15 +46,28 @@ async def measure(url: str, count: int) -> None:
     async with web.sending():
         [first_ms] = await timed(web, ids[-1:])
         await timed(web, some)
-        print(f"first lookup {first_ms:.0f} ms, later {statistics.median(await timed(web, some)):.2f} ms")
+        done_ms = statistics.median(await timed(web, some))
         waiting = (await web.send("jobs", 0)).message_id
-        print(f"a waiting job {statistics.median(await timed(web, [waiting] * 300)):.2f} ms")
+        waiting_ms = statistics.median(await timed(web, [waiting] * 300))
     async with web.sending():
         tracemalloc.start()
         await timed(web, some)
-        print(f"memory {tracemalloc.get_traced_memory()[0] / 1e6:.0f} MB for {len(ids):,} jobs")
+        memory = tracemalloc.get_traced_memory()[0]
+        tracemalloc.stop()
+    return [
+        ("the first lookup in a partition, ms", first_ms),
+        ("a later lookup of a job that is done, median, ms", done_ms),
+        ("the same of one that waits", waiting_ms),
+        ("memory of the asking process for all partitions, MB", memory / 1e6),
+    ]
+
+
+def measure(scale: float) -> list[Table]:
+    count = scaled(30_000, scale, BATCH)
+    with OmsServer() as server:
+        rows = run(lookups(server.url, count))
+    return [Table(f"{count:,} kept jobs on `oms serve`, synced; one run.", ("what", "result"), rows)]
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as folder, OmsServer(Path(folder)) as server:
-        asyncio.run(measure(server.url, int(sys.argv[1]) if len(sys.argv) > 1 else 100_000))
+    main(measure)

@@ -1,17 +1,11 @@
-"""The replicated log as a library: three processes on this machine, one thread that appends and waits.
-
-    python -m benchmarks.ledger [appends|large|catch-up|changes|start] [--directory DIR]
-
-The log always syncs. For figures without the disk, name a directory on tmpfs.
-"""
+"""The replicated log as a library: three processes, and one thread that appends and waits."""
 
 from __future__ import annotations
 
-import argparse
+import itertools
 import logging
 import multiprocessing
 import os
-import tempfile
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -19,12 +13,21 @@ from contextlib import contextmanager
 from multiprocessing.connection import Connection
 from pathlib import Path
 
+from benchmarks.common import (
+    Table,
+    disk_mb_per_second,
+    folder,
+    main,
+    percentile,
+    scaled,
+)
 from openmessaging import OMSRuntimeException
 from openmessaging.ledger import Ledger
 from openmessaging.testing.servers import free_port
 
 logging.getLogger("openmessaging.ledger").setLevel(logging.ERROR)  # not that a peer has yet to start
 
+Rows = Iterator[tuple[str, float]]
 MIB = 1 << 20
 SPAWN = multiprocessing.get_context("spawn")
 
@@ -76,20 +79,20 @@ class Cluster:
                 time.sleep(0.002)
 
     def load(self, bodies: list[bytes], during: Callable[[], object]) -> list[float]:
-        """The sorted latencies of appends while a function runs."""
+        """The latencies of appends while a function runs."""
         with ThreadPoolExecutor(1) as pool:
             running = pool.submit(during)
             latencies = [self.append(bodies)]
             while not running.done():
                 latencies.append(self.append(bodies))
             running.result()
-        return sorted(latencies)
+        return latencies
 
 
 @contextmanager
-def running(parent: str | None) -> Iterator[Cluster]:
-    with tempfile.TemporaryDirectory(dir=parent) as directory:
-        cluster = Cluster(Path(directory))
+def running() -> Iterator[Cluster]:
+    with folder() as directory:
+        cluster = Cluster(directory)
         try:
             cluster.start("b")
             cluster.start("c")
@@ -102,99 +105,73 @@ def running(parent: str | None) -> Iterator[Cluster]:
 
 
 def ms(latencies: list[float], share: float) -> float:
-    return latencies[min(int(len(latencies) * share), len(latencies) - 1)] * 1000
+    return percentile(latencies, share) * 1000
 
 
-def appends(cluster: Cluster, options: argparse.Namespace) -> None:
-    print("| bytes | batch | entries/s | p50 ms | p99 ms | p99.9 ms | CPU µs, leader | follower | bytes on disk |")
-    print("|---|---|---|---|---|---|---|---|---|")
-    for size in (128, 1024):
-        for batch in (1, 64):
-            bodies = [os.urandom(size)] * batch
-            first, second = map(cluster.leader.get, cluster.leader.append_batch(bodies[:1] * 2))
-            own, other = time.process_time(), cluster.cpu("b")
-            latencies = cluster.load(bodies, lambda: time.sleep(options.seconds))
-            own, other, count = time.process_time() - own, cluster.cpu("b") - other, len(latencies) * batch
-            percentiles = " | ".join(f"{ms(latencies, share):.2f}" for share in (0.5, 0.99, 0.999))
-            costs = f"{own / count * 1e6:.1f} | {other / count * 1e6:.1f} | {second.position - first.position}"
-            print(f"| {size} | {batch} | {count / sum(latencies):,.0f} | {percentiles} | {costs} |")
+def appends(cluster: Cluster, seconds: float) -> Table:
+    rows = []
+    for size, batch in itertools.product((128, 1024), (1, 64)):
+        bodies = [os.urandom(size)] * batch
+        first, second = map(cluster.leader.get, cluster.leader.append_batch(bodies[:1] * 2))
+        own, other = time.process_time(), cluster.cpu("b")
+        latencies = cluster.load(bodies, lambda: time.sleep(seconds))
+        own, other, count = time.process_time() - own, cluster.cpu("b") - other, len(latencies) * batch
+        percentiles = (ms(latencies, share) for share in (0.5, 0.99))
+        costs = own / count * 1e6, other / count * 1e6, second.position - first.position
+        rows.append((f"{batch} of {size:,} B", count / sum(latencies), *percentiles, *costs))
+    caption = (
+        f"Three processes, synced, 2 of 3 copies. One thread appends and waits, for {seconds:g} s. "
+        "CPU time and bytes are per entry and node."
+    )
+    columns = ("append", "entries a second", "p50, ms", "p99", "leader's CPU, µs", "follower's", "bytes in the log")
+    return Table(caption, columns, rows)
 
 
-def large(cluster: Cluster, _: argparse.Namespace) -> None:
-    term, body = cluster.leader.status().term, os.urandom(MIB) * 64
+def large(cluster: Cluster, scale: float) -> Rows:
+    mib = min(64, scaled(64, scale))
+    term, body = cluster.leader.status().term, os.urandom(MIB) * mib
     began = time.perf_counter()
-    try:
-        for _entry in range(3):
-            cluster.leader.append(body)  # no retries, which would write gigabytes on a machine that is too slow
-    except OMSRuntimeException as failure:
-        print(f"entries of 64 MiB: {failure}")
-    else:
-        each, elections = (time.perf_counter() - began) / 3, cluster.leader.status().term - term
-        print(f"entries of 64 MiB: {each:.2f} s each, {elections} elections")
+    for _ in range(3):
+        cluster.leader.append(body)  # no retries, which would write gigabytes on a machine that is too slow
+    yield f"seconds for an entry of {mib} MiB", (time.perf_counter() - began) / 3
+    yield "elections meanwhile", cluster.leader.status().term - term
 
 
-def disk_speed(directory: Path, mib: int) -> float:
-    block, start = os.urandom(MIB), time.perf_counter()
-    with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
-        for _ in range(mib):
-            file.write(block)
-        os.fsync(file.fileno())
-        return mib / (time.perf_counter() - start)
-
-
-def catch_up(cluster: Cluster, options: argparse.Namespace) -> None:
-    filling, probe = [os.urandom(64 << 10)] * 16, [bytes(128)]
-    for _ in range(options.mib):
+def catch_up(cluster: Cluster, scale: float) -> Rows:
+    mib, filling, probe = scaled(512, scale), [os.urandom(64 << 10)] * 16, [bytes(128)]
+    for _ in range(mib):
         cluster.append(filling)
-    disk = disk_speed(cluster.directory, options.mib)
-    before = cluster.load(probe, lambda: time.sleep(options.seconds))
+    disk = disk_mb_per_second(mib)
+    before = cluster.load(probe, lambda: time.sleep(scale))
     cluster.leader.remove("c")
     cluster.kill("c")
     cluster.start("d")
-    cpu = cluster.cpu("d")
     during = cluster.load(probe, lambda: cluster.leader.add("d", cluster.peers["d"], timeout=600))
-    rate = options.mib / sum(during)
-    print(f"an empty node gets {options.mib} MiB at {rate:.0f} MiB/s, {rate / disk:.2f} of the disk's {disk:.0f} MiB/s")
-    print(f"its CPU time: {cluster.cpu('d') - cpu:.2f} s")
-    print(f"p99 of appends: {ms(before, 0.99):.2f} ms before, {ms(during, 0.99):.2f} ms meanwhile")
+    yield f"an empty node catches up with {mib} MiB in entries of 64 KiB, MB a second", mib * MIB / 1e6 / sum(during)
+    yield "a sequential write to the same disk", disk
+    yield "p99 of appends before, ms", ms(before, 0.99)
+    yield "the same meanwhile", ms(during, 0.99)
 
 
-def changes(cluster: Cluster, _: argparse.Namespace) -> None:
-    def there_and_back() -> None:
-        cluster.leader.transfer("b")
-        cluster.append([b""])
-
-    cluster.start("d")
-    for name, change in {
-        "add": lambda: cluster.leader.add("d", cluster.peers["d"]),
-        "remove": lambda: cluster.leader.remove("d"),
-        "transfer, and back to the preferred node": there_and_back,
-    }.items():
-        print(f"{name}: the longest append took {ms(cluster.load([bytes(128)], change), 1):.0f} ms")
-
-
-def start(cluster: Cluster, options: argparse.Namespace) -> None:
-    for _ in range(options.entries // 2000):
+def start(cluster: Cluster, scale: float) -> Rows:
+    entries = scaled(1_000_000, scale, 2000)
+    for _ in range(entries // 2000):
         cluster.append([bytes(16)] * 2000)
     cluster.kill("c")
     began = time.perf_counter()
-    with Ledger(cluster.directory / "c", "c", cluster.peers) as ledger:
-        print(f"start after kill -9 with {ledger.status().last_index:,} entries: {time.perf_counter() - began:.2f} s")
+    with Ledger(cluster.directory / "c", "c", cluster.peers):
+        yield f"seconds to open {entries:,} entries after SIGKILL", time.perf_counter() - began
 
 
-def main() -> None:
-    parts = {"appends": appends, "large": large, "catch-up": catch_up, "changes": changes, "start": start}
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("part", nargs="?", choices=parts, help="default: all")
-    parser.add_argument("--directory", help="where the nodes keep their files")
-    parser.add_argument("--seconds", type=float, default=3, help="for each measurement of appends")
-    parser.add_argument("--mib", type=int, default=1024, help="size of the log for catch-up")
-    parser.add_argument("--entries", type=int, default=10_000_000, help="length of the log for start")
-    options = parser.parse_args()
-    for name in [options.part] if options.part else parts:
-        with running(options.directory) as cluster:
-            parts[name](cluster, options)
+def measure(scale: float) -> list[Table]:
+    with running() as cluster:
+        first = appends(cluster, 1.5 * scale)
+    rows = []
+    for part in (large, catch_up, start):
+        with running() as cluster:
+            rows += part(cluster, scale)
+    return [first, Table("Large entries and long logs; one run.", ("what", "result"), rows)]
 
 
 if __name__ == "__main__":
-    main()
+    main(measure)

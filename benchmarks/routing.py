@@ -1,27 +1,24 @@
-"""Routes: how many messages a second go from a queue to another, and what a program that does the same by hand does.
-
-    python -m benchmarks.routing [--messages 200000] [--batch 500] [--folder DIR] [--json]
-
-The source is filled first; a route that begins with its first message then works it off alone. By hand: receive, decide
-in Python, and send and acknowledge in a transaction per batch. At the end, how long a single message takes through a
-route, sent and received by one thread, beside how long it takes without a route in between.
-"""
+"""Routes, beside a program that does the same."""
 
 from __future__ import annotations
 
-import argparse
-import json
 import os
 import statistics
 import time
 from collections.abc import Sequence
 
-from benchmarks.common import folder
+from benchmarks.common import (
+    BATCH,
+    Table,
+    folder,
+    main,
+    scaled,
+)
 from openmessaging import blocking
 
 BODY = os.urandom(100)
 ROUTES: dict[str, Sequence[str]] = {
-    "as they are": (),
+    "no operator": (),
     "filter, 1 in 100": ("filter color = 'red'",),
     "filter, 1 in 2": ("filter even",),
     "sample 50%": ("sample 50%",),
@@ -30,10 +27,10 @@ ROUTES: dict[str, Sequence[str]] = {
 }
 
 
-def fill(access_point: blocking.AccessPoint, total: int, batch: int) -> None:
+def fill(access_point: blocking.AccessPoint, total: int) -> None:
     """Messages with a key and three properties."""
     with access_point.create_producer() as producer:
-        for first in range(0, total, batch):
+        for first in range(0, total, BATCH):
             producer.send(
                 [
                     producer.create_message(
@@ -42,7 +39,7 @@ def fill(access_point: blocking.AccessPoint, total: int, batch: int) -> None:
                         message_key=f"key-{at % 64}",
                         properties={"color": "red" if at % 100 == 0 else "blue", "even": at % 2 == 0, "number": at},
                     )
-                    for at in range(first, min(first + batch, total))
+                    for at in range(first, min(first + BATCH, total))
                 ]
             )
 
@@ -68,7 +65,7 @@ def by_hand(access_point: blocking.AccessPoint, total: int) -> float:
     ):
         start = time.perf_counter()
         while done < total:
-            messages = consumer.batch_receive(500, timeout=5)
+            messages = consumer.batch_receive(BATCH, timeout=5)
             with producer.transaction() as tx:
                 tx.send(
                     [
@@ -98,29 +95,23 @@ def round_trips(access_point: blocking.AccessPoint, queue: str, target: str, cou
     return statistics.median(took) * 1_000
 
 
-def main() -> None:
-    """Print what it is."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--messages", type=int, default=200_000)
-    parser.add_argument("--batch", type=int, default=500)
-    parser.add_argument("--folder", help="where the store goes; by default among temporary files")
-    parser.add_argument("--json", action="store_true")
-    options = parser.parse_args()
-    found: dict[str, float] = {}
-    with folder(options.folder) as directory, blocking.connect(f"oms:embedded://{directory}/store") as access_point:
-        fill(access_point, options.messages, options.batch)
-        for name, operators in ROUTES.items():
-            found[name] = routed(access_point, name, operators, options.messages)
-        found["by hand, 1 in 2"] = by_hand(access_point, options.messages)
+def measure(scale: float) -> list[Table]:
+    total = scaled(200_000, scale, BATCH)
+    with folder() as path, blocking.connect(f"oms:embedded://{path}") as access_point:
+        fill(access_point, total)
+        rates = [(name, routed(access_point, name, operators, total)) for name, operators in ROUTES.items()]
+        rates.append(("a program that filters 1 in 2, with a transaction per batch", by_hand(access_point, total)))
         access_point.resource_manager().routing("in", "out")
-        found["ms through a route"] = round_trips(access_point, "in", "out")
-        found["ms without a route"] = round_trips(access_point, "plain", "plain")
-    if options.json:
-        print(json.dumps(found))
-        return
-    for name, value in found.items():
-        print(f"{name:<24}{value:>12,.2f}" if name.startswith("ms ") else f"{name:<24}{value:>12,.0f} messages/s")
+        times = [
+            ("through a route", round_trips(access_point, "in", "out")),
+            ("without one", round_trips(access_point, "plain", "plain")),
+        ]
+    caption = f"A route works off {total:,} messages of {len(BODY)} B in the embedded store, synced; one run."
+    return [
+        Table(caption, ("route", "messages of the source a second"), rates),
+        Table("One thread sends a message and receives it.", ("message", "median, ms"), times),
+    ]
 
 
 if __name__ == "__main__":
-    main()
+    main(measure)

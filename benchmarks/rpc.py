@@ -1,34 +1,40 @@
-"""Round trips of a request to a service in the same process, beside the barest ping-pong, in one run.
-
-    python -m benchmarks.rpc [--seconds 1.5] [--times 3] [--flush interval] [--loop asyncio|uvloop] [--folder DIR]
-
-One requester, one request at a time; the bare rows are two tasks and two `asyncio.Queue`, two threads and two
-`queue.SimpleQueue`. Rows are interleaved, medians are shown.
-"""
+"""A request and its reply, beside the barest exchange: in one process, and over TCP."""
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import queue
 import statistics
+import subprocess
 import threading
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from typing import Any
 
+import redis.asyncio
+
 import openmessaging as oms
-from benchmarks.common import folder, run
+from benchmarks.common import (
+    Table,
+    call,
+    folder,
+    main,
+    percentile,
+    run,
+)
 from openmessaging import blocking
+from openmessaging.testing.servers import OmsServer
+from openmessaging.testing.servers.redis import Redis
 
 BODY = b"x" * 100
+ROUNDS = 3
 Figures = tuple[float, float, float]
 """Round trips a second; median and 99th percentile of one, in µs."""
 
 
 def figures(times: list[float]) -> Figures:
-    times.sort()
-    return len(times) / sum(times), times[len(times) // 2] * 1e6, times[len(times) * 99 // 100] * 1e6
+    return len(times) / sum(times), percentile(times, 0.5) * 1e6, percentile(times, 0.99) * 1e6
 
 
 async def _repeat(step: Callable[[], Coroutine[Any, Any, object]], seconds: float) -> Figures:
@@ -72,13 +78,14 @@ async def bare(seconds: float) -> Figures:
         serving.cancel()
 
 
-async def embedded(base: str | None, flush: str, seconds: float) -> Figures:
-    async def echo(request: oms.Request) -> bytes:
-        return request.data
+async def echo(request: oms.Request) -> bytes:
+    return request.data
 
-    with folder(base) as path:
+
+async def embedded(seconds: float) -> Figures:
+    with folder() as path:
         async with (
-            oms.connect(f"oms:embedded://{path}", {"flush": flush}) as access_point,
+            oms.connect(f"oms:embedded://{path}", {"flush": "interval"}) as access_point,
             access_point.create_service("echo", echo),
             access_point.create_producer() as producer,
         ):
@@ -104,43 +111,85 @@ def bare_blocking(seconds: float) -> Figures:
         there.put(None)
 
 
-def embedded_blocking(base: str | None, flush: str, seconds: float) -> Figures:
+def embedded_blocking(seconds: float) -> Figures:
     with (
-        folder(base) as path,
-        blocking.connect(f"oms:embedded://{path}", {"flush": flush}) as access_point,
+        folder() as path,
+        blocking.connect(f"oms:embedded://{path}", {"flush": "interval"}) as access_point,
         access_point.create_service("echo", lambda request: request.data, concurrency=1),
         access_point.create_producer() as producer,
     ):
         return _repeat_blocking(lambda: producer.request(producer.create_message("echo", BODY)), seconds)
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=float, default=1.5)
-    parser.add_argument("--times", type=int, default=3)
-    parser.add_argument("--flush", default="interval", choices=["always", "interval", "never"])
-    parser.add_argument("--loop", default="asyncio", choices=["asyncio", "uvloop"])
-    parser.add_argument("--folder")
-    asked = parser.parse_args()
-    loop = run if asked.loop == "uvloop" else asyncio.run
-    rows: dict[str, Callable[[], Figures]] = {
-        "two asyncio queues": lambda: loop(bare(asked.seconds)),
-        "request, asyncio": lambda: loop(embedded(asked.folder, asked.flush, asked.seconds)),
-        "two thread queues": lambda: bare_blocking(asked.seconds),
-        "request, blocking": lambda: embedded_blocking(asked.folder, asked.flush, asked.seconds),
-    }
-    found: dict[str, list[Figures]] = {name: [] for name in rows}
-    for _ in range(asked.times):
-        for name, row in rows.items():
-            found[name].append(row())
-    print(f"flush={asked.flush}, {asked.loop}, bodies of {len(BODY)} bytes")
-    print(f"{'':20}{'round trips/s':>15}{'median µs':>12}{'p99 µs':>12}{'ratio':>8}")
-    base = 0.0
-    for name, each in found.items():
-        rate, median, p99 = (statistics.median(column) for column in zip(*each, strict=True))
-        base = rate if name.startswith("two") else base
-        print(f"{name:20}{rate:15,.0f}{median:12,.1f}{p99:12,.1f}{base / rate:8.1f}")
+def serve_oms(url: str) -> None:
+    async def serve() -> None:
+        async with oms.connect(url) as access_point, access_point.create_service("echo", echo):
+            print("ready", flush=True)
+            await asyncio.Event().wait()
+
+    run(serve())
+
+
+def serve_redis(port: int) -> None:
+    async def serve() -> None:
+        async with redis.asyncio.Redis(host="127.0.0.1", port=port) as lists:
+            print("ready", flush=True)
+            while True:
+                if found := await lists.brpop(["requests"], timeout=1):
+                    await lists.lpush("replies", found[1])
+
+    run(serve())
+
+
+async def over_oms(url: str, seconds: float) -> Figures:
+    async with oms.connect(url) as access_point, access_point.create_producer() as producer:
+        return await _repeat(lambda: producer.request(producer.create_message("echo", BODY)), seconds)
+
+
+async def over_redis(port: int, seconds: float) -> Figures:
+    async def step() -> None:
+        await lists.lpush("requests", BODY)
+        await lists.brpop(["replies"])
+
+    async with redis.asyncio.Redis(host="127.0.0.1", port=port) as lists:
+        return await _repeat(step, seconds)
+
+
+@contextmanager
+def serving(command: list[str]) -> Iterator[None]:
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+        try:
+            assert process.stdout.readline(), "the service did not start"
+            yield
+        finally:
+            process.kill()
+
+
+class RedisSyncedLater(Redis):
+    settings = ("--appendonly", "yes", "--appendfsync", "everysec", "--save", "")
+
+
+def measure(scale: float) -> list[Table]:
+    seconds = 0.7 * scale
+    with (
+        OmsServer(arguments=["--flush", "interval"]) as ours,
+        RedisSyncedLater() as theirs,
+        serving(call(serve_oms, ours.url)),
+        serving(call(serve_redis, theirs.port)),
+    ):
+        kinds: dict[str, Callable[[], Figures]] = {
+            "the embedded store, asyncio": lambda: run(embedded(seconds)),
+            "two `asyncio.Queue`, in memory": lambda: run(bare(seconds)),
+            "the embedded store, threads": lambda: embedded_blocking(seconds),
+            "two `queue.SimpleQueue`, in memory": lambda: bare_blocking(seconds),
+            "`oms serve`, to another process": lambda: run(over_oms(ours.url, seconds)),
+            "two lists of Redis, to another process": lambda: run(over_redis(theirs.port, seconds)),
+        }
+        rounds = [{name: kind() for name, kind in kinds.items()} for _ in range(ROUNDS)]
+    rows = [(name, *map(statistics.median, zip(*(each[name] for each in rounds), strict=True))) for name in kinds]
+    caption = f"One request of {len(BODY)} B at a time, synced later; medians of {ROUNDS} rounds in turns."
+    return [Table(caption, ("through", "round trips a second", "p50, µs", "p99"), rows)]
 
 
 if __name__ == "__main__":
-    main()
+    main(measure)

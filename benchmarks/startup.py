@@ -1,40 +1,36 @@
-"""Time to import the package, to print `oms --help`, and until `oms serve` is ready, beyond bare Python.
-
-python -m benchmarks.startup [--times 15]
-
-The bytecode is that of an installed package: made before the first run, whatever the environment says of writing it.
-"""
+"""The time to import the package, to print `oms --help`, and until `oms serve` is ready."""
 
 from __future__ import annotations
 
-import argparse
 import os
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
-from pathlib import Path
 
-from benchmarks.common import folder
+from benchmarks.common import (
+    Table,
+    folder,
+    main,
+    scaled,
+)
 from openmessaging.testing.servers import OmsServer
 
 COMMANDS = {
-    "bare python": ["-c", "pass"],
-    "import openmessaging": ["-c", "import openmessaging"],
-    "import openmessaging, connect named": ["-c", "import openmessaging; openmessaging.connect"],
-    "import openmessaging.blocking": ["-c", "import openmessaging.blocking"],
-    "oms --help": ["-m", "openmessaging.cli", "--help"],
+    "Python alone": ["-c", "pass"],
+    "`import openmessaging`": ["-c", "import openmessaging"],
+    "the same, and `openmessaging.connect`": ["-c", "import openmessaging; openmessaging.connect"],
+    "`import openmessaging.blocking`": ["-c", "import openmessaging.blocking"],
+    "`oms --help`": ["-m", "openmessaging.cli", "--help"],
 }
-
-SERVERS = {"oms serve, ready": False, "oms serve with HTTP, ready": True}
+SERVERS = {"`oms serve` until it answers": False, "the same with HTTP": True}
 """Each with whether it serves HTTP."""
 
 
 def ready(http: bool) -> float:
     """Until a server of a new store says where it listens, ms."""
-    with folder(None) as path:
-        server = OmsServer(Path(path), http=http)
+    with folder() as path:
+        server = OmsServer(path, http=http)
         server.outlives = True  # no watchdog starts beside it
         try:
             start = time.perf_counter()
@@ -54,24 +50,18 @@ def once(arguments: list[str]) -> float:
     return (time.perf_counter() - start) * 1000
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--times", type=int, default=15)
-    options = parser.parse_args()
+def measure(scale: float) -> list[Table]:
     runs: dict[str, list[float]] = {name: [] for name in (*COMMANDS, *SERVERS)}
-    with tempfile.TemporaryDirectory(prefix="oms-bytecode-") as bytecode:
+    rounds = scaled(7, scale)
+    with folder() as bytecode:  # as an installed package has it, whatever the environment says of writing it
         os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-        os.environ["PYTHONPYCACHEPREFIX"] = bytecode
-        for number in range(options.times + 1):
-            for name in runs:
-                taken = once(COMMANDS[name]) if name in COMMANDS else ready(SERVERS[name])
-                if number:
-                    runs[name].append(taken)
-    bare = statistics.median(runs["bare python"])
-    for name, times in runs.items():
-        middle = statistics.median(times)
-        print(f"{name:36} {middle:7.1f} ms, {middle - bare:+7.1f} beyond bare Python (least {min(times):.1f})")
+        os.environ["PYTHONPYCACHEPREFIX"] = str(bytecode)
+        for _ in range(rounds + 1):
+            for name, times in runs.items():
+                times.append(once(COMMANDS[name]) if name in COMMANDS else ready(SERVERS[name]))
+    rows = [(name, statistics.median(times[1:])) for name, times in runs.items()]
+    return [Table(f"Whole processes with stored bytecode; medians of {rounds} rounds in turns.", ("what", "ms"), rows)]
 
 
 if __name__ == "__main__":
-    main()
+    main(measure)

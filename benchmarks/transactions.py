@@ -1,21 +1,18 @@
-"""What a transaction, a prepared message and a send that is stored once cost beside a plain send: one caller, in turns.
-
-    python -m benchmarks.transactions [--flush always|interval] [--json]
-
-Each figure is calls a second of one thread on the embedded store, messages of 100 bytes. `transform` takes a message,
-and sends two and acknowledges it in one transaction; beside it the same in three calls that may come apart.
-"""
+"""Transactions, prepared messages and sends that are stored once, beside a plain send."""
 
 from __future__ import annotations
 
-import argparse
 import itertools
-import json
 import os
 import statistics
+import time
 from collections.abc import Callable
 
-from benchmarks.common import closed_loop, folder
+from benchmarks.common import (
+    Table,
+    folder,
+    main,
+)
 from openmessaging import TransactionCheck, blocking
 
 BODY = os.urandom(100)
@@ -58,12 +55,12 @@ def steps(
     return {
         "send": lambda: producer.send(create("left", BODY)),
         "send, named producer": lambda: named.send(create("left", BODY)),
-        "send_once by number": lambda: named.send_once(create("lines", BODY), sequence=next(numbers)),
-        "send_once by key": lambda: producer.send_once(create("keyed", BODY), key=str(next(numbers))),
-        "transaction of 1 send": lambda: _one(producer),
+        "`send_once` by number": lambda: named.send_once(create("lines", BODY), sequence=next(numbers)),
+        "`send_once` by key": lambda: producer.send_once(create("keyed", BODY), key=str(next(numbers))),
+        "transaction of one send": lambda: _one(producer),
         "prepare and commit": lambda: producer.prepare(create("left", BODY)).commit(),
-        "transform": transform,
-        "transform in three calls": transform_apart,
+        "receive, send two and acknowledge, in a transaction": transform,
+        "the same in separate calls": transform_apart,
     }
 
 
@@ -72,32 +69,38 @@ def _one(producer: blocking.Producer) -> None:
         tx.send(producer.create_message("left", BODY))
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--flush", choices=("always", "interval"), default="always")
-    parser.add_argument("--seconds", type=float, default=0.7)
-    parser.add_argument("--folder")
-    parser.add_argument("--json", action="store_true")
-    options = parser.parse_args()
+def calls_per_second(step: Callable[[], object], seconds: float) -> float:
+    for _ in range(20):
+        step()
+    count, start = 0, time.perf_counter()
+    while (elapsed := time.perf_counter() - start) < seconds:
+        step()
+        count += 1
+    return count / elapsed
+
+
+def rates(flush: str, seconds: float) -> dict[str, float]:
     with (
-        folder(options.folder) as path,
-        blocking.connect(f"oms:embedded://{path}", {"flush": options.flush}) as access_point,
+        folder() as path,
+        blocking.connect(f"oms:embedded://{path}", {"flush": flush}) as access_point,
         access_point.create_producer(
             transaction_state_check_listener=_never, transaction_check=TransactionCheck(first=600)
         ) as producer,
         access_point.create_producer(name="benchmark") as named,
     ):
         access_point.resource_manager().create_queue("keyed", deduplication_window=60)
-        found: dict[str, list[float]] = {}
         work = steps(access_point, producer, named)
-        for _ in range(ROUNDS):
-            for name, step in work.items():
-                found.setdefault(name, []).append(closed_loop(step, options.seconds))
-    result = {name: statistics.median(rates) for name, rates in found.items()}
-    print(
-        json.dumps(result, indent=1) if options.json else "\n".join(f"{k:26} {v:10,.0f}/s" for k, v in result.items())
+        rounds = [{name: calls_per_second(step, seconds) for name, step in work.items()} for _ in range(ROUNDS)]
+    return {name: statistics.median(each[name] for each in rounds) for name in work}
+
+
+def measure(scale: float) -> list[Table]:
+    synced, later = (rates(flush, 0.25 * scale) for flush in ("always", "interval"))
+    caption = (
+        f"Calls a second of one thread on the embedded store, with {len(BODY)} B; medians of {ROUNDS} rounds in turns."
     )
+    return [Table(caption, ("call", "synced", "synced later"), [(name, synced[name], later[name]) for name in synced])]
 
 
 if __name__ == "__main__":
-    main()
+    main(measure)

@@ -8,7 +8,8 @@ system continues with the files of the pages before it, and those of examples/or
 - in a `console` block, lines after `$ ` are commands (continued by lines after `> `), the others their output;
 - in output, `...` stands for anything, and runs of white space count as one; standard error is shown whole or
   not at all;
-- `sh` blocks are for the reader's own machine (`make`, `pip install`): their make targets must exist.
+- `sh` blocks are for the reader's own machine (`make`, `pip install`): their make targets must exist;
+- the pages of the clients in Go and C++ are run by `tests/clients/test_pages.py`.
 """
 
 import doctest
@@ -29,7 +30,7 @@ PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 SERIES = Path("docs/tutorial/orders")
 PROSE = [*PAGES, ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md"]
 BLOCK = re.compile(r"^( *)```(\S*)[^\n]*\n(.*?)^\1```$", re.MULTILINE | re.DOTALL)
-LANGUAGES = {"python", "console", "text", "sh", "json", "toml", "yaml"}
+LANGUAGES = {"python", "console", "text", "sh", "json", "toml", "yaml", "go", "cpp", "cmake"}
 SAVED = re.compile(r"# (\w+\.(?:py|yaml))\n")
 WITH_SYSTEM = {"amqp": "artemis", "mqtt": "mosquitto", "real-servers": "nats", "emulate-transactions": "nats"}
 WITH_SYSTEM |= {name: name for name in ("nats", "rabbitmq", "redis")}
@@ -180,7 +181,7 @@ def test_links_and_files_named_exist(page: Path) -> None:
     text = BLOCK.sub("", page.read_text())
     links = [link.split("#")[0] for link in re.findall(r"\]\(([^)\s]+)\)", text) if "://" not in link]
     missing = [link for link in links if link and not (page.parent / link).exists()]
-    folders = "openmessaging|tests|docs|examples|benchmarks|scripts|spec"
+    folders = "openmessaging|tests|docs|examples|benchmarks|scripts|spec|clients"
     names = re.findall(rf"`((?:{folders})/[\w./-]*)`", text)
     missing += [name for name in names if not (ROOT / name).exists()]
     assert not missing, f"{page_id(page)} names missing files"

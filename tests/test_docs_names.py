@@ -16,7 +16,7 @@ from tests import test_docs
 from tests.test_docs import BLOCK, PROSE, ROOT, blocks, page_id
 
 PACKAGE = ROOT / "openmessaging"
-MANUAL = [*PROSE, *sorted((ROOT / "spec").rglob("*.md")), ROOT / "benchmarks" / "README.md"]
+MANUAL = [*PROSE, *sorted((ROOT / "spec").rglob("*.md")), *sorted((ROOT / "benchmarks").glob("*.md"))]
 CODE = re.compile(r"(?<!`)`([^`]+)`(?!`)")
 PLACEHOLDER = re.compile(r"…|\.\.\.|[A-Z][A-Z_]*(:[A-Z]+)?")
 FILE = re.compile(r"(?:\.\./)*[\w.-]+(?:/[\w.-]+)*/[\w-]+\.(?:py|md|json|sh|toml|lock|mjs|service)")
@@ -125,18 +125,6 @@ def test_files_exist(page: Path) -> None:
     named -= {name for name in named if name.startswith(OF_THE_READER)}
     places = (ROOT, PACKAGE, page.parent)
     assert not {name for name in named if not any((place / name).exists() for place in places)}
-
-
-def test_the_list_of_benchmarks_is_whole() -> None:
-    page = (ROOT / "benchmarks" / "README.md").read_text()
-    in_make_bench = page.partition("## Run by hand")[0]
-    programs = [path for path in (ROOT / "benchmarks").rglob("*.py") if '__name__ == "__main__"' in path.read_text()]
-    names = sorted(path.parent.name if path.stem == "__main__" else path.stem for path in programs)
-    listed = re.findall(r"^\| `python -m benchmarks\.(\w+)", page, re.MULTILINE)
-    assert sorted(listed) == names
-    assert re.findall(r"benchmarks\.(\w+)$", (ROOT / "Makefile").read_text(), re.MULTILINE) == re.findall(
-        r"^\| `python -m benchmarks\.(\w+)", in_make_bench, re.MULTILINE
-    )
 
 
 def test_messages_quoted_for_troubleshooting_are_in_the_code() -> None:

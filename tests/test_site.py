@@ -71,7 +71,8 @@ def test_every_public_name_is_in_the_reference() -> None:
     shown = re.findall(r"^::: openmessaging\.([\w.]+)", text, re.MULTILINE)
     public = [name for name in dir(openmessaging) if name not in PARTS]
     public += [f"{part}.{name}" for part in PARTS for name in getattr(openmessaging, part).__all__]
-    for package in ("connectors", "connectors.omci", "connectors.testing", "connectors.worker", "schemas", "ledger"):
+    connectors = ("connectors", "connectors.omci", "connectors.testing", "connectors.worker")
+    for package in (*connectors, "schemas", "ledger", "benchmark"):
         public += [f"{package}.{name}" for name in import_module(f"openmessaging.{package}").__all__]
     public += ["connectors.converters.Converter", "connectors.lint.lint"]
     for shown_elsewhere in ("FieldType", "KeyValue"):

@@ -91,6 +91,7 @@ IMPORTS_BY_NAME = {
     "blocking.py": "likewise",
     "_moved.py": "old paths of modules",
     "app/loader.py": "the user's app",
+    "benchmark/driver_file.py": "the driver that a file names",
     "cli/root.py": "the commands of its own folder",
     "connectors/builtin/files/formats.py": "optional libraries",
     "connectors/plugins.py": "the connectors that a pipeline names",
@@ -149,6 +150,7 @@ def test_every_module_is_used() -> None:
     # So are the parts that drivers of other systems are made of, by other people's drivers too.
     parts = r"drivers\.(?:naming|partial|consuming|mapping)"
     parts += r"|connectors\.(?:builtin\.\w+$|converters\.registered)"  # imported when a pipeline names them
+    parts += r"|benchmark\.drivers\.\w+$"  # imported when a driver file names them
     parts += r"|chaos\.linearizability"  # a checker for tests
     public = re.compile(rf"openmessaging\.(simulation|blocking|testing|tracing|cli|app\.outbox|{parts})\b")
     dead = [

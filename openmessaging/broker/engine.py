@@ -40,11 +40,8 @@ from openmessaging.model.limits import MAX_BATCH_BYTES
 from openmessaging.model.replay import Refused
 from openmessaging.model.schedule import ScheduleSpec
 from openmessaging.model.spi import GroupConfig, OutgoingBatch
+from openmessaging.model.timing import MAX_SECONDS, check_nack_delay
 from openmessaging.storage.timer_index import TimerIndex
-
-MAX_SECONDS = 366 * 86_400.0
-"""Longest invisible time, delay or back-off, in seconds."""
-
 
 _MAX_EXPIRED = 1_000
 """Maximum leases expired per tick; the rest remain due."""
@@ -307,8 +304,7 @@ class Engine(State):
         last attempt. Raises 1418 as `decide_ack`, and for a delay out of range."""
         lease = self.held(group_id, lease_id)
         spans = None if offsets is None else held_ranges(lease, offsets)
-        if delay is not None and not 0 <= delay <= MAX_SECONDS:
-            raise error(1418, f"delay: {delay!r} is not from 0 to a year, in seconds", field="delay")
+        check_nack_delay(delay)
         draft = Draft(self, self.limits, now_ms)
         self._fail(draft, lease, spans, delay, reason)
         return draft.entry()

@@ -40,6 +40,7 @@ COMMANDS = {
     "schema": "Register, list and copy schemas, and check that a change is compatible.",
     "cluster": "Show the nodes of a cluster, add and remove them, and move the leadership.",
     "ledger": "Prove and verify the entries of a log, and read or convert the files of DLedger.",
+    "bench": "Benchmark messaging systems with the workloads of the OpenMessaging Benchmark.",
     "chaos": "Inject faults into a local cluster under load, and check what clients saw.",
     "mirror": "Copy queues from one messaging system to another.",
     "diff": "Compare queues of two messaging systems.",

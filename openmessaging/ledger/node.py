@@ -28,6 +28,7 @@ from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.storage.lock import StoreLock
 from openmessaging.system.clock import Flag, SystemClock
 from openmessaging.system.disk import Disk, SystemDisk
+from openmessaging.system.heap import keep_buffers_on_heap
 
 _TICK = 0.02
 _HAND_OVER_TIMEOUT = 2.0
@@ -79,7 +80,7 @@ class Node:
         self._dialling = threading.Lock()
         self._closed = False
         self._sync_wanted, self._work_wanted = Flag(), Flag()
-        _keep_buffers_on_heap()
+        keep_buffers_on_heap()
         with ExitStack() as stack:
             stack.callback(StoreLock.acquire(directory).release)
             self._replies = Replies(self._deliver)
@@ -249,11 +250,3 @@ class Node:
     def _is_connected(self, peer: str) -> bool:
         connection = self._outgoing.get((peer, ENTRIES))
         return connection is not None and connection.is_open()
-
-
-def _keep_buffers_on_heap() -> None:
-    """Free one large block, after which glibc reuses the memory of smaller ones (mallopt(3), M_MMAP_THRESHOLD).
-
-    Otherwise it maps new pages for most batches, and their faults take several times as long as the copy.
-    """
-    bytes(8 << 20)

@@ -334,23 +334,22 @@ def checked_records(messages: Sequence[Message], max_body_bytes: int, once: bool
     except AttributeError:
         messages_of(messages)  # raises the helpful error
         raise
-    sizes = [len(record.data) for record in records]
-    if max(sizes) <= max_body_bytes:
-        delays = _delays(records) if records[0].headers else None
-        if delays is not None:
-            return Checked(records, True, sum(sizes), True, delays)
-        if not [True for record in records if record.headers or record.message_key is not None or record.properties]:
-            return Checked(records, False, sum(sizes), False)
-    marked = [record for record in records if record.headers or record.message_key is not None]
+    marked = [record for record in records if record.headers or record.message_key is not None or record.properties]
+    total = sum([len(record.data) for record in records])
+    if total <= max_body_bytes or max([len(record.data) for record in records]) <= max_body_bytes:
+        if not marked:
+            return Checked(records, False, total, False)
+        if records[0].headers and (delays := _delays(records)) is not None:
+            return Checked(records, True, total, True, delays)
     directed = any(map(is_directed, marked))
     timed = any(is_timed(record.headers) for record in marked if record.headers)
     stored = [
         checked_record(message, max_body_bytes, once)
-        if record.headers or record.properties or size > max_body_bytes
+        if record.headers or record.properties or len(record.data) > max_body_bytes
         else record
-        for message, record, size in zip(messages, records, sizes, strict=True)
+        for message, record in zip(messages, records, strict=True)
     ]
-    return Checked(stored, directed, sum(sizes), timed, None, attributes_of(stored))
+    return Checked(stored, directed, total, timed, None, attributes_of(stored))
 
 
 def _delays(records: Sequence[Record]) -> list[int] | None:

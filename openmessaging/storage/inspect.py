@@ -18,7 +18,7 @@ from openmessaging.storage.index import ENTRY_BYTES, HEADER_BYTES, check_header,
 from openmessaging.storage.interface import SegmentInfo
 from openmessaging.storage.lock import holder
 from openmessaging.storage.recovery import Scan, SegmentRead, check_clean, judge, read_clean, segment_read
-from openmessaging.storage.segment.format import DATA, ENTRY_HEADER_BYTES, FORMAT, KIND_AT, segment_base
+from openmessaging.storage.segment.format import DATA, ENTRY_HEADER_BYTES, FORMAT, segment_base
 from openmessaging.storage.segment.reader import find_entries, walk
 from openmessaging.storage.segment.writer import Segment, load_segment
 from openmessaging.storage.snapshot import SnapshotStore, check_snapshot, snapshot_name
@@ -216,9 +216,9 @@ def items_of(segment: Segment, read: SegmentRead, *, last: bool) -> Iterator[Dum
     """Valid entries in order, and the gaps between them."""
     position, index = segment.base_position, segment.base_index
     while True:
-        for start, size, _, number, term, chunk, at in walk(read, position, index, segment.seed):
-            body = chunk[at + ENTRY_HEADER_BYTES : at + size]
-            yield DumpEntry(segment.path, start, number, size, term, body, None, chunk[at + KIND_AT])
+        for start, size, _, number, term, kind, chunk, at in walk(read, position, index, segment.seed):
+            body = chunk[at : at + size - ENTRY_HEADER_BYTES]
+            yield DumpEntry(segment.path, start, number, size, term, body, None, kind)
             position, index = start + ((size + 8) & ~7), number + 1
         rest = read(position, read.end - position)
         if not rest or (last and not rest.strip(b"\0")):

@@ -746,10 +746,9 @@ class Log:
             return self._bytes(position, min(size, stop - position))
 
         position = self.position_of(index)
-        for start, size, _, number, term, chunk, at in walk(read, position, index, segment.seed):
-            kind = chunk[at + KIND_AT]
+        for start, size, _, number, term, kind, chunk, at in walk(read, position, index, segment.seed):
             if kind == DATA or control:
-                body = chunk[at + ENTRY_HEADER_BYTES : at + size]
+                body = chunk[at : at + size - ENTRY_HEADER_BYTES]
                 yield StoredEntry(term, number, start, size, body, start + ENTRY_HEADER_BYTES, kind)
             position = start + ((size + 8) & ~7)
             index = number + 1

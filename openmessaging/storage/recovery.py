@@ -118,7 +118,7 @@ def scan(read: SegmentRead, segment: Segment) -> Scan:
     points = segment.points = Points()
     position = last = segment.base_position
     index, proven = segment.base_index, -1
-    for at, size, lag, number, _, _, _ in walk(read, position, index, segment.seed):
+    for at, size, lag, number, _, _, _, _ in walk(read, position, index, segment.seed):
         if number >= points.next_index or at >= points.next_position:
             points.add(number, at)
         if lag != LAG_UNKNOWN and number - 1 - lag > proven:
@@ -230,7 +230,7 @@ def check_clean(read: SegmentRead, segment: Segment, mark: CleanMark) -> None:
         return
     if mark.last_position < segment.base_position:
         raise damaged(segment.path, "the log was closed in order before this segment", position=mark.last_position)
-    for position, size, _, index, _, _, _ in walk(read, mark.last_position, mark.last_index, segment.seed):
+    for position, size, _, index, _, _, _, _ in walk(read, mark.last_position, mark.last_index, segment.seed):
         if index == mark.last_index and position + occupied(size) == mark.end_position:
             return
         break

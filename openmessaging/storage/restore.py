@@ -31,7 +31,6 @@ from openmessaging.storage.segment.format import (
     DATA,
     ENTRY_HEADER_BYTES,
     FORMAT,
-    KIND_AT,
     SEGMENT_HEADER_BYTES,
     occupied,
     segment_name,
@@ -142,8 +141,8 @@ def _walked(
     mark = before or CleanMark(part.base_index - 1, part.base_position, part.base_position)
     entries = 0
     last_term = history.term_at(mark.last_index)
-    for position, size, _, index, term, chunk, at in walk(read, part.base_position, part.base_index, seed):
-        kind, body = chunk[at + KIND_AT], chunk[at + ENTRY_HEADER_BYTES : at + size]
+    for position, size, _, index, term, kind, chunk, at in walk(read, part.base_position, part.base_index, seed):
+        body = chunk[at : at + size - ENTRY_HEADER_BYTES]
         if beyond(index, body if kind == DATA else b""):
             return mark, history, entries, True
         if kind != DATA or term != last_term:

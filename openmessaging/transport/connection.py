@@ -11,10 +11,13 @@ from time import monotonic
 from typing import cast
 
 from openmessaging.system.fork import Described, keep_private
+from openmessaging.system.heap import keep_buffers_on_heap
 from openmessaging.wire import Frame, FrameReader, Kind, ProtocolError, encode_frame, encode_head
 
 MOMENT = 0.02
 """Seconds that a non-urgent frame waits to share a write with others."""
+FLUSH_BYTES = 128 << 10
+"""A frame of this size gains nothing from sharing a write, and would drop out of the processor's cache meanwhile."""
 _SOON = 0.0001
 """Urgent frames within this many seconds of an immediate write are batched."""
 _PAUSES = (0, 0, 0, 0.001, 0.002, 0.005, 0.01)
@@ -34,6 +37,7 @@ class FramedConnection(asyncio.Protocol, ABC):
     """
 
     def __init__(self, max_bytes: int, logger: logging.Logger, burst: float = _SOON) -> None:
+        keep_buffers_on_heap()
         self._burst = burst
         self._loop = asyncio.get_running_loop()
         self._reader = FrameReader(max_bytes)
@@ -108,13 +112,17 @@ class FramedConnection(asyncio.Protocol, ABC):
     # ---- frames ------------------------------------------------------------------------------------------------------
 
     def send_frame(self, kind: int, request: int, *pieces: bytes) -> None:
-        """Queue a frame until the end of this event-loop iteration. A body in several pieces is not copied."""
+        """Queue a frame until the end of this event-loop iteration. A body in several pieces is not copied, and from
+        `FLUSH_BYTES` on it is written at once."""
         if not self._out and not self.batching:
             self._loop.call_soon(self.flush)
         if len(pieces) > 1:
-            self._out.append(encode_head(kind, request, sum(map(len, pieces))))
+            size = sum(map(len, pieces))
+            self._out.append(encode_head(kind, request, size))
             self._out += pieces
             self._in_pieces = True
+            if size >= FLUSH_BYTES:
+                self.flush()
         else:
             self._out.append(encode_frame(kind, request, *pieces))
 

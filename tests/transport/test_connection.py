@@ -13,7 +13,7 @@ import pytest
 import trustme
 
 from openmessaging.storage.lock import StoreLock
-from openmessaging.transport.connection import FramedConnection
+from openmessaging.transport.connection import FLUSH_BYTES, FramedConnection
 from openmessaging.wire import Frame, FrameReader, Kind, ProtocolError
 from tests.system.test_fork import in_child
 from tests.waiting import PATIENCE, until_async
@@ -62,6 +62,13 @@ async def test_frames_of_a_turn_go_out_at_its_end() -> None:
         assert there(other) == []
         await asyncio.sleep(0)
         assert there(other) == [1, 2]
+
+
+async def test_a_large_frame_does_not_wait_for_the_end_of_the_turn() -> None:
+    async with connected() as (end, other):
+        end.send_frame(Kind.PING, 1)
+        end.send_frame(Kind.PING, 2, b"in pieces", bytes(FLUSH_BYTES))
+        assert there(other)[:1] == [1]
 
 
 async def test_what_somebody_waits_for_goes_out_at_once_and_takes_the_others_along() -> None:

@@ -10,7 +10,7 @@ import secrets
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 import proton
 from proton import Delivery, Event
@@ -67,8 +67,7 @@ class Wire(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start heartbeats and the handshake."""
-        assert isinstance(transport, asyncio.Transport)
-        self._socket = transport
+        self._socket = cast("asyncio.Transport", transport)  # those of uvloop are no instances of it
         self._tick()
         self._flush()
 

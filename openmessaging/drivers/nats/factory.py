@@ -55,7 +55,7 @@ class NatsFactory(FactoryDefaults):
         native_delays = flag(attributes, "native_delays", True)
         partitions = _count(attributes, "partitions", MAX_PARTITIONS) or 1
         replicas = _count(attributes, "replicas", _MAX_REPLICAS)
-        connection = await _connected(Client(), access_point, attributes)
+        connection = await connected(Client(), access_point, attributes)
         try:
             await _greet(connection, access_point.url)
         except BaseException:
@@ -105,7 +105,8 @@ def _unusable(name: str, value: object, step: str) -> OMSRuntimeException:
     return error(1418, f"{name}: {shown(value)} cannot be used", next_step=step, field=name)
 
 
-async def _connected(client: Any, access_point: AccessPoint, attributes: dict[str, Any]) -> Connection:
+async def connected(client: Any, access_point: AccessPoint, attributes: dict[str, Any], **options: Any) -> Connection:
+    """Connect a client of nats-py, with more of its `options`. Raises OMSRuntimeException 10000, 1401, 1418."""
     tls = Servers.of(access_point, attributes).tls
     addresses = access_point.addresses
     domain, inbox_prefix = _subject(attributes, "domain", False), _subject(attributes, "inbox_prefix", True)
@@ -152,6 +153,7 @@ async def _connected(client: Any, access_point: AccessPoint, attributes: dict[st
             tls=tls,
             flush_timeout=CONNECT_TIMEOUT,
             **account,
+            **options,
         )
     )
     waiting = asyncio.ensure_future(given_up.wait())

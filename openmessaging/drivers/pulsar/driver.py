@@ -234,8 +234,16 @@ class PulsarDriver(PartialDriver):
 
 
 async def open_driver(address: Address, settings: Settings) -> PulsarDriver:
+    """Open a driver. Raises as `open_link`."""
+    link = await open_link(address, settings.client)
+    settings = settings.with_brokers(await _configuration(link))
+    link.patience = FAILOVER_TIMEOUT
+    return PulsarDriver(link, settings)
+
+
+async def open_link(address: Address, arguments: dict[str, Any]) -> Link:
     """Connect and check that the cluster responds. Raises OMSRuntimeException 10000, 1401, 1418."""
-    link = await in_thread(Link, address, settings.client)  # fetching a token may block
+    link = await in_thread(Link, address, arguments)  # fetching a token may block
     try:
         await _answered(link.admin("GET", f"namespaces/{quote(address.tenant)}"), Code.FORBIDDEN)
         await _reach_a_broker(link)
@@ -246,9 +254,7 @@ async def open_driver(address: Address, settings: Settings) -> PulsarDriver:
         missing = failure.code == Code.DESTINATION_NOT_FOUND
         step = f"Check the URL and the attribute{'s tenant and' if missing else ''} admin, and that the brokers run"
         raise error(10000, f"pulsar://{address.brokers}: {failure.reason}", next_step=step) from failure
-    settings = settings.with_brokers(await _configuration(link))
-    link.patience = FAILOVER_TIMEOUT
-    return PulsarDriver(link, settings)
+    return link
 
 
 async def _reach_a_broker(link: Link) -> None:

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from openmessaging.drivers.connecting import Servers, flag, requires
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.errors import error
 from openmessaging.model.spi import Driver, FactoryDefaults
 from openmessaging.transport.credentials import check_cleartext
+
+if TYPE_CHECKING:
+    from openmessaging.drivers.pulsar.link import Address
 
 _ADMIN_PORT_OFFSET = 8080 - 6650
 """The default distance between the broker port and the admin port."""
@@ -25,34 +28,37 @@ class PulsarFactory(FactoryDefaults):
         """
         with requires(access_point, "pulsar-client", "pulsar"):
             from openmessaging.drivers.pulsar.driver import open_driver
-            from openmessaging.drivers.pulsar.link import Address
-            from openmessaging.drivers.pulsar.oauth import Tokens
             from openmessaging.drivers.pulsar.settings import Settings
-        servers = Servers.of(access_point, attributes)
-        names = ("TLS_AUTHORITY", "TLS_CERTIFICATE", "TLS_KEY")
-        authority, certificate, private_key = (str(attributes.get(name) or "") or None for name in names)
-        key = servers.key
-        if oauth := attributes.get("OAUTH2"):
-            key = Tokens(oauth, authority)
-            hosts = [host for host, _ in access_point.hosts]
-            check_cleartext(
-                hosts, servers.tls, {"ACCOUNT_KEY": key, "ALLOW_CLEARTEXT": attributes.get("ALLOW_CLEARTEXT")}
-            )
-        addresses = [(f"[{host}]" if ":" in host else host, port) for host, port in access_point.addresses]
-        scheme = "https" if servers.tls else "http"
-        guessed = [f"{scheme}://{host}:{port + _ADMIN_PORT_OFFSET}" for host, port in addresses]
-        address = Address(
-            brokers=",".join(f"{host}:{port}" for host, port in addresses),
-            admin=",".join(_admin_urls(attributes.get("admin")) or guessed),
-            tenant=str(attributes.get("tenant") or "public"),
-            key=key,
-            tls=servers.tls,
-            authority=authority,
-            certificate=certificate,
-            private_key=private_key or certificate,
-            allows_cleartext=flag(attributes, "ALLOW_CLEARTEXT", False),
-        )
-        return await open_driver(address, Settings.of(attributes))
+        return await open_driver(address_of(access_point, attributes), Settings.of(attributes))
+
+
+def address_of(access_point: AccessPoint, attributes: dict[str, Any]) -> Address:
+    """A cluster's addresses and credentials. It needs pulsar-client. Raises OMSRuntimeException 1418."""
+    from openmessaging.drivers.pulsar.link import Address
+    from openmessaging.drivers.pulsar.oauth import Tokens
+
+    servers = Servers.of(access_point, attributes)
+    names = ("TLS_AUTHORITY", "TLS_CERTIFICATE", "TLS_KEY")
+    authority, certificate, private_key = (str(attributes.get(name) or "") or None for name in names)
+    key = servers.key
+    if oauth := attributes.get("OAUTH2"):
+        key = Tokens(oauth, authority)
+        hosts = [host for host, _ in access_point.hosts]
+        check_cleartext(hosts, servers.tls, {"ACCOUNT_KEY": key, "ALLOW_CLEARTEXT": attributes.get("ALLOW_CLEARTEXT")})
+    addresses = [(f"[{host}]" if ":" in host else host, port) for host, port in access_point.addresses]
+    scheme = "https" if servers.tls else "http"
+    guessed = [f"{scheme}://{host}:{port + _ADMIN_PORT_OFFSET}" for host, port in addresses]
+    return Address(
+        brokers=",".join(f"{host}:{port}" for host, port in addresses),
+        admin=",".join(_admin_urls(attributes.get("admin")) or guessed),
+        tenant=str(attributes.get("tenant") or "public"),
+        key=key,
+        tls=servers.tls,
+        authority=authority,
+        certificate=certificate,
+        private_key=private_key or certificate,
+        allows_cleartext=flag(attributes, "ALLOW_CLEARTEXT", False),
+    )
 
 
 def _admin_urls(given: object) -> list[str]:

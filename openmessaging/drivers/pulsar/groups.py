@@ -11,6 +11,7 @@ import time
 from collections.abc import Sequence
 from typing import Any
 from urllib.parse import quote, unquote_plus
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -79,6 +80,7 @@ class Groups:
         self._topics = topics
         self._reader = reader
         self._settings = settings
+        self._joining: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
 
     def dead_letter_queue(self, queue: str, group: str) -> str:
         """The full name of a group's dead-letter queue."""
@@ -116,6 +118,11 @@ class Groups:
 
     async def join(self, topic: Topic, spec: SubscriptionSpec) -> tuple[Group, GroupConfig]:
         """Create the group if needed, and return it with its effective settings. Raises 1418."""
+        # In turns: of two requests that create a subscription at once, Pulsar may fail either.
+        async with self._joining.setdefault((topic.path, spec.group), asyncio.Lock()):
+            return await self._join(topic, spec)
+
+    async def _join(self, topic: Topic, spec: SubscriptionSpec) -> tuple[Group, GroupConfig]:
         config = msgspec.structs.replace(spec.config, broadcast=spec.broadcast)
         group = await self._finished(topic, spec.group)
         if not group.exists:

@@ -64,6 +64,8 @@ class RedisDriver(Admin):
     ) -> None:
         catalog = (Catalog if scripted else PlainCatalog)(Link(topology, wait_replicas), default_partitions)
         super().__init__(catalog)
+        self.link = catalog.link
+        """The connections for everything but sending and receiving."""
         self.scripted = scripted
         if not scripted or topology.sharded:
             self.capabilities = _SCRIPTED if scripted else _PLAIN

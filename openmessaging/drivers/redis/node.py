@@ -44,7 +44,7 @@ class Node:
 
     def __init__(self, address: Address, connection: AbstractConnection) -> None:
         self.address = address
-        self._connection = connection
+        self.connection = connection
         self.facts: dict[bytes, Any] = {}
         """The reply to HELLO, which needs no permission; empty if the server does not know the command."""
 
@@ -63,7 +63,7 @@ class Node:
 
         Raises ConnectionLost. After any exception the node must be closed.
         """
-        connection = self._connection
+        connection = self.connection
         answers: list[Any] = []
         # Packed in C; the client's own packing for asyncio is in Python, and takes longer than the server does.
         packed = [pack_command(tuple(each)) for each in commands]
@@ -85,7 +85,7 @@ class Node:
 
     async def close(self) -> None:
         """Disconnect."""
-        await self._connection.disconnect(nowait=True)
+        await self.connection.disconnect(nowait=True)
 
 
 class Dialer(msgspec.Struct, frozen=True):

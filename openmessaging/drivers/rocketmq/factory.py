@@ -59,7 +59,7 @@ class RocketmqFactory(FactoryDefaults):
         options = _options(attributes, secured=account is not None or servers.tls is not None)
         names = attributes.get("name_server", os.environ.get("NAMESRV_ADDR") or None)
         tls = servers.tls if _flag(attributes, "broker_tls", True) else None
-        brokers = _brokers(names, account, tls, str(attributes.get("cluster") or ""))
+        brokers = brokers_at(names, account, tls, str(attributes.get("cluster") or ""))
         patience = max(float(attributes.get("OPERATION_TIMEOUT", 0)) / 1000, _RETRY_TIMEOUT)
         prefix = quote(str(attributes.get("CLIENT_ID") or "oms"), errors="replace")  # gRPC metadata is ASCII
         proxy = Proxy(_dialer(servers, attributes), servers.addresses, patience, account, prefix)
@@ -68,7 +68,7 @@ class RocketmqFactory(FactoryDefaults):
             host, port = servers.addresses[0]
             if names is None and port == DEFAULT_PORTS["rocketmq"] and not options.secured:
                 brokers = await brokers_beside(proxy, host, _NAME_SERVER_PORT)
-            settings = await _settings(brokers) if brokers is not None else {}
+            settings = await shared_settings(brokers) if brokers is not None else {}
             largest = min(await _largest(proxy), int(settings.get("maxMessageSize", _LARGEST)))
         except BaseException as cause:
             await proxy.close()
@@ -113,7 +113,8 @@ def _account(servers: Servers, attributes: Mapping[str, Any]) -> Account | None:
     return Account(name, servers.key)
 
 
-def _brokers(names: object, account: Account | None, tls: ssl.SSLContext | None, cluster: str) -> Brokers | None:
+def brokers_at(names: object, account: Account | None, tls: ssl.SSLContext | None, cluster: str) -> Brokers | None:
+    """The brokers of the name servers in `names`; None if it is empty. Raises OMSRuntimeException 1418."""
     given = ";".join(map(str, names)) if isinstance(names, list | tuple) else str(names or "")
     addresses = [each for each in re.split(r"[;,\s]+", given) if each]
     for address in addresses:
@@ -178,7 +179,7 @@ async def _largest(proxy: Proxy) -> int:
     return client.largest or _LARGEST
 
 
-async def _settings(brokers: Brokers) -> dict[str, str]:
+async def shared_settings(brokers: Brokers) -> dict[str, str]:
     """The settings that all brokers share, and the shortest retention; none if the account may not read them."""
     found = [
         dict(line.partition("=")[::2] for line in answer.body.decode(errors="replace").splitlines())

@@ -73,23 +73,23 @@ def validate_batch(data: bytes | memoryview, max_body_bytes: int, timing: Timing
         batch = opened(data)
         header, shared, records = batch.decoded()
     except OMSRuntimeException as failure:
+        if failure.field == "compression":  # the sender has its package, and would look there
+            raise failure.located("on the server") from failure
         if failure.code != Code.STORAGE_SERVICE_ERROR:
             raise
         step = "Send what the batch format describes (spec/batch.md)"
         raise error(1418, failure.reason, next_step=step, field="batch") from failure
     if header.size != len(data):
         raise error(1418, f"{len(data) - header.size:,} bytes after the batch", field="batch")
-    _check_headers(header, shared, records, timing)
+    marked = [record for record in records if record.headers or record.properties]
+    _check_headers(header, shared, marked, timing)
     if len(batch.payload) > max_body_bytes:
         longest = max(len(record.data) for record in records)
         if longest > max_body_bytes:
             raise body_too_large(longest, max_body_bytes)
-    max_bytes = MAX_PROPERTIES_BYTES  # most payloads are too small to exceed this limit
-    if (
-        len(batch.payload) > max_bytes
-        and len(batch.payload) - sum([len(record.data) for record in records]) > max_bytes
-    ):
-        for record in records:
+    # Most batches have too little beside their bodies to exceed these limits.
+    if marked and len(batch.payload) - sum([len(record.data) for record in records]) > MAX_PROPERTIES_BYTES:
+        for record in marked:
             if record.properties:
                 check_size(record.properties)
             if record.headers and (size := len(_encode(record.headers))) > MAX_SHARED_BYTES:

@@ -6,6 +6,7 @@ import struct
 from array import array
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
+from functools import reduce
 
 from openmessaging.model.errors import ErrorKind, error
 from openmessaging.storage.segment.format import (
@@ -13,6 +14,7 @@ from openmessaging.storage.segment.format import (
     ENTRY_HEADER_BYTES,
     ENTRY_MAGIC,
     ENTRY_MARK,
+    KIND_AT,
     LAG_UNKNOWN,
     SEGMENT_HEADER_BYTES,
     crc_extend,
@@ -22,14 +24,18 @@ from openmessaging.storage.segment.format import (
 )
 
 CHUNK_BYTES = 1 << 20
+LARGE_BYTES = 128 << 10
+"""From this size on a body is read by itself: in a chunk it would be copied for the CRC and again for the caller."""
+_AFTER_LARGE_BYTES = 4096
+"""The chunk after a large entry is small, because another is likely to follow."""
 POINT_ENTRIES = 256
 POINT_BYTES = 64 * 1024
 _CRC_AND_SIZE = struct.Struct(">II")
 
 Read = Callable[[int, int], bytes]
 """Reads (position, size), shorter where the bytes end."""
-Walked = tuple[int, int, int, int, int, bytes, int]
-"""Position, size, lag, index, term, then the chunk that holds the entry and where in it the entry begins."""
+Walked = tuple[int, int, int, int, int, int, bytes, int]
+"""Position, size, lag, index, term, kind, then the chunk that holds the body and where in it the body begins."""
 
 
 def walk(read: Read, position: int, index: int, seed: int) -> Iterator[Walked]:
@@ -51,19 +57,28 @@ def walk(read: Read, position: int, index: int, seed: int) -> Iterator[Walked]:
             # the CRC covers the size check and the kind: comparing it is comparing them
             if magic != ENTRY_MAGIC or found != index or crc_extend(seed, chunk[at + 4 : after]) != crc:
                 return
-            yield position, size, kind_lag & LAG_UNKNOWN, index, term, chunk, at
+            yield position, size, kind_lag & LAG_UNKNOWN, index, term, kind_lag >> 24, chunk, at + ENTRY_HEADER_BYTES
             position += after - at
             at = after
             index += 1
-        if end < want and at == 0:
-            return
         header = decode_entry_header(chunk, at)
         if header is None and end - at >= ENTRY_HEADER_BYTES:
             return
         need = occupied(header.size) if header else 0
-        if at == 0 and need <= end:  # read again and still not whole: nothing more can come
+        if header is None or need < LARGE_BYTES:
+            if end < want and at == 0:
+                return
+            want = max(min(4 * want, CHUNK_BYTES), need)
+            continue
+        body = read(position + ENTRY_HEADER_BYTES, header.size - ENTRY_HEADER_BYTES)
+        pad = read(position + header.size, need - header.size)
+        pieces = chunk[at + 4 : at + ENTRY_HEADER_BYTES], body, pad
+        if header.index != index or sum(map(len, pieces)) != need - 4 or reduce(crc_extend, pieces, seed) != header.crc:
             return
-        want = max(CHUNK_BYTES, need)
+        yield position, header.size, header.lag, index, header.term, chunk[at + KIND_AT], body, 0
+        position += need
+        index += 1
+        want = _AFTER_LARGE_BYTES
 
 
 def hop(read: Read, position: int, index: int, target: int) -> int:

@@ -31,6 +31,8 @@ POM = """<project xmlns="http://maven.apache.org/POM/4.0.0">
 DEPENDENCY = "    <dependency><groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version></dependency>"
 FETCH_SECONDS = 900
 QUICK_START = ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xshare:auto", "-Djava.net.preferIPv4Stack=true"]
+PRODUCTION = ["-XX:+UseG1GC", "-Djava.net.preferIPv4Stack=true"]
+"""Java's full compiler and its usual collector, which it would not choose itself on a small machine."""
 
 
 class JavaServer(Server):
@@ -41,6 +43,8 @@ class JavaServer(Server):
     which is fetched alone and unpacked."""
     memory: ClassVar[tuple[str, ...]]
     """The limits of the heap, as options of Java."""
+    tuning: ClassVar[Sequence[str]] = QUICK_START
+    """The options for Java's compiler and collector."""
     ready_within: ClassVar[float] = 120.0
     programs: ClassVar[Mapping[str, str]] = {
         "java": "apt-get install default-jre-headless",
@@ -105,7 +109,13 @@ class JavaServer(Server):
     def java(self, main: str, *arguments: str, options: Sequence[str] = ()) -> list[str]:
         """The command that runs a class, with the server's folder before the jars on the class path."""
         classes = os.pathsep.join([str(self.folder), *self.class_path()])
-        return [self.program("java"), *QUICK_START, *self.memory, *options, "-cp", classes, main, *arguments]
+        return [self.program("java"), *self.tuning, *self.memory, *options, "-cp", classes, main, *arguments]
+
+    @classmethod
+    def java_version(cls) -> str:
+        """The name and version of the Java that runs it."""
+        told = subprocess.run([cls.program("java"), "--version"], capture_output=True, text=True, check=False)  # noqa: S603
+        return told.stdout.partition("\n")[0]
 
     @classmethod
     def class_path(cls) -> list[str]:

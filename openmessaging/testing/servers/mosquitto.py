@@ -14,11 +14,7 @@ from openmessaging.testing.servers.server import Server
 CONFIGURATION = """
 listener {port} 127.0.0.1
 allow_anonymous true
-persistence true
 persistence_location {folder}/
-autosave_interval 1
-autosave_on_changes true
-max_queued_messages 0
 user root
 """
 CONNECT = b"\x10\x0c\x00\x04MQTT\x04\x02\x00\x0a\x00\x00"
@@ -30,11 +26,19 @@ class Mosquitto(Server):
     name: ClassVar[str] = "mosquitto"
     driver: ClassVar[str] = "mqtt"
     programs: ClassVar[Mapping[str, str]] = {"mosquitto": "apt-get install mosquitto"}
+    settings: Mapping[str, str] = {
+        "persistence": "true",
+        "autosave_interval": "1",
+        "autosave_on_changes": "true",
+        "max_queued_messages": "0",
+    }
+    """Lines of its configuration, from its next start."""
 
     def launch(self) -> None:
         """Start it."""
         configuration = self.folder / "mosquitto.conf"
-        configuration.write_text(CONFIGURATION.format(**vars(self)))
+        lines = "".join(f"{name} {value}\n" for name, value in self.settings.items())
+        configuration.write_text(CONFIGURATION.format(**vars(self)) + lines)
         self.spawn([self.program("mosquitto"), "-c", str(configuration)])
 
     def answers(self) -> bool:

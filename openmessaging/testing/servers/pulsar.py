@@ -184,7 +184,7 @@ class PulsarStock(_Broker):
     """Pulsar standalone as it is shipped: no accounts, and no sync before an answer."""
 
     name: ClassVar[str] = "pulsar-stock"
-    overrides: ClassVar[str] = f"{PORTS}{SMALL}"
+    overrides: str = f"{PORTS}{SMALL}"
     """Lines for `standalone.conf`, in which `{name}` is an attribute."""
 
     def __init__(self, folder: Path | None = None) -> None:
@@ -214,7 +214,7 @@ class Pulsar(PulsarStock):
     role's grants."""
 
     name: ClassVar[str] = "pulsar"
-    overrides: ClassVar[str] = CONFIGURATION
+    overrides: str = CONFIGURATION
 
     def __init__(self, folder: Path | None = None) -> None:
         super().__init__(folder)

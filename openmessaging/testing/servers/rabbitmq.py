@@ -58,6 +58,8 @@ class Rabbitmq(Server):
     places: ClassVar[list[str]] = SCRIPTS
     configuration = CONFIGURATION
     plugins: ClassVar[str] = PLUGINS
+    tuning: ClassVar[str] = "+S 2:2 +sbwt none"
+    """The options for Erlang's schedulers."""
     node = "oms@localhost"
     """Its Erlang node name."""
 
@@ -90,7 +92,7 @@ class Rabbitmq(Server):
     @property
     def environment(self) -> dict[str, str]:
         """The environment that points RabbitMQ's commands (`rabbitmqctl` …) at this node."""
-        quiet = "-start_epmd false -kernel inet_dist_use_interface {127,0,0,1} +S 2:2 +sbwt none"
+        quiet = f"-start_epmd false -kernel inet_dist_use_interface {{127,0,0,1}} {self.tuning}"
         return {
             "HOME": f"{self.folder}/home",
             "ERL_EPMD_PORT": str(self._names_port),

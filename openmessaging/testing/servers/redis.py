@@ -45,7 +45,7 @@ class Redis(RedisStock):
     """One node with an append-only file, every write synced before it is answered."""
 
     name: ClassVar[str] = "redis"
-    settings = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
+    settings: Sequence[str] = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
 
 
 class _Sentinel(RedisStock):

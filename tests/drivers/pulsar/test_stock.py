@@ -4,7 +4,6 @@ import asyncio
 import subprocess
 import sys
 from collections import Counter
-from typing import ClassVar
 
 import pulsar
 import pytest
@@ -115,7 +114,7 @@ async def test_a_ledger_of_more_than_a_million_entries_is_read_whole(stock, queu
 
 
 class WithCertificates(PulsarStock):
-    overrides: ClassVar[str] = f"""{PulsarStock.overrides}
+    overrides: str = f"""{PulsarStock.overrides}
 advertisedAddress=127.0.0.1
 brokerServicePortTls={{tls_port}}
 webServicePortTls={{tls_web_port}}

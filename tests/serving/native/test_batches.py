@@ -1,6 +1,7 @@
 """Responses never exceed the client's frame limit."""
 
 import asyncio
+import sys
 
 import pytest
 from msgspec import msgpack
@@ -140,3 +141,10 @@ def test_a_header_that_the_broker_could_not_use_is_refused(count, shared, header
     assert sent({"bornHost": "here"}, {"priority": 7, "messageId": "ab" * 16, "later": [1]}).batch.count == count
     with pytest.raises(OMSRuntimeException, match=f"1400 bad request: {field}"):
         sent(shared, headers)
+
+
+def test_a_missing_compression_is_said_to_be_the_servers(monkeypatch: pytest.MonkeyPatch) -> None:
+    made = encode([Record(b"x")], shared=SHARED, born_ms=1_000, producer_id=7, first_sequence=0, attributes=2)
+    monkeypatch.setitem(sys.modules, "lz4.frame", None)
+    with pytest.raises(OMSRuntimeException, match="on the server: the package for lz4"):
+        validate_send(SendItem("default://q", None, made.head + made.payload), ROOM)

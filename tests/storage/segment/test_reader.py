@@ -23,18 +23,44 @@ def reading(data: bytes):
 
 def bodies(data: bytes) -> list[bytes]:
     return [
-        chunk[at + fmt.ENTRY_HEADER_BYTES : at + size]
-        for _, size, _, _, _, chunk, at in walk(reading(data), 0, 0, SEED)
+        chunk[at : at + size - fmt.ENTRY_HEADER_BYTES]
+        for _, size, _, _, _, _, chunk, at in walk(reading(data), 0, 0, SEED)
     ]
 
 
-@given(st.lists(st.binary(max_size=300), max_size=20), st.integers(40, 400))
-def test_walk_yields_what_was_written_whatever_the_chunks(wanted: list[bytes], chunk_bytes: int) -> None:
+@given(st.lists(st.binary(max_size=300), max_size=20), st.integers(40, 400), st.integers(40, 400))
+def test_walk_yields_what_was_written_whatever_the_chunks(wanted: list[bytes], chunk_bytes: int, large: int) -> None:
     data = b"".join(encode(index, body) for index, body in enumerate(wanted))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(reader, "CHUNK_BYTES", chunk_bytes)
+        patch.setattr(reader, "LARGE_BYTES", large)
         assert bodies(data) == wanted
         assert bodies(data + bytes(100)) == wanted
+
+
+def test_walk_reads_large_bodies_once_and_does_not_copy_them() -> None:
+    size = reader.CHUNK_BYTES // 2 + 3
+    data = b"".join(encode(index, bytes(10 if index % 2 else size), lag=index) for index in range(20))
+    pieces = []
+
+    def read(position: int, size: int) -> bytes:
+        pieces.append(data[position : position + size])
+        return pieces[-1]
+
+    walked = list(walk(read, 0, 0, SEED))
+    assert [(lag, index, kind) for _, _, lag, index, _, kind, _, _ in walked] == [(n, n, fmt.DATA) for n in range(20)]
+    assert all(at == 0 and len(chunk) == size for *_, chunk, at in walked[2::2])
+    assert sum(map(len, pieces)) < len(data) + reader.CHUNK_BYTES
+
+
+def test_walk_stops_at_a_large_entry_that_is_cut_damaged_or_out_of_order() -> None:
+    body = b"b" * reader.CHUNK_BYTES
+    first, large = encode(0, b"a"), encode(1, body)
+    assert bodies(first + large + encode(2, b"c")) == [b"a", body, b"c"]
+    assert bodies(first + encode(2, body)) == [b"a"]
+    for at in (*range(fmt.ENTRY_HEADER_BYTES + 1), len(large) // 2, len(large) - 9, len(large) - 8, len(large) - 1):
+        assert bodies(first + large[:at]) == [b"a"]
+        assert bodies(first + large[:at] + bytes([large[at] ^ 1]) + large[at + 1 :]) == [b"a"]
 
 
 @given(st.binary(max_size=200))

@@ -75,7 +75,7 @@ class RocketmqProgram(JavaServer):
 class Rocketmq(RocketmqProgram):
     """One broker that syncs every message before it answers, and has all features that the driver can use."""
 
-    broker_settings: ClassVar[Mapping[str, object]] = {
+    broker_settings: Mapping[str, object] = {
         "flushDiskType": "SYNC_FLUSH",
         "maxMessageSize": _LARGEST,
         "enablePropertyFilter": "true",
@@ -87,7 +87,7 @@ class Rocketmq(RocketmqProgram):
         "transactionCheckInterval": 1000,
         **QUIET,
     }
-    proxy_settings: ClassVar[Mapping[str, object]] = {"maxMessageSize": _LARGEST}
+    proxy_settings: Mapping[str, object] = {"maxMessageSize": _LARGEST}
 
     def __init__(self, folder: Path | None = None) -> None:
         super().__init__(folder)
@@ -132,8 +132,8 @@ class RocketmqStock(Rocketmq):
     """One broker with the settings that RocketMQ ships with."""
 
     name: ClassVar[str] = "rocketmq-stock"
-    broker_settings: ClassVar[Mapping[str, object]] = {}
-    proxy_settings: ClassVar[Mapping[str, object]] = {}
+    broker_settings: Mapping[str, object] = {}
+    proxy_settings: Mapping[str, object] = {}
 
     @property
     def url(self) -> str:

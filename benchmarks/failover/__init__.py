@@ -1,0 +1,1 @@
+"""The fail-over of three nodes, beside NATS JetStream and a RabbitMQ quorum queue."""

@@ -1,0 +1,82 @@
+"""The clock of a worker, with timers that are finer than the event loop's milliseconds."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import os
+import struct
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+
+SECOND = 1_000_000_000
+_ABSOLUTE = 1
+"""TFD_TIMER_ABSTIME."""
+
+
+class Clock:
+    """Nanoseconds since the epoch, which never jump."""
+
+    def __init__(self) -> None:
+        self.base = time.time_ns() - self.monotonic()
+        """The time at which the monotonic clock was 0. Workers of a run agree on it."""
+
+    def monotonic(self) -> int:
+        """The machine's monotonic clock."""
+        return time.monotonic_ns()
+
+    def now(self) -> int:
+        """The time."""
+        return self.monotonic() + self.base
+
+    def timer(self, ring: Callable[[], None]) -> Timer:
+        """Create a timer on the running loop."""
+        return _LinuxTimer(self, ring) if sys.platform == "linux" else Timer(self, ring)
+
+
+class Timer:
+    """A timer of the event loop, which is up to a millisecond late."""
+
+    def __init__(self, clock: Clock, ring: Callable[[], None]) -> None:
+        self._clock, self._ring = clock, ring
+        self._loop = asyncio.get_running_loop()
+        self._handle: asyncio.TimerHandle | None = None
+
+    def set(self, at: int) -> None:
+        """Ring once at a time, instead of at any that was set before."""
+        self.close()
+        self._handle = self._loop.call_later((at - self._clock.now()) / SECOND, self._ring)
+
+    def close(self) -> None:
+        """Stop it."""
+        if self._handle is not None:
+            self._handle.cancel()
+
+
+class _LinuxTimer(Timer):
+    """A timerfd, which `os` has only from Python 3.13 on."""
+
+    def __init__(self, clock: Clock, ring: Callable[[], None]) -> None:
+        super().__init__(clock, ring)
+        self._libc = ctypes.CDLL(None, use_errno=True)
+        self._descriptor = self._libc.timerfd_create(time.CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC)
+        if self._descriptor < 0:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        self._loop.add_reader(self._descriptor, self._expired)
+
+    def set(self, at: int) -> None:
+        never_again_and_first = struct.pack("4l", 0, 0, *divmod(max(1, at - self._clock.base), SECOND))
+        self._libc.timerfd_settime(self._descriptor, _ABSOLUTE, never_again_and_first, None)
+
+    def _expired(self) -> None:
+        with suppress(BlockingIOError):  # it was set again meanwhile
+            os.read(self._descriptor, 8)
+            self._ring()
+
+    def close(self) -> None:
+        if self._descriptor >= 0:
+            self._loop.remove_reader(self._descriptor)
+            os.close(self._descriptor)
+            self._descriptor = -1

@@ -1,0 +1,100 @@
+"""The interface between the benchmark and a messaging system."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from typing import Any, ClassVar, Literal
+
+import msgspec
+
+Send = Callable[[Sequence[bytes], Sequence[str] | None], Awaitable[object]]
+"""A producer: sends bodies, perhaps with a key each, and returns when the system has acknowledged all of them. Calls
+overlap, and their messages keep the order of the calls."""
+Deliveries = AsyncGenerator[Mapping[int, Sequence[bytes]], None]
+"""A consumer: yields bodies by partition as soon as they arrive, and then acknowledges them. It is stopped by
+cancellation."""
+
+_SYNC = {"always": "synced", "later": "synced later", "never": "in memory", "unknown": "sync unknown"}
+
+
+class Durability(msgspec.Struct, frozen=True, kw_only=True):
+    """The guarantee that a system gives with the acknowledgement of a send."""
+
+    sync: Literal["always", "later", "never", "unknown"] = "unknown"
+    """When a message reaches the disk: before its acknowledgement, after it, or never."""
+    copies: int | None = None
+    """The nodes that store a message; None: unknown."""
+    quorum: int | None = None
+    """The nodes that have it when it is acknowledged; 0: sends are not acknowledged."""
+    settings: dict[str, str] = {}
+    """The system's own settings from which this follows, such as `{"flush.messages": "1"}`."""
+
+    def __str__(self) -> str:
+        if self.copies is None:
+            return "unknown" if self.sync == "unknown" else f"{_SYNC[self.sync]}, copies unknown"
+        if self.copies == self.quorum == 1:
+            return f"{_SYNC[self.sync]}, 1 copy"
+        return f"{_SYNC[self.sync]}, {'?' if self.quorum is None else self.quorum} of {self.copies} copies"
+
+    @property
+    def level(self) -> tuple[str, int | None, int | None]:
+        """The parts that must be equal for a fair comparison."""
+        return self.sync, self.copies, self.quorum
+
+    @property
+    def is_known(self) -> bool:
+        """Whether every part of its level is known."""
+        return self.sync != "unknown" and None not in self.level
+
+
+class Settings(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
+    """The keys of a driver file, other than `name` and `driverClass`. A driver with more keys has a subclass."""
+
+    url: str = ""
+    """The system's URL, if it was named by one or was started for the run."""
+    attributes: dict[str, Any] = {}
+    """Attributes that go with the URL, as `oms.connect` takes them."""
+
+
+class Driver(ABC):
+    """A client of a messaging system, as the benchmark uses it. Each worker makes one for each run.
+
+    The constructor connects to nothing. It raises OMSRuntimeException 1418 for settings that it cannot use. All other
+    methods are called on one event loop, and must not block it.
+    """
+
+    settings_type: ClassVar[type[Settings]] = Settings
+
+    def __init__(self, settings: Any) -> None:
+        self.settings = settings
+        self.durability = Durability()
+        """As far as the settings tell; `create_topic` may replace it with the server's answer."""
+        self.versions: dict[str, str] = {}
+        """The versions of client and server, by name."""
+        self.warnings: list[str] = []
+        """Keys and parts of the workload that it cannot honour, a sentence each."""
+
+    async def open(self) -> None:  # noqa: B027 - optional
+        """Connect."""
+
+    @abstractmethod
+    async def create_topic(self, topic: str, partitions: int) -> None:
+        """Create a topic. Only the first worker does."""
+
+    @abstractmethod
+    async def create_producer(self, topic: str) -> Send:
+        """Create a producer for a topic."""
+
+    async def check_consumers(self, subscriptions: Sequence[tuple[str, str]]) -> None:  # noqa: B027 - optional
+        """Raise if one process cannot have a consumer for each pair of topic and subscription, before any is made."""
+
+    @abstractmethod
+    async def create_consumer(self, topic: str, subscription: str) -> Deliveries:
+        """Join a subscription, and create it if it is new. It keeps its messages while it has no consumer."""
+
+    async def delete_topic(self, topic: str) -> None:  # noqa: B027 - optional
+        """Delete a topic with its subscriptions, after its consumers have stopped."""
+
+    async def close(self) -> None:  # noqa: B027 - optional
+        """Close all producers and connections. It is also called after `open` has failed."""

@@ -1,0 +1,246 @@
+"""RocketMQ 5 through rocketmq-python-client, which makes a gRPC call to a proxy for each send and acknowledgement.
+
+A partition is a message queue, and a subscription is a consumer group. Both are made through the name server.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Sequence
+from contextlib import suppress
+from importlib.metadata import version
+from typing import Annotated, Any, Literal
+
+import msgspec
+from rocketmq import ClientConfiguration, Credentials, FilterExpression, Message, Producer, SimpleConsumer
+from rocketmq.v5.util import Misc
+
+from openmessaging.benchmark.driver import Deliveries, Driver, Durability, Send, Settings
+from openmessaging.benchmark.drivers.sharing import warn_once
+from openmessaging.benchmark.drivers.urls import place_at, place_of
+from openmessaging.benchmark.files import bad_value
+from openmessaging.drivers.connecting import Servers, flag
+from openmessaging.drivers.rocketmq.accounts import Account
+from openmessaging.drivers.rocketmq.factory import CONNECT_TIMEOUT, brokers_at, shared_settings
+from openmessaging.drivers.rocketmq.groups import Groups
+from openmessaging.drivers.rocketmq.remoting import NO_TOPIC
+from openmessaging.drivers.rocketmq.topic_admin import TopicAdmin, TopicSettings
+from openmessaging.model.access_point import DEFAULT_PORTS
+from openmessaging.model.errors import error
+from openmessaging.system.threads import in_thread
+
+BATCH = 32
+"""The most messages that a proxy returns at once."""
+IN_FLIGHT = 64
+"""Sends at once. More only wait inside the client, where their timeouts run."""
+POLL_SECONDS = 5
+"""The shortest long poll that a proxy allows."""
+INVISIBLE_SECONDS = 30
+REQUEST_SECONDS = 20
+_MAKE_GROUP, _GROUPS_OF_TOPIC = 200, 300
+_SYNC: dict[str, Literal["always", "later", "unknown"]] = {"SYNC_FLUSH": "always", "ASYNC_FLUSH": "later"}
+_ONLY_JAVA = (
+    "vip_channel_enabled",
+    "max_message_size",
+    "compress_msg_body_over_howmuch",
+    "batch_cq",
+    "auto_batch",
+    "batch_max_bytes",
+    "batch_max_delay_ms",
+    "total_batch_max_bytes",
+)
+
+
+class RocketmqSettings(Settings, frozen=True, rename="camel"):
+    """The keys of the Java benchmark's two RocketMQ drivers."""
+
+    namesrv_addr: str = ""
+    grpc_endpoint: str = ""
+    cluster_name: str = ""
+    access_key: str = ""
+    secret_key: str = ""
+    admin_access_key: str = ""
+    admin_secret_key: str = ""
+    enable_backpressure: bool = False
+    backpressure_concurrency: Annotated[int, msgspec.Meta(ge=1)] = 1024
+    send_delay_msg: bool = False
+    delay_time_in_sec: int = 0
+    vip_channel_enabled: bool = False
+    max_message_size: int = 0
+    compress_msg_body_over_howmuch: int = 0
+    batch_cq: bool = msgspec.field(default=False, name="batchCQ")
+    auto_batch: bool = False
+    batch_max_bytes: int = 0
+    batch_max_delay_ms: int = 0
+    total_batch_max_bytes: int = 0
+
+
+class RocketmqDriver(Driver):
+    """Producers and simple consumers on topics of the type NORMAL. Sends overlap, so the broker may reorder them."""
+
+    settings_type = RocketmqSettings
+    settings: RocketmqSettings
+
+    def __init__(self, settings: RocketmqSettings) -> None:
+        super().__init__(settings)
+        own = {"namesrvAddr": settings.namesrv_addr, "grpcEndpoint": settings.grpc_endpoint}
+        own |= {"accessKey": settings.access_key, "secretKey": settings.secret_key}
+        if (place := place_of(settings, "rocketmq", ("name_server", "cluster", "broker_tls"), own)) is None:
+            if not (proxies := settings.grpc_endpoint.replace(";", ",")):
+                proxies = f"{settings.namesrv_addr.partition(';')[0].rpartition(':')[0]}:{DEFAULT_PORTS['rocketmq']}"
+                self.warnings.append(f"the Python client needs a proxy and tries {proxies}; grpcEndpoint names another")
+            implied = {"name_server": settings.namesrv_addr, "ACCOUNT_KEY": settings.secret_key}
+            place = place_at(
+                "grpcEndpoint" if settings.grpc_endpoint else "namesrvAddr", proxies, "rocketmq", {}, implied
+            )
+        where, attributes = place
+        if name := next((each for each in ("TLS_AUTHORITY", "TLS_CERTIFICATE") if attributes.get(each)), None):
+            step = "Use --client api; or set TLS, and name an authority in GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"
+            raise bad_value(f"attributes.{name}", "rocketmq-python-client takes no certificates", step)
+        self._servers = servers = Servers.of(where, attributes)
+        user = servers.user or str(attributes.get("ACCOUNT_ID") or settings.access_key)
+        self._credentials = Credentials(user, servers.key())
+        admin = settings.admin_access_key or user
+        account = Account(admin, lambda: settings.admin_secret_key or self._credentials.sk) if admin else None
+        tls = servers.tls if flag(attributes, "broker_tls", True) else None
+        cluster = str(attributes.get("cluster") or settings.cluster_name)
+        brokers = brokers_at(attributes.get("name_server"), account, tls, cluster)
+        if brokers is None:
+            step = "Add it, as in rocketmq://HOST?name_server=HOST:9876"
+            raise bad_value("attributes.name_server", "topics are created through a name server", step)
+        self._brokers = brokers
+        self._producers: list[Any] = []
+        self._unanswered: set[asyncio.Future[Any]] = set()
+        self.versions["rocketmq-python-client"] = version("rocketmq-python-client")
+        for field in msgspec.structs.fields(settings):
+            if field.name in _ONLY_JAVA and getattr(settings, field.name):
+                self.warnings.append(f"{field.encode_name} has no effect: only the Java remoting client has it")
+        if settings.send_delay_msg:
+            self.warnings.append("sendDelayMsg and delayTimeInSec have no effect: messages are sent without a delay")
+
+    async def open(self) -> None:
+        """Check that a proxy listens, which the client would not, and read the brokers' settings."""
+        host, port = self._servers.addresses[0]
+        try:
+            (await in_thread(socket.create_connection, (host, port), CONNECT_TIMEOUT)).close()
+        except OSError as cause:
+            step = "Start one (mqbroker --enable-proxy, or mqproxy), and give its address as grpcEndpoint or url"
+            raise error(10000, f"no proxy answers at {host}:{port}: {cause}", next_step=step) from cause
+        # The client names this machine by its route to a public address; without one it logs an error per message.
+        Misc._Misc__LOCAL_IP = socket.gethostname()
+        told = await shared_settings(self._brokers)
+        shown: dict[str, str] = {name: told[name] for name in ("flushDiskType", "brokerRole") if name in told}
+        alone = told.get("brokerRole") == "ASYNC_MASTER" and told.get("enableDLegerCommitLog") == "false"
+        sync = _SYNC.get(told.get("flushDiskType", ""), "unknown")
+        quorum = 1 if alone and told.get("enableControllerMode") != "true" else None
+        self.durability = Durability(sync=sync, quorum=quorum, settings=shown)
+
+    async def create_topic(self, topic: str, partitions: int) -> None:
+        """Create a topic, whose message queues are dealt out to the brokers."""
+        await TopicAdmin(self._brokers).make(topic, partitions, TopicSettings("NORMAL"))
+
+    async def _start(self, kind: Any, topic: str, *arguments: Any, **options: Any) -> Any:
+        def start() -> Any:
+            endpoints = ";".join(f"{host}:{port}" for host, port in self._servers.addresses)
+            configuration = ClientConfiguration(endpoints, self._credentials, request_timeout=REQUEST_SECONDS)
+            client = kind(configuration, *arguments, tls_enable=self._servers.tls is not None, **options)
+            client.startup()
+            routed = client.route_manager.update_topic_route(topic)  # or each later call would block to ask again
+            # A proxy fails the polls of a client whose settings it has not read yet, and `startup` does not wait.
+            if not (routed and client._init_settings_event.wait(REQUEST_SECONDS)):
+                client.shutdown()
+                step = "Check that it is a proxy's gRPC address, and the account; ~/logs/rocketmq_python has more"
+                raise error(10000, f"{endpoints} gives no route to {topic}", next_step=step)
+            return client
+
+        return await in_thread(start)
+
+    async def create_producer(self, topic: str) -> Send:
+        """Create a producer."""
+        producer, settings = await self._start(Producer, topic, (topic,)), self.settings
+        self._producers.append(producer)
+        turn = asyncio.Lock()
+        room = asyncio.Semaphore(settings.backpressure_concurrency if settings.enable_backpressure else IN_FLIGHT)
+
+        def answered(answer: asyncio.Future[Any]) -> None:
+            room.release()
+            self._unanswered.discard(answer)
+            if not answer.cancelled():
+                answer.exception()  # so that it is not logged if its send was cancelled
+
+        async def send(bodies: Sequence[bytes], keys: Sequence[str] | None) -> None:
+            if keys is not None:
+                warn_once(self.warnings, "keys go into RocketMQ's index, and do not choose the message queue")
+            answers = []
+            async with turn:
+                for at, body in enumerate(bodies):
+                    message = Message()
+                    message.topic, message.body = topic, body
+                    if keys is not None:
+                        message.keys = keys[at]
+                    await room.acquire()
+                    try:
+                        answers.append(asyncio.wrap_future(producer.send_async(message)))
+                    except BaseException:
+                        room.release()
+                        raise
+                    self._unanswered.add(answers[-1])
+                    answers[-1].add_done_callback(answered)
+            await asyncio.wait(answers)  # unlike `gather`, it does not cancel them
+            for answer in answers:
+                answer.result()
+
+        return send
+
+    async def _finish_sends(self) -> None:
+        """Wait for the answers to cancelled sends. One that comes after its producer's shutdown makes the client wait
+        for a route on its only I/O thread, which stops all its calls in this process for good."""
+        if self._unanswered:
+            await asyncio.wait(self._unanswered)
+
+    async def create_consumer(self, topic: str, subscription: str) -> Deliveries:
+        """Create the consumer group if it is new, and join it."""
+        await self._brokers.ask_all(_MAKE_GROUP, {}, msgspec.json.encode({"groupName": subscription}))
+        topics = {topic: FilterExpression()}
+        return _deliveries(await self._start(SimpleConsumer, topic, subscription, topics, await_duration=POLL_SECONDS))
+
+    async def delete_topic(self, topic: str) -> None:
+        """Delete a topic with its consumer groups."""
+        await self._finish_sends()  # or a retry could bring it back
+        answers = await self._brokers.ask_all(_GROUPS_OF_TOPIC, {"topic": topic}, accept=(NO_TOPIC,))
+        for group in {name for each in answers.values() if not each.code for name in each.json()["groupList"]}:
+            await Groups(self._brokers, native_dead_letters=False).drop(group)
+        await TopicAdmin(self._brokers).delete(topic)
+
+    async def close(self) -> None:
+        """Close the producers and the connections to the brokers."""
+        self._brokers.close()
+        await self._finish_sends()
+        await asyncio.gather(*(in_thread(producer.shutdown) for producer in self._producers))
+
+
+async def _deliveries(consumer: Any) -> Deliveries:
+    partitions: dict[tuple[str, ...], int] = {}
+    acks: asyncio.Future[Any] = asyncio.gather()
+    poll = asyncio.wrap_future(consumer.receive_async(BATCH, INVISIBLE_SECONDS))
+    try:
+        while True:
+            await asyncio.shield(acks)
+            messages = await asyncio.shield(poll)
+            poll = asyncio.wrap_future(consumer.receive_async(BATCH, INVISIBLE_SECONDS))
+            bodies: dict[int, list[bytes]] = {}
+            for message in messages:
+                queue = tuple(message.receipt_handle.split(" ")[5:7])  # the broker's name and the queue's id
+                bodies.setdefault(partitions.setdefault(queue, len(partitions)), []).append(message.body)
+            yield bodies
+            # `ack_async` does not return the future that it promises.
+            acks = asyncio.gather(*(asyncio.wrap_future(consumer._ack_async(message)) for message in messages))
+    finally:
+        # A broker goes on with a cancelled poll, and would hide the next messages from the group.
+        with suppress(Exception):
+            for message in await poll:
+                await in_thread(consumer.change_invisible_duration, message, 1)
+        with suppress(Exception):
+            await acks
+        await in_thread(consumer.shutdown)

@@ -1,0 +1,41 @@
+"""The files of a report: the work of `oms bench report`."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from pathlib import Path
+
+from openmessaging.benchmark.report import html, markdown, rates_csv
+from openmessaging.benchmark.report.content import Report
+from openmessaging.benchmark.result import Result
+from openmessaging.benchmark.series import read_series, series_of
+from openmessaging.model.errors import error
+
+
+def write_report(results: str | os.PathLike[str] | Result | Sequence[Result], output: str | os.PathLike[str]) -> Path:
+    """Write report.html, report.md and results.csv into a directory, and return the path of the first.
+
+    Args:
+        results: results, or their directory, file or pattern. Ratios are to the system that comes or ran first.
+        output: the directory. It is created if need be.
+
+    Raises OMSRuntimeException 1418 if there is no result, or the directory cannot be written to.
+    """
+    series, skipped = read_series(results) if isinstance(results, str | os.PathLike) else (series_of(results), [])
+    if not series:
+        raise error(1418, "there is no result to report", next_step="Give what `run` returned")
+    report, folder = Report(series, skipped), Path(output)
+    texts = {
+        "report.html": html.page(report),
+        "report.md": markdown.page(report),
+        "results.csv": rates_csv.text(run for each in series for run in each.runs),
+    }
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+        for name, text in texts.items():
+            (folder / name).write_text(text, "utf-8", "backslashreplace")
+    except OSError as cause:
+        reason = f"the report cannot be written to {folder}: {cause.strerror}"
+        raise error(1418, reason, next_step="Name another directory with --output") from None
+    return folder / "report.html"
