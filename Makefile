@@ -6,17 +6,20 @@ SEEDS ?= 1000
 SIMULATIONS ?= storage broker order filters transactions time clock_jumps routing calls durable_calls tables backups sizes interrupts listeners throttles cluster
 FAULTS ?= leader-kill random-kill leader-suspend random-suspend leader-partition random-partition bridge partition-majorities-ring random-loss random-delay
 SYSTEMS ?= embedded oms http redis nats rabbitmq kafka
-NIGHTLY := nightly-tests nightly-pythons nightly-coverage nightly-conformance nightly-clusters nightly-databases nightly-durability nightly-simulation nightly-chaos
+NIGHTLY := nightly-tests nightly-pythons nightly-coverage nightly-conformance nightly-clients nightly-clusters nightly-databases nightly-durability nightly-simulation nightly-chaos
 # Tests of the repository, not of the product: `make check` runs them.
 RULES := tests/test_tidy.py tests/test_docs_names.py
 # More workers than two cores: many tests wait for a server or a timer.
 WORKERS ?= 4
-PYTEST := $(PY) -m pytest -n $(WORKERS) $(addprefix --ignore=,$(RULES))
+PYTEST := $(PY) -m pytest -n $(WORKERS) $(addprefix --ignore=,$(RULES) tests/clients)
+# The clients' own tests start this `oms serve`.
+CLIENT := OMS=$(abspath .venv/bin/oms) scripts/with_go.sh $(MAKE) --no-print-directory -C
+FUZZ_SECONDS ?= 300
 # Tests start hundreds of processes: without stored bytecode each compiles every module again, a second at a time.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup check format test test-slow test-systems dashboard pictures demo simulate conformance nightly $(NIGHTLY) bench docs site lock clean
+.PHONY: help setup check format test test-slow test-systems clients dashboard pictures demo simulate conformance nightly $(NIGHTLY) bench docs site lock clean
 
 help: ## show this list
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 22
@@ -35,6 +38,7 @@ check: $(STAMP) ## format, lint, types, layers, generated code, rules of the rep
 	@echo "check: types";          .venv/bin/mypy
 	@echo "check: layers";         .venv/bin/lint-imports
 	@echo "check: generated code"; $(PY) scripts/unasync.py --check && $(PY) scripts/operations.py --check && $(PY) scripts/reference.py --check
+	@$(PY) clients/generate/go.py --check && $(PY) clients/generate/cpp.py --check
 	@echo "check: repository rules"; $(PY) -m pytest $(RULES)
 
 format: $(STAMP) ## format the code, apply the lint rules that have a fix, and write what is generated
@@ -42,6 +46,8 @@ format: $(STAMP) ## format the code, apply the lint rules that have a fix, and w
 	.venv/bin/ruff format .
 	$(PY) scripts/unasync.py
 	$(PY) scripts/operations.py
+	$(PY) clients/generate/go.py
+	$(PY) clients/generate/cpp.py
 	$(PY) scripts/reference.py
 
 test: $(STAMP) ## the tests for every commit: they need nothing but .venv, and five minutes on two cores
@@ -52,6 +58,11 @@ test-slow: $(STAMP) ## the costly tests: earlier releases, more seeds, the progr
 
 test-systems: $(STAMP) ## the tests on real brokers, databases and a browser, as far as they are installed; SYSTEM=kafka for one
 	$(PYTEST) -m "system and not soak" $(addprefix --system=,$(SYSTEM))
+
+clients: $(STAMP) ## the clients in Go and C++: linters, their tests, the kit, and all three languages together; .ci/run names the packages
+	$(CLIENT) clients/go lint test checked
+	$(CLIENT) clients/cpp lint test checked
+	scripts/with_go.sh $(PY) -m pytest tests/clients
 
 dashboard: ## build the page at /ui/ (dashboard/) into the package; needs Node.js 18 or newer with npm
 	@scripts/dashboard.sh
@@ -75,7 +86,7 @@ nightly: ## what takes hours: all of the parts below, also after one has failed
 	@$(MAKE) --keep-going $(NIGHTLY)
 
 nightly-tests: $(STAMP) ## the long tests, and the property tests with fresh examples
-	$(PY) -m pytest -m soak
+	$(PY) -m pytest -m soak --ignore=tests/clients
 	$(PYTEST) -m "hypothesis and not soak" --hypothesis-profile fresh
 
 nightly-pythons: $(STAMP) ## the wheel in a fresh environment of every supported Python
@@ -87,6 +98,12 @@ nightly-coverage: $(STAMP) ## the tests of CI again, which must cover 95 % of th
 
 nightly-conformance: $(STAMP) ## the kit against every system there is a driver for
 	$(PY) scripts/conformance.py $(SYSTEMS) memory mosquitto artemis pulsar rocketmq
+
+nightly-clients: $(STAMP) ## the kit on three nodes through both clients; each decoder fuzzed for FUZZ_SECONDS; C++ with ThreadSanitizer; needs clang and libclang-rt-14-dev
+	$(CLIENT) clients/go checked fuzz FUZZ_SECONDS=$(FUZZ_SECONDS)
+	$(CLIENT) clients/cpp checked fuzz nightly FUZZ_SECONDS=$(FUZZ_SECONDS)
+	$(PY) -m pytest tests/clients -m soak
+	TSAN_OPTIONS=halt_on_error=1:suppressions=clients/cpp/tests/tsan.supp .venv/bin/oms conformance oms --adapter build/clients/cpp/adapter-tsan
 
 nightly-clusters: $(STAMP) ## the kit on a cluster of each system, also with the least rights; needs micromamba
 	$(PY) scripts/conformance.py clusters
@@ -110,19 +127,8 @@ nightly-chaos: $(STAMP) ## a real cluster for 40 minutes under each of FAULTS
 	for fault in $(FAULTS); do \
 		.venv/bin/oms chaos --nodes 5 --clients 4 --interval 100s --rounds 12 --max-rto 2s --fault $$fault || exit; done
 
-bench: $(STAMP) ## what the store does beside what the machine can do, as ratios in the same run
-	$(PY) -m benchmarks.embedded
-	$(PY) -m benchmarks.alternating
-	$(PY) -m benchmarks.backlog
-	$(PY) -m benchmarks.filtering
-	$(PY) -m benchmarks.routing
-	$(PY) -m benchmarks.transactions
-	$(PY) -m benchmarks.syncs
-	$(PY) -m benchmarks.startup
-	$(PY) -m benchmarks.app
-	$(PY) -m benchmarks.rpc
-	$(PY) -m benchmarks.connections
-	$(PY) -m benchmarks.http_front
+bench: setup ## half an hour of measurements, which write benchmarks/results.md; SECTIONS="kafka rpc" for some
+	$(PY) -m benchmarks $(SECTIONS)
 
 docs: $(STAMP) ## run every code block of README.md and docs/, and every example
 	$(PY) -m pytest -n 2 tests/test_docs.py tests/test_examples.py

@@ -94,6 +94,10 @@ nav:
       - how-to/prove-messages.md
       - how-to/dledger.md
       - reference/storage.md
+  - Other languages:
+      - how-to/go.md
+      - how-to/cpp.md
+      - how-to/write-a-client.md
   - HTTP:
       - how-to/http.md
       - how-to/firewall.md
@@ -118,6 +122,10 @@ nav:
       - how-to/real-servers.md
       - explanation/driver-costs.md
       - explanation/beside-vendors.md
+  - Benchmarks:
+      - how-to/benchmark.md
+      - reference/benchmark.md
+      - benchmarks/results.md
   - Reference:
       - Python API:
           - reference/python/index.md
@@ -133,6 +141,7 @@ nav:
           - reference/python/omci.md
           - reference/python/schemas.md
           - reference/python/ledger.md
+          - reference/python/benchmark.md
           - reference/python/interceptors.md
           - reference/python/errors.md
           - reference/python/blocking.md
@@ -144,7 +153,6 @@ nav:
       - reference/filters.md
       - reference/routing.md
       - reference/conformance.md
-      - benchmarks/results.md
       - CHANGELOG.md
   - Contribute:
       - CONTRIBUTING.md
@@ -157,6 +165,7 @@ nav:
           - design/app.md
           - design/jobs.md
           - design/backup.md
+          - design/benchmark.md
           - design/compaction.md
           - design/conformance.md
           - design/connectors.md
@@ -180,6 +189,7 @@ nav:
           - design/operations.md
           - design/priority.md
           - design/protocol.md
+          - design/clients.md
           - design/routing.md
           - design/rpc.md
           - design/runner.md
@@ -203,6 +213,7 @@ nav:
           - spec/README.md
           - spec/batch.md
           - spec/protocol.md
+          - spec/client.md
           - spec/replication.md
           - spec/proofs.md
           - spec/http-binding.md

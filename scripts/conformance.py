@@ -4,14 +4,15 @@
     python scripts/conformance.py         write the pages anew from what is stored
 
 Results stand in `docs/reference/conformance/`, a JSON file per system, with all emulations allowed. A cluster is run
-twice without them, the second time as a guest; `clusters` names all.
+twice without them, the second time as a guest; `clusters` names all. The results in `clients/` there are
+copies of those that the tests in `tests/clients/` leave in `build/conformance/clients/`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import clusters
@@ -35,6 +36,13 @@ A row is a section of cases. `12` means that all 12 cases pass. Otherwise the ce
 *unsupported* (the driver says so), or were *skipped* because they cannot be tried here.
 
 """
+CLIENTS = {"go": "[Go](../how-to/go.md)", "cpp": "[C++](../how-to/cpp.md)"}
+CLIENTS_HEAD = """## Clients in other languages
+
+The same cases through each client's adapter: on one `oms serve` (`make clients`), and on three nodes whose leader
+the cases on faults kill (`make nightly-clients`). Those that cut connections are skipped on a cluster, and one case
+needs an embedded store.
+"""
 
 
 async def prove(system: System) -> Report:
@@ -53,17 +61,38 @@ def stored() -> list[Report]:
     return sorted(reports, key=lambda report: order.index(report.system))
 
 
+def of_clients() -> dict[str, Report]:
+    """The stored runs of the clients in other languages, by their headings."""
+    return {
+        title + where: msgspec.json.decode((RESULTS / "clients" / f"{name}-{system}.json").read_bytes(), type=Report)
+        for name, title in CLIENTS.items()
+        for system, where in (("oms", ""), ("oms-cluster", ", three nodes"))
+    }
+
+
+def table(columns: Mapping[str, Report], cases: Sequence[Case]) -> str:
+    """A row for each section, and a column for each run."""
+    reports = columns.values()
+    rows = {section: [case.id for case in cases if case.section == section] for section in SECTIONS}
+    rows["**all**"] = [case.id for case in cases]
+    return "\n".join(
+        [
+            f"| section | {' | '.join(columns)} |",
+            f"|---|{'---|' * len(reports)}",
+            *(f"| {name} | {' | '.join(_cell(report, ids) for report in reports)} |" for name, ids in rows.items()),
+            f"| seconds | {' | '.join(f'{report.seconds:.0f}' for report in reports)} |",
+            f"| run on | {' | '.join(report.date for report in reports)} |",
+        ]
+    )
+
+
 def page(reports: Sequence[Report], cases: Sequence[Case]) -> str:
     """The page of all stored results."""
-    names_row = " | ".join(report.system for report in reports)
-    lines = [HEAD + f"| section | {names_row} |", f"|---|{'---|' * len(reports)}"]
-    for section in SECTIONS:
-        ids = [case.id for case in cases if case.section == section]
-        lines.append(f"| {section} | {' | '.join(_cell(report, ids) for report in reports)} |")
-    lines += [
-        f"| **all** | {' | '.join(_cell(report, [case.id for case in cases]) for report in reports)} |",
-        f"| seconds | {' | '.join(f'{report.seconds:.0f}' for report in reports)} |",
-        f"| run on | {' | '.join(report.date for report in reports)} |",
+    lines = [
+        HEAD + table({report.system: report for report in reports}, cases),
+        "",
+        CLIENTS_HEAD,
+        table(of_clients(), cases),
         "",
         "## Capabilities of each driver",
         "",

@@ -442,10 +442,51 @@ def mappings() -> dict[str, Any]:
     }
 
 
+def client() -> dict[str, Any]:
+    """Partitions of keys, the timing of messages, and receipts."""
+    keys = ["a", "order-17", "123456789", "Zürich", "订单", "\0\0\0\x01", "k" * 1024]
+    times = [
+        (0, 0),
+        (1500, 0),
+        (0, BORN + 1),
+        (0, BORN),
+        (0, BORN - 1),
+        (1500, BORN + 1499),
+        (1500, BORN + 1500),
+        (0, -1),
+    ]
+    receipts = [
+        [message_id(BORN, 1, 0), "default://orders", 0, 0, 1, 1],
+        [message_id(BORN, 2**40 - 1, 300), "shop://Bestellungen für Zürich?", 1023, 2**40, 16, 2**33 - 5],
+    ]
+    return {
+        "partitions": [
+            {"key": key, "partitions": count, "partition": crc32c(key.encode()) % count}
+            for key in keys
+            for count in (1, 3, 16, 1024)
+        ],
+        "timing": [
+            {
+                "born_ms": BORN,
+                "delayTime": delay,
+                "expireTime": expiry,
+                "dues": struct.pack(">q", BORN + delay).hex() if delay else None,
+                "expires": expiry >= BORN + delay,
+            }
+            for delay, expiry in times
+        ],
+        "receipts": [
+            {"fields": fields, "text": base64.urlsafe_b64encode(pack(fields)).decode().rstrip("=")}
+            for fields in receipts
+        ],
+    }
+
+
 def files() -> dict[str, str]:
     """The text of each generated file by its name."""
     contents = {
         "batches.json": {"valid": list(valid_batches()), "invalid": list(invalid_batches())},
+        "client.json": client(),
         "ids.json": ids(),
         "key_values.json": key_values(),
         "mappings.json": mappings(),

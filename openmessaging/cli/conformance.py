@@ -63,9 +63,9 @@ def command(
     A case ends as pass, fail, unsupported (the driver says so), emulated, undeclared (it works although the driver
     does not say so), or skipped (it cannot be tried here).
 
-    A NAME starts the system in a temporary directory: embedded, memory, oms, http, and the servers of `oms servers`.
-    A URL (redis://HOST) or a directory (./store) uses an existing system. Names of the test's queues begin
-    with `k` and random digits; they are not deleted.
+    A NAME starts the system in a temporary directory: embedded, memory, oms, oms-cluster, http, and the servers of
+    `oms servers`. A URL (redis://HOST) or a directory (./store) uses an existing system. Names of the test's queues
+    begin with `k` and random digits; they are not deleted.
 
     The exit code is 1 when a case failed.
     """

@@ -41,6 +41,11 @@ class Child:
             raise Gone(f"{command[0]} cannot be started: {cause}") from cause
         return cls(process)
 
+    @property
+    def pid(self) -> int:
+        """The id of its process."""
+        return self._process.pid
+
     async def perform(self, operation: str, arguments: dict[str, Any]) -> Any:
         """See `Implementation`."""
         number = next(self._numbers)

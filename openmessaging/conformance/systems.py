@@ -23,6 +23,7 @@ from openmessaging.model.dead_letter import queue_of
 from openmessaging.model.errors import error
 from openmessaging.model.url_options import with_options
 from openmessaging.testing.servers import SETUPS, Cluster, Server
+from openmessaging.testing.servers.cluster import LocalCluster
 from openmessaging.testing.servers.oms import OmsServer, child_environment
 
 
@@ -256,14 +257,9 @@ class Served(System):
     restarts = True
 
     def __init__(self, driver: str, adapter: Sequence[str] | None = None) -> None:
-        self._driver = driver
         self._node = OmsServer(http=True)
-        self._secured_node: OmsServer | None = None
-        self._secured: asyncio.Task[Secured] | None = None
-        super().__init__(self._url_of(self._node), driver, adapter=adapter)
-
-    def _url_of(self, node: OmsServer) -> str:
-        return f"oms:http://127.0.0.1:{node.http_port}/local" if self._driver == "http" else node.url
+        self._secured = _SecuredNode(driver)
+        super().__init__(_url_of(self._node, driver), driver, adapter=adapter)
 
     async def start(self) -> None:
         """Start the node."""
@@ -271,31 +267,87 @@ class Served(System):
 
     async def stop(self) -> None:
         """Stop the nodes, and delete their stores."""
-        if self._secured is not None:
-            await asyncio.wait([self._secured])
-        for node in filter(None, (self._node, self._secured_node)):
-            await asyncio.to_thread(node.__exit__)
+        await self._secured.stop()
+        await asyncio.to_thread(self._node.__exit__)
 
     async def restart(self) -> None:
         """Kill the node (SIGKILL) and start it on the same store."""
         await asyncio.to_thread(self._node.restart)
 
     async def secured(self) -> Secured:
-        """A second node, with a user `kit` who may use queues that begin with `mine`."""
-        if self._secured is None:  # one start serves all cases, also if the first to ask runs out of time
-            self._secured = asyncio.create_task(asyncio.to_thread(self._start_secured))
-        return await asyncio.shield(self._secured)
+        """A second node, with users."""
+        return await self._secured.start()
 
-    def _start_secured(self) -> Secured:
-        node = self._secured_node = OmsServer(http=True)
+
+class ServedCluster(System):
+    """Three nodes of `oms serve`, reached by the native protocol."""
+
+    restarts = True
+
+    def __init__(self, adapter: Sequence[str] | None = None) -> None:
+        self._cluster = LocalCluster()
+        self._secured = _SecuredNode("oms")
+        super().__init__(self._cluster.url, "oms-cluster", adapter=adapter)
+
+    async def start(self) -> None:
+        """Start the nodes."""
+        await asyncio.to_thread(self._cluster.start)
+
+    async def stop(self) -> None:
+        """Stop the nodes, and delete their stores."""
+        await self._secured.stop()
+        await asyncio.to_thread(self._cluster.close)
+
+    async def restart(self) -> None:
+        """Kill the leader (SIGKILL), and start it again once another node leads."""
+        await asyncio.to_thread(self._replace_leader)
+
+    def _replace_leader(self) -> None:
+        self._cluster.leader().kill()
+        self._cluster.leader()
+        self._cluster.start()
+
+    async def proxied(self) -> None:
+        """None, because a cluster's clients find all its nodes."""
+
+    async def secured(self) -> Secured:
+        """A single server beside the cluster, with users."""
+        return await self._secured.start()
+
+
+class _SecuredNode:
+    """A node with a user `kit` who may use queues that begin with `mine`. The first case that needs it starts it."""
+
+    def __init__(self, driver: str) -> None:
+        self._driver = driver
+        self._node: OmsServer | None = None
+        self._starting: asyncio.Task[Secured] | None = None
+
+    async def start(self) -> Secured:
+        if self._starting is None:  # one start serves all cases, also if the first to ask runs out of time
+            self._starting = asyncio.create_task(asyncio.to_thread(self._launch))
+        return await asyncio.shield(self._starting)
+
+    def _launch(self) -> Secured:
+        node = self._node = OmsServer(http=True)
         grant = f"send,receive,look default://{MINE}*"
         command = [*node.command, "user", "add", "kit", "--grant", grant, "--store", str(node.store), "--json"]
         printed = subprocess.check_output(command, env=child_environment())  # noqa: S603 - a command of ours
         node.start()
-        return Secured(self._url_of(node), json.loads(printed)["token"], MINE)
+        return Secured(_url_of(node, self._driver), json.loads(printed)["token"], MINE)
+
+    async def stop(self) -> None:
+        if self._starting is not None:
+            await asyncio.wait([self._starting])
+        if self._node is not None:
+            await asyncio.to_thread(self._node.__exit__)
 
 
-OURS = ("embedded", "memory", "oms", "http")
+def _url_of(node: OmsServer, driver: str) -> str:
+    return f"oms:http://127.0.0.1:{node.http_port}/local" if driver == "http" else node.url
+
+
+OURS = ("embedded", "memory", "oms", "oms-cluster", "http")
 """Names of systems that are part of this library."""
 ATTRIBUTES: dict[str, dict[str, Any]] = {"rabbitmq": {"streams": True}}
 """Attributes that enable all features of a system."""
@@ -313,6 +365,9 @@ def find(
 
     Raises OMSRuntimeException 1418 for an unknown name, 10001 for an invalid URL.
     """
+    if adapter is not None and name in SETUPS:
+        step = f"Start it with `oms servers up {name}`, and give its URL"
+        raise error(1418, f"an adapter cannot be run on {name} by its name", next_step=step, field="adapter")
     if guest:
         clusters = {each: setup for each, setup in SETUPS.items() if issubclass(setup, Cluster)}
         if name not in clusters:
@@ -324,6 +379,8 @@ def find(
         return Embedded(adapter)
     if name == "memory":
         return Memory(adapter)
+    if name == "oms-cluster":
+        return ServedCluster(adapter)
     if name in OURS:
         return Served(name, adapter)
     if name not in SETUPS:

@@ -47,6 +47,11 @@ def test_an_unknown_name_is_told(capsys: pytest.CaptureFixture[str]) -> None:
     assert "embedded" in capsys.readouterr().err
 
 
+def test_an_adapter_is_not_passed_over(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(main, ["conformance", "redis", "--adapter", "./mine"]) != 0
+    assert "oms servers up redis" in capsys.readouterr().err
+
+
 def test_list(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(main, ["conformance", "--list", "--section", "priority"]) == 0
     assert "priority.first" in capsys.readouterr().out

@@ -1,0 +1,27 @@
+# The libraries that the client links. The installed package looks for them in the same way.
+
+# Finds a header, and the library if one is named, as the target OpenMessaging::NAME.
+function(openmessaging_find name header library package)
+  if(TARGET OpenMessaging::${name})
+    return()
+  endif()
+  find_path(OPENMESSAGING_${name}_INCLUDE ${header})
+  if(library)
+    find_library(OPENMESSAGING_${name}_LIBRARY ${library})
+  endif()
+  if(NOT OPENMESSAGING_${name}_INCLUDE OR (library AND NOT OPENMESSAGING_${name}_LIBRARY))
+    message(FATAL_ERROR "OpenMessaging needs ${name}. On Debian or Ubuntu: apt install ${package}")
+  endif()
+  add_library(OpenMessaging::${name} INTERFACE IMPORTED)
+  target_include_directories(OpenMessaging::${name} INTERFACE ${OPENMESSAGING_${name}_INCLUDE})
+  target_link_libraries(OpenMessaging::${name} INTERFACE ${OPENMESSAGING_${name}_LIBRARY})
+endfunction()
+
+find_package(Threads REQUIRED)
+find_package(OpenSSL QUIET)
+if(NOT OpenSSL_FOUND)
+  message(FATAL_ERROR "OpenMessaging needs OpenSSL. On Debian or Ubuntu: apt install libssl-dev")
+endif()
+openmessaging_find(zstd zstd.h zstd libzstd-dev)
+openmessaging_find(lz4 lz4frame.h lz4 liblz4-dev)
+openmessaging_find(isal isa-l/crc.h isal libisal-dev)

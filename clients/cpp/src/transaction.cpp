@@ -1,0 +1,226 @@
+// Transactions, prepared messages and their checks.
+#include <algorithm>
+#include <utility>
+
+#include "handle.hpp"
+#include "lease.hpp"
+#include "names.hpp"
+#include "producer_state.hpp"
+
+namespace oms {
+namespace detail {
+namespace {
+
+constexpr std::int64_t checks_per_call = 32;
+
+[[noreturn]] void refuse_transaction(const std::string& reason, const char* next_step) {
+    throw TransactionException{Code::bad_request, reason, next_step};
+}
+
+/// A failure means unknown, and so another check.
+void answer_check(Client& client, const ProducerOptions& options, const wire::InDoubt& doubt,
+                  const std::stop_token& stop) {
+    try {
+        std::vector<Message> messages;
+        decode_delivery({.destination = doubt.destination,
+                         .partition = doubt.partition.value_or(0),
+                         .base_offset = -1,
+                         .store_ms = doubt.prepared_ms,
+                         .data = doubt.data,
+                         .first = 0,
+                         .last = 1},
+                        nullptr, messages);
+        const Decision decision = options.transaction_state_check_listener(messages.at(0));
+        if (decision == Decision::unknown) return;
+        client.call(wire::op::EndTransaction{doubt.transaction_id, decision == Decision::commit},
+                    client.deadline({.stop = stop}));
+    } catch (...) {
+        if (stop.stop_requested()) return;
+        client.log(LogLevel::warning, "the check of the transaction " + doubt.transaction_id +
+                                          " failed: " + text_of(std::current_exception()));
+    }
+}
+
+}  // namespace
+
+void answer_checks(const std::shared_ptr<Client>& client, const ProducerOptions& options, const std::stop_token& stop) {
+    const TransactionCheck& times = options.transaction_check;
+    const std::chrono::duration<double> pause{std::max(std::min({times.first, times.interval, 2.0}) / 2, 0.01)};
+    std::mutex mutex;
+    std::condition_variable_any stopped;
+    bool failing = false;
+    while (!stop.stop_requested()) {
+        try {
+            const auto doubts = client->call(wire::op::CheckTransactions{options.producer_id, checks_per_call},
+                                             client->deadline({.stop = stop}));
+            failing = false;
+            for (const wire::InDoubt& doubt : doubts) {
+                if (!stop.stop_requested()) answer_check(*client, options, doubt, stop);
+            }
+            if (!doubts.empty()) continue;
+        } catch (...) {
+            if (!stop.stop_requested() && !std::exchange(failing, true)) {
+                client->log(LogLevel::warning,
+                            "prepared messages are not checked: " + text_of(std::current_exception()));
+            }
+        }
+        std::unique_lock lock{mutex};
+        stopped.wait_for(lock, stop, std::chrono::duration_cast<Duration>(pause), [] { return false; });
+    }
+}
+
+}  // namespace detail
+
+using detail::state_of;
+
+struct Transaction::State {
+    /// A commit that was refused counts as rolled back; one without an answer is in doubt.
+    enum class Phase { open, committed, rolled_back, in_doubt };
+
+    std::shared_ptr<Producer::State> producer;
+    Phase phase = Phase::open;
+    std::vector<Message> sent{}, acknowledged{};
+    std::vector<SendResult> results{};
+
+    void need_open() const {
+        if (phase == Phase::open) return;
+        if (phase == Phase::in_doubt) {
+            detail::refuse_transaction("the transaction may have been committed", "Begin a new one.");
+        }
+        detail::refuse_transaction(
+            phase == Phase::committed ? "the transaction is committed" : "the transaction is rolled back",
+            "Begin a new one.");
+    }
+};
+
+Transaction::Transaction(std::unique_ptr<State> state) : state_(std::move(state)) {}
+Transaction::Transaction(Transaction&&) noexcept = default;
+Transaction& Transaction::operator=(Transaction&&) noexcept = default;
+Transaction::~Transaction() = default;
+
+void Transaction::send(Message message) {
+    State& self = state_of(state_);
+    self.need_open();
+    self.producer->check({&message, 1}, !self.producer->options.name.empty());
+    self.sent.push_back(std::move(message));
+}
+
+void Transaction::ack(std::span<const Message> messages) {
+    State& self = state_of(state_);
+    self.need_open();
+    detail::settlements_of(messages);  // Refuses now what the commit would.
+    self.acknowledged.insert(self.acknowledged.end(), messages.begin(), messages.end());
+}
+
+std::vector<SendResult> Transaction::commit(const Wait& wait) {
+    State& self = state_of(state_);
+    if (self.phase == State::Phase::committed) return self.results;
+    self.need_open();
+    const auto deadline = self.producer->deadline(wait);
+    const auto sent = std::exchange(self.sent, {}), acknowledged = std::exchange(self.acknowledged, {});
+    self.phase = State::Phase::in_doubt;
+    try {
+        auto settlements = detail::settlements_of(acknowledged);
+        for (auto& [subscription, lease_id, offsets] : settlements) {
+            std::sort(offsets.begin(), offsets.end());
+            offsets.erase(std::unique(offsets.begin(), offsets.end()), offsets.end());
+        }
+        self.results = self.producer->send_list(sent, nullptr, std::move(settlements), deadline);
+    } catch (const RuntimeException& error) {
+        if (!error.indefinite()) self.phase = State::Phase::rolled_back;
+        throw;
+    }
+    self.phase = State::Phase::committed;
+    detail::mark_acknowledged(acknowledged);
+    return self.results;
+}
+
+void Transaction::rollback() {
+    State& self = state_of(state_);
+    if (self.phase == State::Phase::rolled_back) return;
+    self.need_open();
+    self.phase = State::Phase::rolled_back;
+    self.sent.clear();
+    self.acknowledged.clear();
+}
+
+Transaction Producer::transaction() {
+    State& self = state_of(state_);
+    self.running();
+    self.client->require("transactions");
+    return Transaction{std::make_unique<Transaction::State>(Transaction::State{state_})};
+}
+
+struct TransactionalResult::State {
+    std::shared_ptr<detail::Client> client;
+    std::string message_id, transaction_id;
+    std::atomic<Decision> decision = Decision::unknown;
+
+    void end(Decision wanted, const Wait& wait) {
+        const Decision made = decision;
+        if (made == wanted) return;
+        if (made != Decision::unknown) {
+            detail::refuse_transaction(
+                "the transaction " + transaction_id + (made == Decision::commit ? " is committed" : " is rolled back"),
+                "Prepare a new message.");
+        }
+        client->call(wire::op::EndTransaction{transaction_id, wanted == Decision::commit}, client->deadline(wait));
+        decision = wanted;
+    }
+
+    static const State& or_none(const std::shared_ptr<State>& state) noexcept {
+        static const State none;
+        return state ? *state : none;
+    }
+};
+
+TransactionalResult::TransactionalResult(std::shared_ptr<State> state) : state_(std::move(state)) {}
+const std::string& TransactionalResult::message_id() const noexcept { return State::or_none(state_).message_id; }
+const std::string& TransactionalResult::transaction_id() const noexcept {
+    return State::or_none(state_).transaction_id;
+}
+void TransactionalResult::commit(const Wait& wait) { state_of(state_).end(Decision::commit, wait); }
+void TransactionalResult::rollback(const Wait& wait) { state_of(state_).end(Decision::rollback, wait); }
+
+TransactionalResult Producer::prepare(const Message& message, const Wait& wait) {
+    State& self = state_of(state_);
+    detail::Client& client = *self.client;
+    if (!self.options.transaction_state_check_listener) {
+        detail::refuse_transaction("a producer without a check listener cannot prepare",
+                                   "Set transaction_state_check_listener in its options.");
+    }
+    const auto deadline = self.deadline(wait);
+    return self.intercepted({&message, 1}, [&](detail::Outbox& outbox, std::span<const Message> one) {
+        self.check(one, false);
+        auto prepared = std::make_shared<TransactionalResult::State>();
+        prepared->client = self.client;
+        prepared->transaction_id = detail::random_hex(32);
+        Message marked = one.front();
+        marked.header().transaction_id = prepared->transaction_id;
+
+        detail::Target target{detail::full_name(marked.destination(), client.current_namespace())};
+        if (detail::is_partitioned(marked.header())) {
+            target.partitions =
+                detail::checked_partitions(client.call(wire::op::PartitionCount{target.name}, deadline));
+        }
+        detail::Batcher batcher{self.options.batch_bytes};
+        batcher.add(marked, 0, 0, target, 0);
+        const auto [item, head_bytes, result] = outbox.sealer().seal(batcher.take().front());
+        const wire::Blob& data = item.batch;
+        const wire::OutgoingBatch batch{.destination = item.destination,
+                                        .partition = item.partition,
+                                        .batch = {.head = {data.owner, data.bytes.first(head_bytes)},
+                                                  .payload = {data.owner, data.bytes.subspan(head_bytes)}},
+                                        .priority = item.priority,
+                                        .timing = item.timing};
+        client.call(wire::op::Prepare{{.batch = batch,
+                                       .transaction_id = prepared->transaction_id,
+                                       .producer = self.options.producer_id,
+                                       .check = self.options.transaction_check}},
+                    deadline);
+        prepared->message_id = SendResult{result, 0}.message_id();
+        return TransactionalResult{std::move(prepared)};
+    });
+}
+
+}  // namespace oms

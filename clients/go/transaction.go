@@ -1,0 +1,256 @@
+package oms
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"openmessaging/oms/internal/batch"
+	"openmessaging/oms/internal/link"
+	"openmessaging/oms/internal/wire"
+)
+
+// Transaction collects sends and acknowledgements, which take effect together or not at all. Nothing leaves the
+// client before Commit.
+type Transaction struct {
+	producer *Producer
+
+	mu       sync.Mutex
+	send     send
+	acks     []*Message
+	passages passages
+	state    TransactionState
+	err      error // of the commit
+}
+
+// Begin starts a transaction.
+func (p *Producer) Begin() *Transaction { return &Transaction{producer: p} }
+
+func (t *Transaction) checkOpen() error {
+	if t.state != TransactionUnknown {
+		return badTransaction("the transaction has ended").advise("Begin another")
+	}
+	return nil
+}
+
+// Send adds copies of messages. It does not wait; the context is for interceptors.
+func (t *Transaction) Send(ctx context.Context, messages ...*Message) error {
+	p := t.producer
+	passed, err := p.intercept(ctx, messages)
+	t.mu.Lock()
+	if err = cmp.Or(t.checkOpen(), err); err == nil {
+		err = p.encode(&t.send, messages)
+	}
+	if err == nil {
+		t.passages, passed = append(t.passages, passed...), nil
+	}
+	t.mu.Unlock()
+	passed.after(p.point.log, err)
+	return err
+}
+
+// Ack adds the acknowledgement of messages that were received through the same access point.
+func (t *Transaction) Ack(messages ...*Message) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if err := t.checkOpen(); err != nil {
+		return err
+	}
+	for _, m := range messages {
+		if m == nil || m.from().lease == nil || m.origin.lease.consumer.point != t.producer.point {
+			return badReceipt("the message was not received by a consumer of this access point")
+		}
+	}
+	t.acks = append(t.acks, messages...)
+	return nil
+}
+
+// Commit stores the messages and the acknowledgements, and returns a result for each message. If a lease has ended,
+// nothing is stored. Committing again returns the same.
+func (t *Transaction) Commit(ctx context.Context) ([]SendResult, error) {
+	t.mu.Lock()
+	if t.state == TransactionUnknown {
+		t.state, t.err = TransactionCommit, t.commit(ctx)
+		defer t.passages.after(t.producer.point.log, t.err)
+	}
+	defer t.mu.Unlock()
+	if t.state == TransactionRollback {
+		return nil, badTransaction("the transaction was rolled back")
+	}
+	if t.err != nil {
+		return nil, t.err
+	}
+	return t.send.results()
+}
+
+func (t *Transaction) commit(ctx context.Context) error {
+	s := &t.send
+	places := map[*lease]int{}
+	var subscriptions []*link.Subscription
+	for _, m := range t.acks {
+		l := m.origin.lease
+		subscription, err := l.consumer.subscriptionFor(m)
+		if err != nil {
+			return err
+		}
+		place, found := places[l]
+		if !found {
+			place, places[l] = len(places), len(places)
+			s.settlements, subscriptions = append(s.settlements, wire.LeaseOf{LeaseID: l.id}), append(subscriptions, subscription)
+		}
+		s.settlements[place].Offsets = append(s.settlements[place].Offsets, m.Offset())
+	}
+	for i := range s.settlements {
+		each := &s.settlements[i]
+		slices.Sort(each.Offsets)
+		each.Offsets = slices.Compact(each.Offsets)
+		s.uses = append(s.uses, link.Use{Subscription: subscriptions[i], Number: &each.Subscription})
+	}
+	if err := t.producer.await(ctx, s); err != nil {
+		return err
+	}
+	for _, m := range t.acks {
+		m.origin.lease.consumer.committed(m)
+	}
+	return nil
+}
+
+// Rollback drops the transaction, and leaves its received messages unsettled. Rolling back again does nothing, and
+// neither does rolling back a commit that was refused. After any other commit it returns an error, so it can be deferred.
+func (t *Transaction) Rollback() error {
+	t.mu.Lock()
+	if t.state == TransactionUnknown {
+		t.state = TransactionRollback
+		defer t.passages.after(t.producer.point.log, badTransaction("the transaction was rolled back"))
+	}
+	defer t.mu.Unlock()
+	if failure, _ := t.err.(*Error); t.state == TransactionCommit && (failure == nil || failure.Code.Indefinite()) {
+		return badTransaction("the transaction was committed, or may have been")
+	}
+	return nil
+}
+
+// TransactionState is the decision about a prepared message.
+type TransactionState int
+
+// The decisions.
+const (
+	TransactionUnknown TransactionState = iota // ask again later
+	TransactionCommit
+	TransactionRollback
+)
+
+// TransactionStateCheckListener decides a prepared message that was neither committed nor rolled back in time. Any
+// started producer with the same ProducerID may be asked. An error counts as [TransactionUnknown].
+type TransactionStateCheckListener func(ctx context.Context, m *Message) (TransactionState, error)
+
+// TransactionCheck says when a listener is asked about a prepared message. Fields that are zero have their defaults.
+type TransactionCheck struct {
+	First    time.Duration // until the first check: 6 seconds
+	Interval time.Duration // between checks: 30 seconds
+	Limit    int           // checks before it is rolled back: 15
+	Expire   time.Duration // until it is rolled back in any case: a day
+}
+
+func (c TransactionCheck) wire() wire.TransactionCheck {
+	d := wire.DefaultTransactionCheck()
+	return wire.TransactionCheck{
+		First: cmp.Or(c.First.Seconds(), d.First), Interval: cmp.Or(c.Interval.Seconds(), d.Interval),
+		Limit: cmp.Or(int64(c.Limit), d.Limit), Expire: cmp.Or(c.Expire.Seconds(), d.Expire),
+	}
+}
+
+// TransactionalResult is a prepared message: it is stored, and no consumer gets it before Commit.
+type TransactionalResult struct {
+	MessageID, TransactionID string
+
+	point *AccessPoint
+}
+
+// Prepare stores a message that awaits a decision. If none comes, the producer's CheckListener is asked.
+func (p *Producer) Prepare(ctx context.Context, m *Message) (*TransactionalResult, error) {
+	if p.config.CheckListener == nil {
+		return nil, badTransaction("the producer has no check listener").advise("Set ProducerConfig.CheckListener")
+	}
+	id := link.RandomID()
+	result, err := first(p.sendAndWait(ctx, &send{transactionID: id}, []*Message{m}))
+	if err != nil {
+		return nil, err
+	}
+	if !m.from().received {
+		m.ownHeaders().transactionID = id
+	}
+	return &TransactionalResult{result.MessageID(), id, p.point}, nil
+}
+
+// Commit lets consumers get the message. Committing again does nothing.
+func (r *TransactionalResult) Commit(ctx context.Context) error {
+	return r.point.call(ctx, &wire.EndTransactionCall{TransactionID: r.TransactionID, Commit: true})
+}
+
+// Rollback drops the message. Rolling back again does nothing.
+func (r *TransactionalResult) Rollback(ctx context.Context) error {
+	return r.point.call(ctx, &wire.EndTransactionCall{TransactionID: r.TransactionID})
+}
+
+func (p *Producer) preparation(transactionID string, item wire.SendItem) *wire.PrepareCall {
+	head := batch.HeadBytes(item.Batch)
+	return &wire.PrepareCall{Preparation: wire.Preparation{
+		Batch: wire.OutgoingBatch{
+			Destination: item.Destination, Partition: item.Partition, Priority: item.Priority, Timing: item.Timing,
+			Batch: wire.Batch{Head: item.Batch[:head], Payload: item.Batch[head:], Count: 1},
+		},
+		TransactionID: transactionID, Producer: p.config.ProducerID, Check: p.config.Check.wire(),
+	}}
+}
+
+// answerChecks polls for prepared messages that are in doubt, and shows them to the listener.
+func (p *Producer) answerChecks(run *producerRun) {
+	defer close(run.checking)
+	if p.config.CheckListener == nil {
+		return
+	}
+	ctx, times := p.mark(run.ctx), p.config.Check.wire()
+	ticker := time.NewTicker(max(durationOf(min(times.First, times.Interval, 2)/2), 10*time.Millisecond))
+	defer ticker.Stop()
+	for ctx.Err() == nil {
+		call := &wire.CheckTransactionsCall{Producer: p.config.ProducerID, MaxMessages: 16}
+		err := p.point.call(ctx, call)
+		if err == nil && len(call.Result) > 0 {
+			for _, doubt := range call.Result {
+				if err := p.answerCheck(ctx, doubt); err != nil && ctx.Err() == nil {
+					p.point.log.Warn("oms: a prepared message stays in doubt", "transaction", doubt.TransactionID, "error", err)
+				}
+			}
+			continue
+		}
+		if err != nil && ctx.Err() == nil {
+			p.point.log.Warn("oms: prepared messages cannot be checked", "error", err)
+		}
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+		}
+	}
+}
+
+func (p *Producer) answerCheck(ctx context.Context, doubt wire.InDoubt) error {
+	m, err := first(decodeDelivery(nil, wire.Delivery{
+		Destination: doubt.Destination, Partition: -1, BaseOffset: -1, Data: doubt.Data, Last: wholeBatch,
+	}))
+	if m == nil || ctx.Err() != nil {
+		return err
+	}
+	m.ownHeaders().transactionID = doubt.TransactionID
+	var state TransactionState
+	err = contain(p.point.log, "the check listener", func() (err error) {
+		state, err = p.config.CheckListener(ctx, m)
+		return err
+	})
+	if err != nil || state != TransactionCommit && state != TransactionRollback {
+		return err
+	}
+	return p.point.call(ctx, &wire.EndTransactionCall{TransactionID: doubt.TransactionID, Commit: state == TransactionCommit})
+}
