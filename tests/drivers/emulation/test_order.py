@@ -124,6 +124,7 @@ def test_a_failing_message_holds_up_only_its_key_and_only_its_own_deliveries_cou
 def test_a_retry_reaches_a_consumer_that_is_full_and_a_seek_keeps_the_order(url, queue):
     async def main():
         async with oms.connect(url) as mq:
+            await mq.resource_manager().create_queue(queue, retention="keep")  # the seek goes back to consumed ones
             await fill(mq, queue, "a", MAX_WAITING + 300)
             async with mq.create_pull_consumer(queue, group="g", order="key") as consumer:
                 await (await consumer.receive(timeout=60)).nack(delay=1.0)

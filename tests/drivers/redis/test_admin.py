@@ -95,6 +95,7 @@ def test_streams_of_others_are_queues(server: Server, queue: str) -> None:
 def test_groups_are_described_moved_and_deleted(server: Server, queue: str) -> None:
     async def work(access_point: oms.AccessPoint) -> None:
         manager = access_point.resource_manager()
+        await manager.create_queue(queue, retention="keep")  # the seeks go back to consumed messages
         await send(access_point, queue, 10)
         async with access_point.create_pull_consumer(queue, group="a group", prefetch=1) as consumer:
             messages = await consumer.batch_receive(4, 30)
@@ -106,7 +107,7 @@ def test_groups_are_described_moved_and_deleted(server: Server, queue: str) -> N
             assert info.oldest_ms == messages[2].extension_header.store_timestamp
             assert [each.name for each in await manager.list_groups(queue)] == ["a group"]
             assert (await manager.describe_queue(queue)).groups == ["a group"]
-            await manager.seek_group(queue, "a group", "earliest") if hasattr(manager, "seek_group") else None
+            await manager.seek_group(queue, "a group", "earliest")
             driver = await access_point.get_driver()
             full = f"default://{queue}"
             for position, left in (
