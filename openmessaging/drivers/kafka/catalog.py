@@ -11,15 +11,14 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from openmessaging.drivers.kafka.contact import CHECK_EVERY
 from openmessaging.drivers.kafka.partitioners import CRC32C, MURMUR2, PARTITIONERS, Stated, in_use
 from openmessaging.drivers.kafka.reader import Reader
-from openmessaging.drivers.kafka.topics import Topic, Topics
+from openmessaging.drivers.kafka.topics import UNSEEN, Topic, Topics
 from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.keys import Partitions
 
 logger = logging.getLogger("openmessaging.driver.kafka")
-LOOK_EVERY = 5.0
-"""Seconds between checks for added partitions and recreated topics."""
 SAY_IT = 'Name its partitioner: KAFKA_SETTINGS={"partitioner": "murmur2"} as Java has it, or "crc32c"'
 T = TypeVar("T")
 
@@ -27,16 +26,23 @@ T = TypeVar("T")
 class Catalog:
     """A cache of topics, by the full names of their queues.
 
-    `changed` is awaited before a topic is used whose partition count has changed, or that was recreated.
+    `changed` is awaited before a topic is used whose partition count has changed, or that was recreated. `answered`
+    is called after each poll that the cluster has answered.
     """
 
     def __init__(
-        self, topics: Topics, reader: Reader, stated: Stated, changed: Callable[[Topic], Awaitable[object]]
+        self,
+        topics: Topics,
+        reader: Reader,
+        stated: Stated,
+        changed: Callable[[Topic], Awaitable[object]],
+        answered: Callable[[], object],
     ) -> None:
         self._topics = topics
         self._reader = reader
         self._stated = stated
         self._changed = changed
+        self._answered = answered
         self.known: dict[str, Topic] = {}
         self._seen: dict[str, Topic] = {}
         """The topics that are polled. Includes those dropped from `known`, because Kafka's clients still cache their
@@ -103,9 +109,12 @@ class Catalog:
 
     async def _watch(self) -> None:
         while True:
-            await asyncio.sleep(LOOK_EVERY)
+            await asyncio.sleep(CHECK_EVERY)
             topics = list(self._seen.values())
-            for topic, current in zip(topics, await self._topics.are_current(topics), strict=True):
+            answers = await self._topics.are_current(topics)
+            if any(isinstance(each, bool) or each.code in UNSEEN for each in answers):
+                self._answered()
+            for topic, current in zip(topics, answers, strict=True):
                 if isinstance(current, OMSRuntimeException):
                     if current.code == Code.DESTINATION_NOT_FOUND:
                         self.forget(topic.name)

@@ -99,13 +99,13 @@ class KafkaDriver(PartialDriver):
         self.max_body_bytes = self._largest - _MESSAGE_ROOM
         self._settings = {name: value for name, value in settings.items() if name != TRANSACTIONAL_ID}
         common = _common(settings)
-        self._topics = Topics(admin, brokers, options.timeout, options.partitions, options.replicas)
+        self._topics = Topics(admin, common, brokers, options.timeout, options.partitions, options.replicas)
         self._reader = Reader(common)
-        self._groups = Groups(common, admin, self._topics, self._reader, options.timeout)
+        self._groups = Groups(common, self._topics, self._reader, options.timeout)
         self._producing = {"queue.buffering.max.messages": 0, **common, "enable.idempotence": True, "acks": "all"}
         self._senders: dict[int, Sender] = {}
         """One sender per `max.message.bytes`, because the client's own batches must stay within the topic's limit."""
-        self._catalog = Catalog(self._topics, self._reader, options.partitioners, self._changed)
+        self._catalog = Catalog(self._topics, self._reader, options.partitioners, self._changed, self._check_clients)
         if not brokers.has_acls:  # with ACLs, a read-only account may not open an idempotent producer
             self._sender_for(self._largest)
         self._transactor = Transactor(
@@ -208,6 +208,13 @@ class KafkaDriver(PartialDriver):
                 member.group.resize(topic.partitions)
         if sender := self._senders.get(topic.max_bytes or self._largest):
             await sender.refresh(topic)
+
+    def _check_clients(self) -> None:
+        """Replace the clients that stay cut off although the cluster answers; see `contact.py`."""
+        for sender in self._senders.values():
+            sender.check()
+        for member in {each.member for each in self._subscriptions if each.member.has_consumers}:
+            member.check()
 
     async def send(self, batches: Sequence[OutgoingBatch]) -> list[Placement]:
         """Store batches atomically, using a transaction for more than one message."""

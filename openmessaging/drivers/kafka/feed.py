@@ -18,6 +18,7 @@ from typing import Any
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, TopicPartition
 
 from openmessaging.drivers.consuming import Received
+from openmessaging.drivers.kafka.contact import FAILED_CHECKS, is_cut_off, log_replaced
 from openmessaging.drivers.kafka.failures import IGNORED, is_retriable, translate_error
 from openmessaging.drivers.kafka.offsets import OffsetTracker
 from openmessaging.drivers.kafka.records import to_records
@@ -42,7 +43,10 @@ class Feed:
     `listen`."""
 
     def __init__(self, settings: dict[str, Any], topic: str, signal: Signal) -> None:
-        self._consumer = Consumer({**settings, "group.id": "oms-feed", "enable.partition.eof": True})
+        self._settings = {**settings, "group.id": "oms-feed", "enable.partition.eof": True}
+        self._consumer = Consumer(self._settings)
+        self._is_check_due = False
+        self._failed_checks = 0
         self._topic = topic
         self._signal = signal
         self.trackers: dict[int, OffsetTracker] = {}
@@ -140,11 +144,28 @@ class Feed:
             self._listens = True
             self._asked.put(True)
 
+    def check(self) -> None:
+        """Have the thread replace the client if that stays cut off."""
+        self._is_check_due = True
+
+    def _check(self) -> None:
+        self._is_check_due = False
+        self._failed_checks = self._failed_checks + 1 if self._read and is_cut_off(self._consumer, self._topic) else 0
+        if self._failed_checks >= FAILED_CHECKS:
+            log_replaced(f"fetches from {self._topic}")
+            self._failed_checks = 0
+            self._consumer.close()
+            self._consumer = Consumer(self._settings)
+            places = [TopicPartition(self._topic, at, tracker.next_offset) for at, tracker in self._read.items()]
+            self._consumer.incremental_assign(places)
+
     def _run(self) -> None:
         try:
             while self._asked.get():
                 message: Message | None = None
                 while message is None and not self._changes and not self._closing:
+                    if self._is_check_due:
+                        self._check()
                     message = self._consumer.poll(_POLL_TIMEOUT if self._read else _SOON)
                 if message is not None:
                     self._polled.append(message)

@@ -8,12 +8,12 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
-from confluent_kafka.admin import AdminClient, OffsetSpec
+from confluent_kafka.admin import OffsetSpec
 
 from openmessaging.drivers.kafka.failures import is_retriable, translate_error
 from openmessaging.drivers.kafka.offsets import NOTHING_OPEN, Progress, decode_metadata, is_ours
 from openmessaging.drivers.kafka.reader import Reader
-from openmessaging.drivers.kafka.topics import NAMING, UNSEEN, Topic, Topics, awaited
+from openmessaging.drivers.kafka.topics import NAMING, UNSEEN, Topic, Topics
 from openmessaging.drivers.naming import Naming, in_use
 from openmessaging.model.dead_letter import queue_of
 from openmessaging.model.errors import Code, OMSDestinationException, OMSRuntimeException, error
@@ -44,11 +44,8 @@ class Groups:
     https://github.com/confluentinc/librdkafka/issues/5040.
     """
 
-    def __init__(
-        self, settings: Mapping[str, Any], admin: AdminClient, topics: Topics, reader: Reader, timeout: float
-    ) -> None:
+    def __init__(self, settings: Mapping[str, Any], topics: Topics, reader: Reader, timeout: float) -> None:
         self._settings = settings
-        self._admin = admin
         self._reader = reader
         self._topics = topics
         self._timeout = timeout
@@ -182,7 +179,8 @@ class Groups:
         return {at: offset if offset >= 0 else spans[at][1] for at, offset in enumerate(found)}
 
     async def _ids(self) -> list[str]:
-        found = await awaited(self._admin.list_consumer_groups(request_timeout=self._timeout), "groups")
+        listed = self._topics.admin.list_consumer_groups(request_timeout=self._timeout)
+        found = await self._topics.awaited(listed, "groups")
         return sorted(
             each.group_id for each in found.valid if each.group_id and not each.group_id.startswith(BROADCAST)
         )
@@ -279,7 +277,8 @@ class Groups:
         if others:
             step = "Delete it with Kafka's own tools, which can leave the others"
             raise error(1400, f"group {group!r} also reads {', '.join(sorted(others))}", next_step=step)
-        await awaited(self._admin.delete_consumer_groups([native], request_timeout=self._timeout)[native], group)
+        deleted = self._topics.admin.delete_consumer_groups([native], request_timeout=self._timeout)
+        await self._topics.awaited(deleted[native], group)
 
 
 def _raise_if_forbidden(client: Consumer) -> None:

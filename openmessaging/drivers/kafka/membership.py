@@ -11,12 +11,14 @@ import threading
 import time
 import zlib
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
+from functools import partial
 from typing import Any
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, TopicPartition
 
+from openmessaging.drivers.kafka.contact import CHECK_EVERY, is_cut_off, log_replaced
 from openmessaging.drivers.kafka.failures import is_passing, is_retriable, translate_error
 from openmessaging.drivers.kafka.feed import Feed, Signal, promise
 from openmessaging.drivers.kafka.groups import committed
@@ -66,6 +68,19 @@ def instance_id(given: str, topic: str, order: str) -> str:
     )
 
 
+class _NoFeed:
+    """The feed of a member that was replaced, so that its thread cannot touch the partitions of the next."""
+
+    def __init__(self) -> None:
+        self.trackers: dict[int, OffsetTracker] = {}
+
+    def begin(self, partition: int, offset: int, text: str | None = None) -> None:
+        """Do nothing."""
+
+    def end(self, partitions: Sequence[int]) -> None:
+        """Do nothing."""
+
+
 class Membership:
     """A group member's coordinator thread. `starts`: the offsets for partitions without a commit."""
 
@@ -78,21 +93,23 @@ class Membership:
         signal: Signal,
         invisible_time: float,
     ) -> None:
+        self._successor = partial(Membership, settings, topic, starts, feed, signal, invisible_time)
         self._choices = member_settings(settings, invisible_time)
         self._consumer = Consumer(self._choices[0])
         self._refusals = 0
         """How often in a row the group has refused this member's assignment strategy."""
         self.topic = topic
         self._starts = starts
-        self._feed = feed
+        self._feed: Feed | _NoFeed = feed
         self._signal = signal
         self._hand_over_time = min(invisible_time, _HAND_OVER)
-        self.joins_within = int(self._choices[0].get("session.timeout.ms", _SESSION[1] * 1000)) / 1000 + _DELAYED
+        self._session = int(self._choices[0].get("session.timeout.ms", _SESSION[1] * 1000)) / 1000
+        self.joins_within = self._session + _DELAYED
         """The seconds that joining may take."""
         self.joined = False
         self.failure: OMSRuntimeException | None = None
         """The error that stopped the thread, if any."""
-        self.committing = threading.Lock()
+        self._committing = threading.Lock()
         """Held from a snapshot of the trackers until it is committed, also by transactions, because with overlapping
         commits the older one could win. Partitions are revoked under it too."""
         self.identity: Any = None
@@ -103,6 +120,10 @@ class Membership:
         self._wanted: list[Future[KafkaError | None]] = []
         """Futures waiting for the next commit."""
         self._probes: list[Future[KafkaError | None]] = []
+        self._unanswered: set[Future[Any]] = set()
+        self._silent_checks = 0
+        """The checks since the thread last found its client connected."""
+        self._is_check_due = self._in_transaction = False
         self._in_doubt: list[OffsetTracker] = []
         self._commit_at = self._identify_at = 0.0
         self._joins_until = time.monotonic() + _JOINING
@@ -130,15 +151,68 @@ class Membership:
             self._in_doubt.append(tracker)
         self._signal(True, None)
 
+    @contextlib.contextmanager
+    def committing(self) -> Iterator[None]:
+        """Keep the thread from committing and from revoking partitions, for a transaction.
+
+        A member that was replaced may hang in its commit. Its trackers are lost, so there is nothing to wait for.
+        """
+        while not (is_held := self._committing.acquire(timeout=_REST)) and not self._ended:
+            pass
+        self._in_transaction = True
+        try:
+            yield
+        finally:
+            self._in_transaction = False
+            if is_held:
+                self._committing.release()
+
+    def checked(self) -> Membership:
+        """Return this member, or a new one if this has been cut off for longer than its session.
+
+        The thread cannot decide that, because a commit that was under way never returns.
+        """
+        if self._ended or self._in_transaction:
+            return self
+        if self._silent_checks * CHECK_EVERY <= self._session:
+            self._silent_checks, self._is_check_due = self._silent_checks + 1, True
+            return self
+        log_replaced(f"is in the group of {self.topic}")
+        feed, self._feed = self._feed, _NoFeed()
+        self.close()
+        feed.end(list(feed.trackers))
+        self._signal(True, None)
+        self._answer_all(KafkaError(KafkaError._WAIT_COORD, "the consumer joins its group again"))
+        return self._successor()
+
+    def _check(self) -> None:
+        if self._is_check_due:
+            self._is_check_due = False
+            if not is_cut_off(self._consumer, self.topic):
+                self._silent_checks = 0
+
     def _ask(self, ask: Callable[[Future[Any]], object]) -> Future[Any]:
         answer = promise()
         with self._mutex:
             if self._ended:
                 answer.set_result(self._final_result())
             else:
+                self._unanswered.add(answer)
                 ask(answer)
                 self._mutex.notify()
         return answer
+
+    def _answer(self, answers: Iterable[Future[Any]], result: KafkaError | None) -> None:
+        with self._mutex:
+            waiting = self._unanswered.intersection(answers)
+            self._unanswered -= waiting
+        for answer in waiting:
+            answer.set_result(result)
+
+    def _answer_all(self, result: KafkaError | None) -> None:
+        with self._mutex:
+            self._ended = True
+        self._answer(self._unanswered, result)
 
     def _final_result(self) -> KafkaError | None:
         """The result of a commit after the thread has stopped. It committed everything on exit, unless it failed."""
@@ -164,6 +238,7 @@ class Membership:
                 self._poll()
                 self._serve_commits()
                 self._serve_probes()
+                self._check()
                 joins = not self._feed.trackers and time.monotonic() < self._joins_until
                 self._rest(_SOON if joins else _REST)
             # A client that closes while it joins does not leave, and stays a member until its session ends.
@@ -211,10 +286,9 @@ class Membership:
             self._commit_at = now + _COMMIT_EVERY
             with self._mutex:
                 answers, self._wanted = self._wanted, []
-            with self.committing:
+            with self._committing:
                 failure = self._commit(self._feed.trackers.values())
-            for answer in answers:
-                answer.set_result(failure)
+            self._answer(answers, failure)
 
     def _serve_probes(self) -> None:
         if not self._probes:
@@ -224,11 +298,10 @@ class Membership:
             committed(self._consumer, [TopicPartition(self.topic, _NO_PARTITION)])
         except KafkaException as cause:
             failure = cause.args[0]
-        for _ in range(count):
-            self._probes.pop(0).set_result(failure)
+        self._answer([self._probes.pop(0) for _ in range(count)], failure)
 
     def _commit(self, trackers: Iterable[OffsetTracker]) -> KafkaError | None:
-        """Commit the offsets of the trackers that have changed. Called under `committing`."""
+        """Commit the offsets of the trackers that have changed. Called under `_committing`."""
         changed = [each for each in trackers if each.version > each.stored and not each.lost]
         found = {each: commit for each in changed if (commit := each.to_commit()) is not None}
         if not found:
@@ -245,13 +318,13 @@ class Membership:
         return next(iter(failures.values()), None)
 
     def _move(self, positions: dict[int, int], answer: Future[None]) -> None:
-        with self.committing:
+        with self._committing:
             for at, offset in positions.items():
                 if at in self._feed.trackers:
                     self._feed.begin(at, offset)
             self._signal(True, None)
             self._commit(self._feed.trackers.values())
-        answer.set_result(None)
+        self._answer([answer], None)
 
     @property
     def _is_eager(self) -> bool:
@@ -280,6 +353,7 @@ class Membership:
             except KafkaException as cause:
                 if not is_retriable(cause.args[0]):
                     raise
+                self._check()
                 with self._mutex:
                     self._mutex.wait(_REST)
         return []
@@ -298,8 +372,9 @@ class Membership:
                 break
             self._serve_commits()
             self._serve_probes()
+            self._check()
             self._rest(_SOON)
-        with self.committing:
+        with self._committing:
             self._commit_patiently(trackers)
             self._give_up(consumer, partitions)
 
@@ -309,7 +384,7 @@ class Membership:
             time.sleep(_REST)
 
     def _on_lost(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
-        with self.committing:
+        with self._committing:
             self._give_up(consumer, partitions)
 
     def _give_up(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
@@ -320,14 +395,10 @@ class Membership:
     def _end(self) -> None:
         self._closing = True
         with contextlib.suppress(KafkaException, RuntimeError):
-            with self.committing:
+            with self._committing:
                 self._commit(self._feed.trackers.values())
             self._consumer.close()
-        with self._mutex:
-            self._ended = True
-            left: list[Future[Any]] = [*self._wanted, *self._probes, *[answer for _, answer in self._moves]]
-        for answer in left:
-            answer.set_result(self._final_result())
+        self._answer_all(self._final_result())
         self._gone.set_result(None)
 
 

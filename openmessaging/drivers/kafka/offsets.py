@@ -89,6 +89,11 @@ class OffsetTracker:
         self._own: tuple[int, dict[int, int]] = 0, {}
         """The next offset and the attempts of this member's last tracker; see `follow`."""
 
+    @property
+    def next_offset(self) -> int:
+        """The offset at which fetching goes on."""
+        return self._next
+
     def follow(self, lost: OffsetTracker) -> None:
         """Continue after this member's own tracker, which lost the partition in an outage.
 

@@ -218,10 +218,12 @@ class Reader:
                 client = idle.pop()
         except (ValueError, IndexError):  # none, or another thread was quicker
             client = Client(self._settings)
+        has_failed = True  # then it may have lost its cluster; see `contact.py`
         try:
-            return work(client)
+            found, has_failed = work(client), False
+            return found
         finally:
-            if len(idle) < _IDLE and not self._closed:
+            if len(idle) < _IDLE and not self._closed and not has_failed:
                 idle.append(client)
             else:
                 client.consumer.close()

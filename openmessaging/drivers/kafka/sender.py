@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 from confluent_kafka import KafkaError, KafkaException, Producer
 
+from openmessaging.drivers.kafka.contact import FAILED_CHECKS, is_cut_off, log_replaced
 from openmessaging.drivers.kafka.failures import translate_error
 from openmessaging.drivers.kafka.partitioners import CRC32C
 from openmessaging.drivers.kafka.records import Native, natives
@@ -118,6 +119,9 @@ class Sender:
         """The index of the active producer."""
         self._finished: list[PendingBatch] = []
         self._flying = 0
+        self._topic = ""
+        """The topic of the batch that began the sends in flight."""
+        self._failed_checks = 0
         self._look = self._loop.call_later(_IDLE, self._listen)
         self._empty: asyncio.Future[None] | None = None
         self._asked: SimpleQueue[Producer | None] = SimpleQueue()
@@ -131,7 +135,7 @@ class Sender:
         pending.done, pending.destination = done, outgoing.destination
         first = not self._flying
         if first:
-            self._working = int(pending.count >= _LARGE_BATCH)
+            self._working, self._topic = int(pending.count >= _LARGE_BATCH), topic.native
         self._flying += 1
         refused = produce(self._producers[self._working], topic, partition, outgoing, pending)
         if refused is not None and refused[0].code() == KafkaError._FATAL:
@@ -147,6 +151,15 @@ class Sender:
         """Refresh the producers' metadata for a topic, because they refuse a partition that they do not know."""
         await asyncio.gather(*[in_thread(_refresh, producer, topic) for producer in self._producers])
 
+    def check(self) -> None:
+        """Replace the producer if it has sends in flight and stays cut off. Those sends fail."""
+        producer = self._producers[self._working]
+        self._failed_checks = self._failed_checks + 1 if self._flying and is_cut_off(producer, self._topic) else 0
+        if self._failed_checks >= FAILED_CHECKS:
+            log_replaced("sends")
+            self._failed_checks = 0
+            self._succeed(producer)
+
     def _listen(self) -> None:
         """Process delivery reports and schedule the next poll."""
         self._thread_listens = False
@@ -161,7 +174,7 @@ class Sender:
         self._listen_later()
 
     def _listen_later(self) -> None:
-        if self._thread_listens:
+        if self._thread_listens or not self._producers:
             return
         self._look.cancel()
         if 0 < self._flying <= _FEW and not self._working:
@@ -203,7 +216,7 @@ class Sender:
         threading.Thread(target=_drain, args=(ended,), name="oms-kafka-last-reports", daemon=True).start()
 
     async def close(self) -> None:
-        """Wait until all sends have succeeded or failed."""
+        """Wait until all sends have succeeded or failed, and disconnect."""
         try:
             if self._flying:
                 self._empty = self._loop.create_future()
@@ -211,6 +224,8 @@ class Sender:
         finally:
             self._look.cancel()
             self._asked.put(None)
+        producers, self._producers = self._producers, []
+        await in_thread(producers.clear)  # destroying a client waits for its threads
 
 
 def _refresh(producer: Producer, topic: Topic) -> None:

@@ -228,6 +228,12 @@ class Member:
                 heapq.heappush(self._later, (due, next(self._numbers), again))
         self._wake()
 
+    def check(self) -> None:
+        """Replace the clients that stay cut off."""
+        self._feed.check()
+        if isinstance(self.group, Membership):
+            self.group = self.group.checked()
+
     async def probe(self, topics: Topics) -> None:
         """Raise, or do not return, unless the group's coordinator and the assigned partitions' leaders answer."""
         if isinstance(self.group, Membership):

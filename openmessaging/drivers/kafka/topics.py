@@ -24,6 +24,7 @@ from confluent_kafka.admin import (
     TopicDescription,
 )
 
+from openmessaging.drivers.kafka.contact import is_cut_off, log_replaced
 from openmessaging.drivers.kafka.failures import translate_error
 from openmessaging.drivers.kafka.settings import (
     LARGEST,
@@ -44,6 +45,7 @@ logger = logging.getLogger("openmessaging.driver.kafka")
 NAMING = Naming(".")
 UNSEEN = (Code.DESTINATION_NOT_FOUND, 1403)
 """The error codes for a topic or group that does not exist, or that the account may not describe."""
+_UNANSWERED = (Code.REQUEST_TIMEOUT, Code.SERVICE_NOT_AVAILABLE)
 _INTERNAL = re.compile(r"__(?![0-9a-f]{2})")
 """The prefix of Kafka's internal topics."""
 _LONGEST_NAME = 249
@@ -80,12 +82,22 @@ class Topic(msgspec.Struct, frozen=True):
 
 class Topics:
     """Topic administration. `timeout` is in seconds. `partitions` applies to auto-created topics; None disables
-    auto-creation. `replicas` is the replication factor of new topics; None derives it from the cluster."""
+    auto-creation. `replicas` is the replication factor of new topics; None derives it from the cluster. `settings`
+    are those of a client that takes over from `admin`."""
 
     def __init__(
-        self, admin: AdminClient, brokers: Brokers, timeout: float, partitions: int | None, replicas: int | None
+        self,
+        admin: AdminClient,
+        settings: dict[str, Any],
+        brokers: Brokers,
+        timeout: float,
+        partitions: int | None,
+        replicas: int | None,
     ) -> None:
-        self._admin = admin
+        self.admin = admin
+        self._settings = settings
+        self._former: AdminClient | None = None
+        """The client that was replaced, kept so that its requests end with their timeouts."""
         self.brokers = brokers
         self._timeout = timeout
         self._partitions = partitions
@@ -156,7 +168,7 @@ class Topics:
     async def _described(self, native: str) -> TopicDescription:
         async def ask(seconds: float) -> TopicDescription:
             options = {"request_timeout": seconds, "include_authorized_operations": True}
-            return await awaited(self._admin.describe_topics(TopicCollection([native]), **options)[native], native)
+            return await self.awaited(self.admin.describe_topics(TopicCollection([native]), **options)[native], native)
 
         return await self._retry(ask)
 
@@ -165,11 +177,11 @@ class Topics:
         if not topics:
             return []
         natives = TopicCollection(list({topic.native for topic in topics}))
-        answers = self._admin.describe_topics(natives, request_timeout=_REQUEST_TIMEOUT)
+        answers = self.admin.describe_topics(natives, request_timeout=_REQUEST_TIMEOUT)
         found: list[bool | OMSRuntimeException] = []
         for topic in topics:
             try:
-                now = await awaited(answers[topic.native], topic.native)
+                now = await self.awaited(answers[topic.native], topic.native)
                 found.append((len(now.partitions), str(now.topic_id)) == (topic.partitions, topic.id))
             except OMSRuntimeException as failure:
                 found.append(failure)
@@ -186,22 +198,44 @@ class Topics:
             try:
                 return await ask(min(max(left, 0.1), _REQUEST_TIMEOUT))
             except OMSRuntimeException as failure:
-                if failure.code not in (Code.REQUEST_TIMEOUT, Code.SERVICE_NOT_AVAILABLE) or left < 0.1:
+                if failure.code not in _UNANSWERED or left < 0.1:
                     raise
-                if self._refreshing is None or self._refreshing.done():  # shared by all waiting requests
-                    self._refreshing = asyncio.ensure_future(self._refresh_metadata())
-                await asyncio.wait([self._refreshing], timeout=left)
+                await asyncio.wait([self._refresh()], timeout=left)
                 await asyncio.sleep(0.1)
 
-    async def _refresh_metadata(self) -> None:
+    async def awaited(self, future: Future[T], what: str, right: str = "") -> T:
+        """Await a future of the admin client. Raises OMSRuntimeException; see `translate_error`."""
+        try:
+            return await asyncio.wrap_future(future)
+        except KafkaException as cause:
+            failure = translate_error(cause, what, right)
+            if failure.code in _UNANSWERED:
+                self._refresh()
+            raise failure from cause
+
+    def _refresh(self) -> asyncio.Task[None]:
+        """Start a refresh of the metadata, or return the one that runs."""
+        if self._refreshing is None or self._refreshing.done():
+            self._refreshing = asyncio.ensure_future(in_thread(self._refresh_or_replace))
+        return self._refreshing
+
+    def _refresh_or_replace(self) -> None:
+        """Have the client ask for all metadata, and replace it if only a new one gets that; see `contact.py`."""
+        if not is_cut_off(self.admin, None, _REQUEST_TIMEOUT):
+            return
         with contextlib.suppress(KafkaException):
-            await in_thread(self._admin.list_topics, timeout=_REQUEST_TIMEOUT)
+            fresh = AdminClient(self._settings)
+            if fresh.list_topics(timeout=_REQUEST_TIMEOUT).brokers and is_cut_off(self.admin, None, _REQUEST_TIMEOUT):
+                log_replaced("describes topics")
+                self._former, self.admin = self.admin, fresh
 
     async def _configuration(self, native: str) -> dict[str, str]:
         resource = ConfigResource(ResourceType.TOPIC, native)
 
         async def ask(seconds: float) -> dict[str, ConfigEntry]:
-            return await awaited(self._admin.describe_configs([resource], request_timeout=seconds)[resource], native)
+            return await self.awaited(
+                self.admin.describe_configs([resource], request_timeout=seconds)[resource], native
+            )
 
         until = time.monotonic() + _REQUEST_TIMEOUT
         while True:
@@ -219,7 +253,7 @@ class Topics:
         topic = NewTopic(native, partitions, replicas, config=configs)
         options = {"request_timeout": self._timeout, "validate_only": dry_run}
         try:
-            await awaited(self._admin.create_topics([topic], **options)[native], native, "CREATE")
+            await self.awaited(self.admin.create_topics([topic], **options)[native], native, "CREATE")
         except OMSRuntimeException as failure:
             if failure.code in (1403, Code.BAD_PARAMETER) and await self._exists(native):  # Kafka checks these first
                 raise error(1406, f"topic {native!r} exists", next_step="Use another name") from failure
@@ -252,8 +286,8 @@ class Topics:
         resource = ConfigResource(ResourceType.TOPIC, topic.native)
         for key, value in changed.items():
             resource.add_incremental_config(ConfigEntry(key, value, incremental_operation=AlterConfigOpType.SET))
-        altered = self._admin.incremental_alter_configs([resource], request_timeout=self._timeout)
-        await awaited(altered[resource], name, "ALTER_CONFIGS")
+        altered = self.admin.incremental_alter_configs([resource], request_timeout=self._timeout)
+        await self.awaited(altered[resource], name, "ALTER_CONFIGS")
         logger.warning("the topic %s was changed: %s", topic.native, described_changes(changed, topic))
 
         async def is_seen() -> bool:
@@ -265,7 +299,7 @@ class Topics:
     async def delete(self, name: str) -> None:
         """Delete a topic. Raises 1404."""
         native = await self.native(name)
-        await awaited(self._admin.delete_topics([native], request_timeout=self._timeout)[native], name, "DELETE")
+        await self.awaited(self.admin.delete_topics([native], request_timeout=self._timeout)[native], name, "DELETE")
         await self._await_propagation(native, False)
 
     async def offsets(self, topic: Topic) -> list[tuple[int, int]]:
@@ -286,9 +320,9 @@ class Topics:
         """Resolve offset specs; -1 for a timestamp after the last message."""
 
         async def ask(seconds: float) -> list[int]:
-            futures = self._admin.list_offsets(dict(wanted), request_timeout=seconds)
+            futures = self.admin.list_offsets(dict(wanted), request_timeout=seconds)
             try:
-                found = await asyncio.gather(*[awaited(futures[each], each.topic) for each, _ in wanted])
+                found = await asyncio.gather(*[self.awaited(futures[each], each.topic) for each, _ in wanted])
             except OMSRuntimeException as failure:
                 if failure.code == Code.DESTINATION_NOT_FOUND and await self._exists(wanted[0][0].topic):
                     raise error(1503, failure.reason, next_step="Try again when its leader has it") from failure
@@ -307,15 +341,16 @@ class Topics:
             raise unsupported("purging a compacted topic", next_step="Delete the queue, and create it again")
         spans = await self.offsets(topic)
         ends = [TopicPartition(topic.native, each, end) for each, (_, end) in enumerate(spans)]
-        deleted = self._admin.delete_records(ends, request_timeout=self._timeout)
-        await asyncio.gather(*[awaited(each, name, "DELETE") for each in deleted.values()])
+        deleted = self.admin.delete_records(ends, request_timeout=self._timeout)
+        await asyncio.gather(*[self.awaited(each, name, "DELETE") for each in deleted.values()])
         return sum(end - first for first, end in spans)
 
     async def all_partitions(self) -> list[TopicPartition]:
         """All partitions of all topics."""
         try:
-            metadata = await in_thread(self._admin.list_topics, timeout=self._timeout)
+            metadata = await in_thread(self.admin.list_topics, timeout=self._timeout)
         except KafkaException as failure:
+            self._refresh()
             raise translate_error(failure) from failure
         return [TopicPartition(each, at) for each, topic in metadata.topics.items() for at in topic.partitions]
 
@@ -339,11 +374,3 @@ class Topics:
 def described_changes(changed: Mapping[str, str], topic: Topic) -> str:
     """Format changed configs with their old and new values, for a log or error message."""
     return ", ".join(f"{name} from {topic.config.get(name, 'unknown')} to {value}" for name, value in changed.items())
-
-
-async def awaited(future: Future[T], what: str, right: str = "") -> T:
-    """Await an admin client future. Raises OMSRuntimeException; see `translate_error`."""
-    try:
-        return await asyncio.wrap_future(future)
-    except KafkaException as failure:
-        raise translate_error(failure, what, right) from failure

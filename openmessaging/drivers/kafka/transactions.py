@@ -11,11 +11,13 @@ import contextlib
 import secrets
 import time
 from collections.abc import Mapping, Sequence
+from queue import Empty, SimpleQueue
 from typing import Any
 
 import msgspec
 from confluent_kafka import KafkaError, KafkaException, Producer, TopicPartition
 
+from openmessaging.drivers.kafka.contact import log_replaced
 from openmessaging.drivers.kafka.failures import REJOINING, is_passing, translate_error
 from openmessaging.drivers.kafka.membership import Membership
 from openmessaging.drivers.kafka.offsets import Commit, OffsetTracker
@@ -26,13 +28,18 @@ from openmessaging.drivers.kafka.topics import Topic
 from openmessaging.drivers.partial import unexpected
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.spi import OutgoingBatch, Placement
-from openmessaging.system.threads import in_thread
+from openmessaging.system.threads import in_thread, start
 
 TRANSACTIONAL_ID = "transactional.id"
 LOG = "__transaction_state"
 """Kafka's internal topic for transaction state."""
 _STEP_TIMEOUT = 30.0
 """The timeout of each transaction step, in seconds."""
+_OFFSETS_TIMEOUT = 10.0
+"""That of adding offsets, short enough for another try."""
+_ABORT_TIMEOUT = 3.0
+"""That of an abort after a step has timed out, when the producer may have lost its cluster; see `contact.py`."""
+_TIMEOUTS = frozenset((KafkaError._TIMED_OUT, KafkaError._TIMED_OUT_QUEUE, KafkaError._MSG_TIMED_OUT))
 _OPEN_MS = 30_000
 """The transaction timeout. Until it ends, a dead producer's open transaction blocks readers."""
 _PAUSE = 0.1
@@ -163,7 +170,7 @@ class Transactor:
         producer = self._opened([topic for request in requests for topic, _, _ in request.batches])
         with contextlib.ExitStack() as held:
             for group in settled:
-                held.enter_context(group.committing)
+                held.enter_context(group.committing())
             identities = {group: group.identity for group in settled}
             commits = {each: _snapshot(each, also) for group in settled.values() for each, also in group.items()}
             try:
@@ -173,7 +180,7 @@ class Transactor:
                         TopicPartition(group.topic, each.partition, commits[each].offset, commits[each].metadata)
                         for each in trackers
                     ]
-                    producer.send_offsets_to_transaction(positions, identities[group], _STEP_TIMEOUT)
+                    self._send_offsets(producer, positions, identities[group])
                 pending = [[_produced(producer, *each) for each in request.batches] for request in requests]
                 _flush(producer, [each for batches in pending for each in batches])
                 placements = [list(map(_placement, each)) for each in pending]
@@ -186,6 +193,32 @@ class Transactor:
                     unchanged = version == commits[tracker].version + 1
                     tracker.stored = version if unchanged else commits[tracker].version
         return placements
+
+    def _send_offsets(self, producer: Producer, positions: list[TopicPartition], identity: Any) -> None:
+        """Add a group's offsets to the transaction. Raises KafkaException, or _Aborted if the producer hangs.
+
+        The call ignores its timeout while it waits for a coordinator that has left the metadata
+        (https://github.com/confluentinc/librdkafka/issues/5511), so it runs in a thread that can be left behind.
+        """
+        outcome: SimpleQueue[Exception | None] = SimpleQueue()
+
+        def send() -> None:
+            try:
+                producer.send_offsets_to_transaction(positions, identity, _OFFSETS_TIMEOUT)
+            except Exception as cause:
+                outcome.put(cause)
+            else:
+                outcome.put(None)
+
+        start(send)
+        try:
+            failure = outcome.get(timeout=_OFFSETS_TIMEOUT + _ABORT_TIMEOUT)
+        except Empty:
+            log_replaced("runs transactions")
+            self._producer = None  # opening the next one aborts this transaction
+            raise _Aborted(error(1503, "the group's coordinator did not answer"), passing=True) from None
+        if failure is not None:
+            raise failure
 
     def _end(self, producer: Producer, settled: Settled) -> None:
         try:
@@ -209,7 +242,7 @@ class Transactor:
                 failure = cause.args[0]
         self._producer = None
         with contextlib.suppress(KafkaException):
-            producer.abort_transaction(_STEP_TIMEOUT)
+            producer.abort_transaction(_ABORT_TIMEOUT if failure.code() in _TIMEOUTS else _STEP_TIMEOUT)
             if failure.code() in REJOINING:  # after refused messages its sequence numbers have gaps
                 self._producer = producer
         passing = is_passing(failure) or failure.fatal() or failure.code() == KafkaError._MSG_TIMED_OUT

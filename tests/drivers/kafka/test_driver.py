@@ -1,6 +1,8 @@
 """Queues, groups and reading on a real Kafka, as users see them."""
 
 import asyncio
+import gc
+import weakref
 from typing import Any
 
 import pytest
@@ -198,3 +200,23 @@ async def test_dead_letters_are_redriven_while_those_of_another_queue_are(kafka:
             await receive(other, 1)
             assert (await point.resource_manager().redrive(queue, queue)).redriven == 1
         assert [each.data for each in await receive(consumer, 1)] == [b"again"]
+
+
+async def test_a_stopped_app_leaves_no_client_behind(kafka: Any, queue: str) -> None:
+    """Each has threads and connections, and a process can have only about a thousand."""
+
+    async def use() -> weakref.ref:
+        app = oms.App(kafka.url)
+
+        @app.listener(queue, group=queue, sends_to=f"{queue}-out")
+        async def forward(number: int) -> int:
+            return number
+
+        async with app:
+            await app.send(queue, 1)
+            async with oms.connect(kafka.url) as other:
+                await anext(other.receive(f"{queue}-out", group=f"{queue}-out", timeout=60))
+            return weakref.ref((await app.access_point.get_driver()).submit.__self__)
+
+    driver = await use()
+    await until_async(lambda: gc.collect() is not None and driver() is None)
