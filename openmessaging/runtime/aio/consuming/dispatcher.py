@@ -308,6 +308,11 @@ class Dispatcher:
                     if not self._is_ending():
                         self._start_workers(worker.backlog)
             raise
+        finally:
+            # Tasks that the listener started keep the worker in their context. The collector does not look into
+            # messages, so it could never free a driver that reaches one of its own.
+            if not worker.is_abandoned:
+                worker.unit, worker.part, worker.contexts, worker.call = [], [], [], None
 
     def _next(self, worker: _Worker) -> Unit:
         """Finish a worker's unit and take the next. If there is none, the worker is removed."""
