@@ -28,8 +28,8 @@ _BATCH_DELAY_MS = 1
 """The client's batching delay."""
 _MAX_UNBATCHED = 20
 """Sends of up to this many messages are not batched, because a whole entry goes to one consumer."""
-SEND_WITHIN = 120.0
-"""The send timeout in seconds, within which the client resends over new connections."""
+_LONGEST_MS = (1 << 31) - 1
+"""The longest send timeout that the client takes."""
 _PENDING = 100_000
 _ALONE = ("chunking_enabled", "producer_name", "access_mode")
 """Settings with which a partition has one producer, which does not batch."""
@@ -191,7 +191,7 @@ class Sender:
                     if found is not None:  # of an earlier topic with this name
                         await self._link.release(self._producers.pop((name, many))[1])
                     own = {
-                        "send_timeout_millis": int(SEND_WITHIN * 1000),
+                        "send_timeout_millis": int(min(self._settings.send_timeout * 1000, _LONGEST_MS)),
                         "max_pending_messages": _PENDING,
                         "batching_max_publish_delay_ms": _BATCH_DELAY_MS,
                         # An entry goes to one consumer of a group: with order per key, it must have one key.

@@ -17,6 +17,8 @@ from openmessaging.model.spi import Durability
 
 _ACK_TIMEOUT = 60.0
 """Seconds for which acks are retried, unless OPERATION_TIMEOUT is longer. A dead broker keeps its topics for 30."""
+_SEND_TIMEOUT = 120.0
+"""Seconds for which the client resends over new connections, unless OPERATION_TIMEOUT is longer."""
 _RESERVED = {
     "service_url": "Name the brokers in the URL",
     "topic": "It is the queue",
@@ -48,6 +50,7 @@ class Settings(msgspec.Struct, frozen=True):
     """The partition count of auto-created queues; None disables auto-creation."""
     durability: Durability
     ack_timeout: float
+    send_timeout: float
     partitioner: str | None
     native_dead_letters: bool
     use_schemas: bool
@@ -71,10 +74,12 @@ class Settings(msgspec.Struct, frozen=True):
             partitioner(hashing)
         consumer = _arguments(attributes, "PULSAR_CONSUMER", pulsar.Client.subscribe)
         producer = _arguments(attributes, "PULSAR_PRODUCER", pulsar.Client.create_producer)
+        timeout = float(attributes.get("OPERATION_TIMEOUT", 0)) / 1000
         settings = cls(
             default_partitions(attributes),
             Durability(durability),
-            max(float(attributes.get("OPERATION_TIMEOUT", 0)) / 1000, _ACK_TIMEOUT),
+            max(timeout, _ACK_TIMEOUT),
+            max(timeout, _SEND_TIMEOUT),
             hashing,
             flag(attributes, "native_dead_letters", False),
             flag(attributes, "use_schemas", False),

@@ -11,7 +11,7 @@ import time
 import urllib.error
 import urllib.request
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Self
 
 from openmessaging.testing.servers.clustered import Account, Cluster
 from openmessaging.testing.servers.java import JavaServer
@@ -81,6 +81,7 @@ metricsProvider.className=org.apache.zookeeper.metrics.impl.NullMetricsProvider
 maxSessionTimeout=12000
 """
 """A killed broker keeps its topics until its session ends: after 12 s here, and after 30 s as shipped."""
+_STARTS = 8
 WEB_ABOVE = 8080 - 6650
 """The distance between its default ports, so that a client can derive one from the other."""
 LOGGING = """<Configuration status="ERROR">
@@ -207,6 +208,21 @@ class PulsarStock(_Broker):
         without = ["--no-functions-worker", "--no-stream-storage"]
         pairs = [part for pair in arguments.items() for part in pair]
         self.spawn(self._command("org.apache.pulsar.PulsarStandaloneStarter", *pairs, *without))
+
+    def start(self) -> Self:
+        """Start it, and again if its broker has missed the bookie. Raises Missing; TimeoutError with its log.
+
+        On existing data that happens now and then. The broker answers, but stores nothing for a minute or more:
+        https://github.com/apache/pulsar/issues/23020.
+        """
+        log = self.folder / "log"
+        for _ in range(_STARTS):
+            begun_at = log.stat().st_size if log.exists() else 0
+            super().start()
+            if b"Cannot resolve bookieId" not in log.read_bytes()[begun_at:]:
+                return self
+            self.kill()
+        raise TimeoutError(f"{self.name} did not find its bookie in {_STARTS} starts: {self.log_tail()}")
 
 
 class Pulsar(PulsarStock):

@@ -16,6 +16,12 @@ def test_text_from_a_url_gets_the_clients_types():
     assert (settings.client, settings.use_schemas) == ({"listener_name": "1"}, False)
 
 
+def test_sends_and_acks_are_repeated_for_as_long_as_their_caller_waits():
+    short, long = (Settings.of({"OPERATION_TIMEOUT": timeout_ms}) for timeout_ms in (1_000, 300_000))
+    assert (short.send_timeout, short.ack_timeout) == (120, 60)
+    assert (long.send_timeout, long.ack_timeout) == (300, 300)
+
+
 @pytest.mark.parametrize(
     ("attributes", "named"),
     [
