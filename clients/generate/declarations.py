@@ -89,7 +89,7 @@ def _fields(declared: list[dict[str, Any]]) -> tuple[Field, ...]:
 
 
 DOCUMENT: dict[str, Any] = json.loads(FILE.read_text(encoding="utf-8"))
-"""The whole file, for `frames`, `constants`, `codes`, `kinds` and `implied_kinds`."""
+"""spec/operations.json as it is parsed. Generators read its frames, constants and errors from here."""
 STRUCTURES = {
     name: Structure(
         name,

@@ -317,7 +317,7 @@ func TestTheLeaderIsFoundThroughAFollower(t *testing.T) {
 
 func TestARefusedDelayLeavesTheMessageUnsettled(t *testing.T) {
 	needsServer(t)
-	const year = 365 * 24 * time.Hour
+	const year = 366 * 24 * time.Hour
 	fill("delays", "a")
 	consumer := started(connect(t, url).CreatePullConsumer(oms.ConsumerConfig{}, "delays"))
 	m := must(consumer.Receive(ctx))

@@ -21,7 +21,7 @@ const (
 	handOverTime   = 5 * time.Second
 	maxReasonBytes = 1024
 	// maxSettleTime is the server's limit. A nack that it refused would be covered by a later ack of the whole lease.
-	maxSettleTime = 365 * 24 * time.Hour
+	maxSettleTime = 366 * 24 * time.Hour
 )
 
 // step is a step of a SETTLE, with its lease.
@@ -88,10 +88,10 @@ func (c *consumer) Nack(m *Message, reason string) error {
 	return c.settleAll(wire.Step{Verb: wire.VerbNack, Reason: cut(reason, maxReasonBytes)}, m)
 }
 
-// NackWithDelay is Nack with a delay of its own, of at most 365 days.
+// NackWithDelay is Nack with a delay of its own, of at most 366 days.
 func (c *consumer) NackWithDelay(m *Message, delay time.Duration, reason string) error {
 	if delay < 0 || delay > maxSettleTime {
-		return badArgument("delay", "the delay is %v, not from 0 to 365 days", delay)
+		return badArgument("delay", "the delay is %v, not from 0 to 366 days", delay)
 	}
 	seconds := delay.Seconds()
 	return c.settleAll(wire.Step{Verb: wire.VerbNack, Seconds: &seconds, Reason: cut(reason, maxReasonBytes)}, m)
@@ -102,11 +102,11 @@ func (c *consumer) Reject(m *Message, reason string) error {
 	return c.settleAll(wire.Step{Verb: wire.VerbReject, Reason: cut(reason, maxReasonBytes)}, m)
 }
 
-// Extend lets a message's lease end after d from now, at most 365 days. That applies to all messages that share
+// Extend lets a message's lease end after d from now, at most 366 days. That applies to all messages that share
 // the lease.
 func (c *consumer) Extend(m *Message, d time.Duration) error {
 	if d <= 0 || d > maxSettleTime {
-		return badArgument("seconds", "the extension is %v, not over 0 and at most 365 days", d)
+		return badArgument("seconds", "the extension is %v, not over 0 and at most 366 days", d)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

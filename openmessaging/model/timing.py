@@ -25,7 +25,7 @@ Seconds: TypeAlias = float | timedelta
 FOREVER = 1e9
 """Seconds that stand for no timeout."""
 MAX_SECONDS = 366 * 86_400.0
-"""The longest lease, back-off or delay of a nack."""
+"""The longest lease, back-off, delay of a nack, or time in a `TransactionCheck`."""
 NEVER = 0
 """The expiry of a message that has none."""
 

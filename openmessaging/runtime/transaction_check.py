@@ -10,10 +10,8 @@ from typing import Any, Protocol
 
 from openmessaging.model.errors import error
 from openmessaging.model.message import Message
+from openmessaging.model.timing import MAX_SECONDS
 from openmessaging.model.transaction import TransactionCheck
-
-MAX_SECONDS = 366 * 86_400.0
-"""Upper limit of the times in `TransactionCheck`."""
 
 
 class TransactionStateCheckListener(Protocol):

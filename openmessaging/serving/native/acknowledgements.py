@@ -65,8 +65,10 @@ def _settle(subscription: Subscription, step: Step) -> None:
 
 
 def _nack(subscription: Subscription, step: Step) -> None:
-    """Nack, after the group's back-off if the delay is refused. The client has not waited for this step, and takes
-    the messages for settled: its acknowledgement of the rest of the lease would include them."""
+    """Nack messages. If their delay is refused, they are retried after the group's back-off.
+
+    The client does not wait for the answer. Left in the lease, they would be acknowledged with the rest of it.
+    """
     try:
         subscription.nack(step.lease_id, step.offsets, step.seconds, step.reason)
     except OMSRuntimeException as refusal:
