@@ -99,7 +99,7 @@ nightly-coverage: $(STAMP) ## the tests of CI again, which must cover 95 % of th
 nightly-conformance: $(STAMP) ## the kit against every system there is a driver for
 	$(PY) scripts/conformance.py $(SYSTEMS) memory mosquitto artemis pulsar rocketmq
 
-nightly-clients: $(STAMP) ## the kit on three nodes through both clients; each decoder fuzzed for FUZZ_SECONDS; C++ with ThreadSanitizer; needs clang and libclang-rt-14-dev
+nightly-clients: $(STAMP) ## the kit on three nodes through both clients; C++ installed from git; each decoder fuzzed for FUZZ_SECONDS; C++ with ThreadSanitizer; needs clang and libclang-rt-14-dev
 	$(CLIENT) clients/go checked fuzz FUZZ_SECONDS=$(FUZZ_SECONDS)
 	$(CLIENT) clients/cpp checked fuzz nightly FUZZ_SECONDS=$(FUZZ_SECONDS)
 	$(PY) -m pytest tests/clients -m soak

@@ -60,7 +60,9 @@ def test_a_steady_but_tiny_difference_is_none() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("noise", "workloads"), [*((noise, 1) for noise in NOISES), ("two modes", 4)])
+@pytest.mark.parametrize(
+    ("noise", "workloads"), [*((noise, 1) for noise in NOISES), pytest.param("two modes", 4, marks=pytest.mark.soak)]
+)
 def test_equal_systems_are_called_different_in_at_most_5_of_100_comparisons(noise, workloads) -> None:
     draw = partial(NOISES[noise], Random(1))
 

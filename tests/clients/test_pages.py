@@ -24,7 +24,7 @@ def lines(text: str) -> list[str]:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("language", CLIENTS)
+@pytest.mark.parametrize("language", ["go", pytest.param("cpp", marks=pytest.mark.soak)])
 def test_the_first_program_runs_outside_the_checkout(language: str, tmp_path: Path) -> None:
     found = blocks(language)
     end = [kind for kind, _, _ in found].index("text")

@@ -64,7 +64,11 @@ def test_ours_passes_everything_and_declares_everything(name: str) -> None:
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=pytest.mark.system(name)) for name in ("redis", "nats", "rabbitmq", "kafka")]
+    "name",
+    [
+        *(pytest.param(name, marks=pytest.mark.system(name)) for name in ("redis", "nats", "kafka")),
+        pytest.param("rabbitmq", marks=[pytest.mark.system("rabbitmq"), pytest.mark.soak]),
+    ],
 )
 def test_others_pass_what_they_declare(name: str) -> None:
     report = asyncio.run(_run(name, {"emulate": ["all"]}))

@@ -57,11 +57,12 @@ def test_a_proxy_that_is_not_there_is_named(unused_port: int, tmp_path: Path) ->
     assert f"no proxy answers at 127.0.0.1:{unused_port}" in problem
 
 
-@pytest.mark.parametrize("client", ["rocketmq", "api"])
+@pytest.mark.parametrize("client", [pytest.param("rocketmq", marks=pytest.mark.soak), "api"])
 def test_counts_balance(rocketmq_server: Rocketmq, client: str, tmp_path: Path) -> None:
     balanced(replace(SPREAD, topics=1), by_url(rocketmq_server, client), tmp_path)
 
 
+@pytest.mark.soak
 def test_a_file_of_the_java_benchmark_builds_a_backlog(rocketmq_server: Rocketmq, tmp_path: Path) -> None:
     def groups() -> int:
         return ask(rocketmq_server.broker_port, _GROUPS, {}).count(b'"groupName":"bench-')

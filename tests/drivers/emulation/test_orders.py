@@ -24,10 +24,10 @@ def server(system, request):
 @pytest.mark.parametrize(
     "system",
     [
-        *(pytest.param(name, marks=pytest.mark.system(name)) for name in ("nats", "redis")),
+        pytest.param("redis", marks=pytest.mark.system("redis")),
         *(
             pytest.param(name, marks=[pytest.mark.system(name), pytest.mark.soak])
-            for name in ("kafka", "rabbitmq", "pulsar")
+            for name in ("nats", "kafka", "rabbitmq", "pulsar")
         ),
         pytest.param("valkey-cluster", marks=[pytest.mark.system("redis"), pytest.mark.soak]),
     ],
