@@ -62,7 +62,7 @@ def scaled(count: int, scale: float, step: int = 1) -> int:
 
 
 def call(function: Callable[..., object], *arguments: object) -> list[str]:
-    """The command that calls a function of a program in a process of its own."""
+    """The command line that runs a function in a new Python process."""
     module = sys.modules[function.__module__].__spec__.name
     return [sys.executable, "-c", f"from {module} import {function.__name__} as function; function(*{arguments!r})"]
 
@@ -81,7 +81,7 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
 
 
 def percentile(values: Sequence[float], share: float) -> float:
-    """The value that a share of the values does not exceed."""
+    """The percentile of the values; `share` is 0.99 for p99."""
     return sorted(values)[min(int(len(values) * share), len(values) - 1)]
 
 

@@ -19,7 +19,7 @@ BODY = bytes(128)
 
 
 async def outage(system: System) -> float:
-    """Kill the leader. The client has the best case: a connection to a node that survives."""
+    """Measure a failover by killing the leader. The client is connected to a follower, which is its best case."""
     leader = await system.leader()
     async with system.connect(next(node for node in system.nodes if node is not leader)) as send:
         for _ in range(100):

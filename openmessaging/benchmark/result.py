@@ -49,9 +49,9 @@ class Counts(Part, kw_only=True):
     """Messages that were due, but never sent."""
     received: int = 0
     lost: int = 0
-    """Acknowledged messages that a subscription did not get, although nothing more came."""
+    """Messages that the broker confirmed, and that a subscription still lacked when deliveries had stopped."""
     unread: int = 0
-    """Acknowledged messages that consumers were still working toward at the end."""
+    """Messages that the broker confirmed, and that were still in the backlog at the end."""
     doubled: int = 0
     unacknowledged: int = 0
     """Messages that arrived although their send failed or was unfinished."""

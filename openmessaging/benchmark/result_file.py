@@ -81,7 +81,7 @@ def _java_text(percentile: float) -> str:
 
 
 def write_result(result: Result, folder: Path, stem: str) -> Path:
-    """Write a result as `<stem>-<driver>-<time>.json`, and never over another. Raises OSError."""
+    """Write a result as `<stem>-<driver>-<time>.json`, numbered if that file exists. Raises OSError."""
     started = re.sub(r"[T:]", "-", result.details.started[:19]) if result.details else ""
     name = "-".join(re.sub(r"[^\w.+-]+", "-", part).strip("-.")[:60] for part in (stem, result.driver, started))
     paths = (folder / f"{name}{f'-{number}' if number > 1 else ''}.json" for number in count(1))

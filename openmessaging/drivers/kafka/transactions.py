@@ -36,9 +36,9 @@ LOG = "__transaction_state"
 _STEP_TIMEOUT = 30.0
 """The timeout of each transaction step, in seconds."""
 _OFFSETS_TIMEOUT = 10.0
-"""That of adding offsets, short enough for another try."""
+"""The timeout of adding offsets to a transaction, in seconds; short enough to leave time for a retry."""
 _ABORT_TIMEOUT = 3.0
-"""That of an abort after a step has timed out, when the producer may have lost its cluster; see `contact.py`."""
+"""The timeout of an abort after a step has timed out, in seconds. The producer may have lost its brokers."""
 _TIMEOUTS = frozenset((KafkaError._TIMED_OUT, KafkaError._TIMED_OUT_QUEUE, KafkaError._MSG_TIMED_OUT))
 _OPEN_MS = 30_000
 """The transaction timeout. Until it ends, a dead producer's open transaction blocks readers."""

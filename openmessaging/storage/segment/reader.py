@@ -27,7 +27,7 @@ CHUNK_BYTES = 1 << 20
 LARGE_BYTES = 128 << 10
 """From this size on a body is read by itself: in a chunk it would be copied for the CRC and again for the caller."""
 _AFTER_LARGE_BYTES = 4096
-"""The chunk after a large entry is small, because another is likely to follow."""
+"""The size of the read after a large entry: small, because the next entry is probably large too."""
 POINT_ENTRIES = 256
 POINT_BYTES = 64 * 1024
 _CRC_AND_SIZE = struct.Struct(">II")
