@@ -81,13 +81,27 @@ def packed(destination: str, records: list[Record], now_ms: int, **place: Any) -
     return DecodedDelivery(destination, data=b"", header=header, records=records, **facts)
 
 
-def consecutive(offsets: Sequence[int]) -> Iterator[slice]:
-    """Slices of `offsets` without gaps. A delivery that is read by offset holds one such run."""
+def consecutive(offsets: Sequence[int], times: Sequence[int] | None = None) -> Iterator[slice]:
+    """Slices of `offsets` without gaps. A delivery that is read by offset holds one such run.
+
+    With the store `times`, a run also ends where they change, because a delivery has only one.
+    """
     begin = 0
     for at in range(1, len(offsets) + 1):
-        if at == len(offsets) or offsets[at] != offsets[at - 1] + 1:
+        if at == len(offsets) or offsets[at] != offsets[at - 1] + 1 or (times and times[at] != times[at - 1]):
             yield slice(begin, at)
             begin = at
+
+
+def stored_deliveries(
+    destination: str, partition: int, records: list[Record], offsets: Sequence[int], times: Sequence[int]
+) -> list[Delivery]:
+    """Pack the records of a partition into deliveries, so that each record keeps its offset and store time."""
+    deliveries = []
+    for run in consecutive(offsets, times):
+        place = {"partition": partition, "base_offset": offsets[run.start], "store_ms": times[run.start]}
+        deliveries.append(packed(destination, records[run], times[run.start], **place))
+    return deliveries
 
 
 def is_expired(record: Record, now_ms: int) -> bool:

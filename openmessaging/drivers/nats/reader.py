@@ -9,13 +9,12 @@ from __future__ import annotations
 import asyncio
 import base64
 import contextlib
-import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from openmessaging.drivers.mapping import consecutive, packed
+from openmessaging.drivers.mapping import stored_deliveries
 from openmessaging.drivers.nats.codec import parse_headers, to_record
 from openmessaging.drivers.nats.connection import (
     NO_MESSAGE,
@@ -184,15 +183,10 @@ class Reader:
 
 
 def deliveries_of(stream: Stream, partition: int, found: Sequence[Stored]) -> list[Delivery]:
-    """Messages as deliveries: one for each run of numbers without a gap."""
-    deliveries: list[Delivery] = []
-    now_ms = time.time_ns() // 1_000_000
-    for run in consecutive([each.sequence for each in found]):
-        first = found[run.start]
-        records = [
-            to_record(each.headers, each.data, stream.position(each.subject, each.sequence, each.stored_ms))
-            for each in found[run]
-        ]
-        fields = {"partition": partition, "base_offset": first.sequence, "store_ms": first.stored_ms}
-        deliveries.append(packed(stream.queue, records, now_ms, **fields))
-    return deliveries
+    """Convert the messages that were read from a partition to deliveries."""
+    records = [
+        to_record(each.headers, each.data, stream.position(each.subject, each.sequence, each.stored_ms))
+        for each in found
+    ]
+    offsets, times = [each.sequence for each in found], [each.stored_ms for each in found]
+    return stored_deliveries(stream.queue, partition, records, offsets, times)

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from typing import Any
 
 import msgspec
 import pulsar
 
-from openmessaging.drivers.mapping import consecutive, packed
+from openmessaging.drivers.mapping import stored_deliveries
 from openmessaging.drivers.pulsar.link import FAILOVER_TIMEOUT, Link, translate_error
 from openmessaging.drivers.pulsar.offsets import (
     BATCH_INDEX_BITS,
@@ -243,12 +242,6 @@ def _offset(record: Record) -> int:
 
 
 def _runs(queue: str, partition: int, records: list[Record]) -> list[Delivery]:
-    """Deliveries: one for each run of offsets without a gap."""
-    deliveries: list[Delivery] = []
-    now_ms = time.time_ns() // 1_000_000
-    offsets = [_offset(record) for record in records]
-    for run in consecutive(offsets):
-        first = records[run.start].headers or {}
-        fields = {"partition": partition, "base_offset": offsets[run.start], "store_ms": first["storeTimestamp"]}
-        deliveries.append(packed(queue, records[run], now_ms, **fields))
-    return deliveries
+    """Convert the records that were read from a partition to deliveries."""
+    times = [(record.headers or {})["storeTimestamp"] for record in records]
+    return stored_deliveries(queue, partition, records, [_offset(record) for record in records], times)

@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from openmessaging.drivers.mapping import packed
+from openmessaging.drivers.mapping import stored_deliveries
 from openmessaging.drivers.rocketmq.codec import from_native
 from openmessaging.drivers.rocketmq.dead_letters import describe_letter
 from openmessaging.drivers.rocketmq.remoting import NOT_FOUND, Brokers, together
@@ -174,11 +174,9 @@ def _sized(data: bytes, at: int, width: int) -> tuple[bytes, int]:
 
 
 def deliveries_of(queue: str, native: str, partition: int, messages: list[Stored]) -> list[Delivery]:
-    """Pack consecutive messages into one delivery."""
-    if not messages:
-        return []
+    """Convert the messages that were read from a partition to deliveries."""
     records = [each.record() for each in messages]
     for record, message in zip(records, messages, strict=True):
         describe_letter(record, native, message.origin)
-    stored_ms = max(each.stored_ms for each in messages)
-    return [packed(queue, records, stored_ms, partition=partition, base_offset=messages[0].offset, store_ms=stored_ms)]
+    offsets, times = [each.offset for each in messages], [each.stored_ms for each in messages]
+    return stored_deliveries(queue, partition, records, offsets, times)
