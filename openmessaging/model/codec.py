@@ -13,6 +13,7 @@ from typing import Annotated, Any, Literal, Protocol, Union, get_args, get_origi
 
 import msgspec
 
+from openmessaging.model.dataclass_defaults import completing, parts_of
 from openmessaging.model.pydantic_types import adapter, inline_schema, reader, written
 from openmessaging.model.pydantic_types import is_pydantic as is_pydantic
 
@@ -58,7 +59,7 @@ class JsonCodec:
         """See `Codec.decoder`."""
         if is_pydantic(kind):
             return partial(adapter(kind).validate_json, by_name=True)  # fields with an alias are written by name
-        return msgspec.json.Decoder(kind, dec_hook=_hook_for(kind)).decode
+        return _typed_decoder(msgspec.json.Decoder, kind)
 
 
 class MessagePackCodec:
@@ -75,7 +76,7 @@ class MessagePackCodec:
             validate = reader(kind)
             read = msgspec.msgpack.Decoder().decode
             return lambda body: validate(read(body))
-        return msgspec.msgpack.Decoder(kind, dec_hook=_hook_for(kind)).decode
+        return _typed_decoder(msgspec.msgpack.Decoder, kind)
 
 
 def decoder(codec: Codec, kind: Any) -> Decode:
@@ -195,10 +196,15 @@ def schema_of_custom(custom: Any) -> dict[str, Any]:
     return inline_schema(kind) if is_pydantic(kind) else {}
 
 
-def _hook_for(kind: Any) -> Callable[[type, Any], Any]:
+def _typed_decoder(make: Callable[..., Any], kind: Any) -> Decode:
+    info = msgspec.inspect.type_info(kind)
+    return completing(make(kind, dec_hook=_hook_for(info)).decode, info)
+
+
+def _hook_for(info: msgspec.inspect.Type) -> Callable[[type, Any], Any]:
     """The hook that reads pydantic's types inside one of msgspec's. Raises TypeError for a class that neither reads."""
     readers: dict[Any, Callable[[Any], Any]] = {}
-    for custom in _custom_types(msgspec.inspect.type_info(kind), set()):
+    for custom in _custom_types(info):
         if issubclass(custom, Checked):
             readers[custom] = partial(_checked, custom, reader(custom.kind))
         elif is_pydantic(custom):
@@ -217,13 +223,6 @@ def _may_be_builtin(kind: type) -> bool:
     return any(issubclass(each, kind) for each in (dict, list, str, bytes, int, float, NoneType))
 
 
-def _custom_types(info: Any, seen: set[int]) -> Iterator[type]:
-    """The classes in a type of `msgspec.inspect` that msgspec does not know."""
-    if isinstance(info, msgspec.inspect.CustomType):
-        yield get_origin(info.cls) or info.cls
-    elif isinstance(info, tuple):
-        for each in info:
-            yield from _custom_types(each, seen)
-    elif isinstance(info, msgspec.inspect.Type | msgspec.inspect.Field) and id(info) not in seen:
-        seen.add(id(info))
-        yield from _custom_types(msgspec.structs.astuple(info), seen)
+def _custom_types(info: msgspec.inspect.Type) -> list[type]:
+    """The classes in a type that msgspec does not know."""
+    return [get_origin(each.cls) or each.cls for each in parts_of(info) if isinstance(each, msgspec.inspect.CustomType)]

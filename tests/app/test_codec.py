@@ -1,14 +1,16 @@
 """Codecs: values to bodies and back."""
 
-from dataclasses import dataclass
-from typing import Any, TypedDict
+from dataclasses import dataclass, field
+from typing import Any, Generic, NamedTuple, TypedDict, TypeVar
 
 import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import openmessaging as oms
 from openmessaging.model.codec import JsonCodec, MessagePackCodec, decoder, encode, is_pydantic
+from openmessaging.testing import TestApp
 
 pydantic = pytest.importorskip("pydantic")
 CODECS = [JsonCodec(), MessagePackCodec()]
@@ -86,3 +88,90 @@ def test_a_field_with_an_alias_keeps_its_value(codec) -> None:
 
     for value in (Line(unitPrice=5), {"unitPrice": 5}):
         assert codec.decoder(Line)(codec.encode(value)).unit_price == 5
+
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class Price:
+    currency: str = "EUR"
+    cents: int = 0
+    note: str | None = None
+
+
+@dataclass
+class Box(Generic[T]):
+    content: T
+    sealed: bool = True
+
+
+@dataclass(slots=True)
+class Slotted:
+    price: Price
+    count: int = 1
+
+
+class Offer(msgspec.Struct, rename="camel"):
+    list_price: Price
+
+
+class Pair(NamedTuple):
+    price: Price
+
+
+class Shelf(TypedDict):
+    price: Price
+
+
+@dataclass
+class Tree:
+    children: list["Tree"] = field(default_factory=list)
+    parent: "Tree | None" = None
+
+
+@pytest.mark.parametrize("codec", CODECS, ids=lambda codec: codec.content_type)
+@pytest.mark.parametrize(
+    ("kind", "sent", "whole"),
+    [
+        (Price, {"cents": 5}, Price(cents=5)),
+        (Price | None, None, None),
+        (dict[str, list[Price | int]], {"a": [{}, 1]}, {"a": [Price(), 1]}),
+        (frozenset[Price], [{}], [Price()]),
+        (tuple[Box[int], Box[Price]], [{"content": 1}, {"content": {}}], [Box(1), Box(Price())]),
+        (Slotted, {"price": {}}, Slotted(Price())),
+        (Offer, {"listPrice": {}}, Offer(Price())),
+        (Pair, [{}], Pair(Price())),
+        (Shelf, {"price": {}}, {"price": Price()}),
+        (Tree, {"children": [{"children": [{}]}]}, Tree([Tree([Tree()])])),
+    ],
+    ids=lambda value: str(value)[:20],
+)
+def test_a_decoded_dataclass_is_encoded_with_its_defaults(codec: Any, kind: Any, sent: Any, whole: Any) -> None:
+    assert encode(codec, decoder(codec, kind)(encode(codec, sent))) == encode(codec, whole)
+
+
+def test_a_dataclass_that_links_its_parts_is_decoded() -> None:
+    class Linked(Tree):
+        def __post_init__(self) -> None:
+            for child in self.children:
+                child.parent = self
+
+    tree = decoder(JsonCodec(), Linked)(b'{"children": [{}]}')
+    assert tree.children[0].parent is tree
+
+
+async def test_defaults_reach_results_state_and_tables() -> None:
+    app = oms.App("memory://never-opened")
+
+    @app.listener("in", order="key", state="prices", sends_to="out")
+    async def forward(price: Price, message: oms.Message, state: oms.jobs.KeyState[Price]) -> Price:
+        state.put(price)
+        await app.access_point.table("copies").put(state.key, {"price": message.json(Price)})
+        return price
+
+    async with TestApp(app) as test:
+        await test.send("in", {"cents": 5}, key="a")
+        whole = {"currency": "EUR", "cents": 5, "note": None}
+        assert test.sent("out") == test.sent("prices") == [whole]
+        assert test.sent("copies") == [{"price": whole}]
