@@ -38,6 +38,7 @@ class BlockingDriverDefaults(Protocol):
     enabled_by: Mapping[Capability, str] = MappingProxyType({})
     in_process: bool = False
     shares_commits: bool = False
+    fences: bool = False
 
     def recent_partition_count(self, destination: str) -> int | None: ...
     def check_uses(self, uses: Sequence[Use]) -> list[Problem]: ...

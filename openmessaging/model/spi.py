@@ -244,6 +244,9 @@ class DriverDefaults(Protocol):
     shares_commits: bool = False
     """Whether `commit` is slow, and concurrent calls share its cost and keep their order. A listener then goes on to
     its next message while the result of the last is committed."""
+    fences: bool = False
+    """Whether `open_producer` works without UNIQUE: the commits of a name's earlier producers then fail with 1409, but
+    nothing is deduplicated."""
 
     def recent_partition_count(self, destination: str) -> int | None:  # noqa: ARG002 - the default knows none
         """Return a queue's number of partitions if it is cached, else None. Thread-safe, and never waits."""

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
 import time
+from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -27,9 +29,17 @@ from openmessaging.drivers.kafka.settings import LARGEST, Brokers, config_of
 from openmessaging.drivers.kafka.source import Member, by_partition
 from openmessaging.drivers.kafka.subscription import KafkaSubscription
 from openmessaging.drivers.kafka.topics import Topic, Topics
-from openmessaging.drivers.kafka.transactions import LOG, TRANSACTIONAL_ID, Addressed, Settled, Transactor
+from openmessaging.drivers.kafka.transactions import (
+    LOG,
+    TRANSACTIONAL_ID,
+    Addressed,
+    NamedTransactor,
+    Settled,
+    Transactor,
+    fenced,
+)
 from openmessaging.drivers.partial import PartialDriver, check_partition, check_spec, closed
-from openmessaging.model.batch import encode_own
+from openmessaging.model.batch import PRODUCER_BITS, encode_own
 from openmessaging.model.checking import Problem, Use
 from openmessaging.model.errors import Code, OMSRuntimeException, error, unsupported
 from openmessaging.model.keys import partition_of_key
@@ -41,6 +51,7 @@ from openmessaging.model.spi import (
     GroupInfo,
     OutgoingBatch,
     Placement,
+    ProducerEpoch,
     QueueInfo,
     SubscriptionSpec,
 )
@@ -91,6 +102,7 @@ class KafkaDriver(PartialDriver):
         }
     )
     shares_commits = True
+    fences = True
 
     def __init__(self, settings: dict[str, Any], admin: AdminClient, brokers: Brokers, options: Options) -> None:
         super().__init__()
@@ -108,9 +120,10 @@ class KafkaDriver(PartialDriver):
         self._catalog = Catalog(self._topics, self._reader, options.partitioners, self._changed, self._check_clients)
         if not brokers.has_acls:  # with ACLs, a read-only account may not open an idempotent producer
             self._sender_for(self._largest)
-        self._transactor = Transactor(
-            {**self._producing, TRANSACTIONAL_ID: settings.get(TRANSACTIONAL_ID)}, self._largest
-        )
+        self._transacting = {**self._producing, TRANSACTIONAL_ID: settings.get(TRANSACTIONAL_ID)}
+        self._transactor = Transactor(self._transacting, self._largest)
+        self._named: dict[str, NamedTransactor] = {}
+        self._opening: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._given_up: set[asyncio.Future[list[Placement]]] = set()
         """The commits that still run although their callers no longer wait."""
         self._no_transactions: str | None = None
@@ -148,6 +161,7 @@ class KafkaDriver(PartialDriver):
             raise translate_error(cause) from cause
         if driver._no_transactions:
             driver.capabilities -= {Capability.TRANSACTIONS}
+            driver.fences = False
         return driver
 
     def submit(self, batch: OutgoingBatch, done: Done) -> None:
@@ -247,12 +261,42 @@ class KafkaDriver(PartialDriver):
             raise failure
         return cast(Placement, placement)
 
+    async def open_producer(self, name: str) -> ProducerEpoch:
+        """Fence a name's earlier producers, in any process, and end their open transaction. Nothing is deduplicated."""
+        if not self.fences:
+            raise unsupported(Capability.UNIQUE, next_step="Allow its emulation")
+        async with self._opening[name]:
+            if (former := self._named.get(name)) is not None:
+                await former.close()
+            if self._closed:
+                raise closed()
+            transactor = NamedTransactor(self._transacting, self._largest, name, former)
+            await transactor.open()
+            if self._closed:
+                await transactor.close()
+                raise closed()
+            self._named[name] = transactor
+        return ProducerEpoch(name, secrets.randbits(PRODUCER_BITS), transactor.epoch, {})
+
+    def _transactor_for(self, batches: Sequence[OutgoingBatch], settlements: Sequence[Settlement]) -> Transactor:
+        """The transactor of the batches' named producer, or else the shared one. Raises 1409, OMSUnsupportException."""
+        uniques = [batch.unique for batch in batches if batch.unique is not None]
+        if not uniques:
+            return self._transactor
+        name = uniques[0].producer
+        only_fences = not settlements and all(each.producer == name and each.key is None for each in uniques)
+        if name is None or name not in self._named or not only_fences:
+            raise unsupported(Capability.UNIQUE, next_step="Allow its emulation")
+        transactor = self._named[name]
+        if any(each.epoch != transactor.epoch for each in uniques):
+            raise fenced(name)
+        return transactor
+
     async def commit(self, batches: Sequence[OutgoingBatch], settlements: Sequence[Settlement]) -> list[Placement]:
         """Store batches and acknowledge messages in one Kafka transaction, which concurrent calls share."""
         if self._closed:
             raise closed()
-        if any(batch.unique is not None for batch in batches):
-            raise unsupported(Capability.UNIQUE, next_step="Allow its emulation")
+        transactor = self._transactor_for(batches, settlements)
         if self._given_up:  # this may be the next try of one, whose messages are not back in their leases yet
             await asyncio.wait(self._given_up)
         addressed: list[Addressed] = []
@@ -276,7 +320,7 @@ class KafkaDriver(PartialDriver):
                         settled.setdefault(group, {}).setdefault(tracker, []).extend(offsets)
             if not addressed and not taken:
                 return []
-            answer = self._transactor.commit(addressed, settled)
+            answer = transactor.commit(addressed, settled)
             # The messages stay out of their leases until the outcome is known, even if the caller gives up.
             answer.add_done_callback(partial(_committed, leases.pop_all(), taken))
         try:
@@ -303,7 +347,7 @@ class KafkaDriver(PartialDriver):
         elif (shared := self._member(name)) is not None:
             member = shared
         else:
-            group = await self._groups.id_of(spec.group, topic)
+            group = await self._groups.id_of(spec.group, topic, stable=True)
             starts = await self._groups.starts(group, topic, spec.config.start)
             member = self._members[name] = self._member(name) or self._join(spec, topic, group, starts)
         subscription = KafkaSubscription(member, self._topics, spec, partial(self._dead_letter, topic))
@@ -456,7 +500,7 @@ class KafkaDriver(PartialDriver):
     async def disconnect(self) -> None:
         """Finish transactions, leave all groups and flush pending sends."""
         try:
-            await self._transactor.close()
+            await asyncio.gather(*[each.close() for each in (self._transactor, *self._named.values())])
             await asyncio.gather(*[subscription.close() for subscription in self._subscriptions])
         finally:
             await self._catalog.close()

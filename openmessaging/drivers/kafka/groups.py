@@ -42,6 +42,9 @@ class Groups:
     Offsets are read and committed by a consumer that has the group's id but never joins, because librdkafka's admin
     client crashes (SIGSEGV, 2.16.0) while a coordinator is moving:
     https://github.com/confluentinc/librdkafka/issues/5040.
+
+    A read of `stable` offsets waits while a transaction has offsets pending in the group. Only calls that act on a
+    group's offsets ask for that: otherwise one open transaction would hold up the description of every queue.
     """
 
     def __init__(self, settings: Mapping[str, Any], topics: Topics, reader: Reader, timeout: float) -> None:
@@ -56,11 +59,15 @@ class Groups:
         self._outdated: set[str] = set()
         """The groups whose offsets this driver has set since `_queues` was last refreshed."""
 
-    async def _ask(self, group: str, work: Callable[[Consumer], T], patience: float | None = None) -> T:
+    async def _ask(
+        self, group: str, work: Callable[[Consumer], T], patience: float | None = None, *, stable: bool = False
+    ) -> T:
         """Run `work` with a client for a group id, retrying while the coordinator is not ready."""
+        isolation = "read_committed" if stable else "read_uncommitted"
+        settings = {**self._settings, "group.id": group, "enable.auto.commit": False, "isolation.level": isolation}
 
         def ask() -> T:
-            client = Consumer({**self._settings, "group.id": group, "enable.auto.commit": False})
+            client = Consumer(settings)
             try:
                 until = time.monotonic() + (self._timeout if patience is None else patience)
                 while True:
@@ -80,12 +87,12 @@ class Groups:
         except KafkaException as failure:
             raise translate_error(failure, f"group {group}") from failure
 
-    async def id_of(self, group: str, topic: Topic) -> str:
+    async def id_of(self, group: str, topic: Topic, *, stable: bool = False) -> str:
         """The id in Kafka of a group that reads a topic."""
 
         async def exists(spelling: str) -> bool:
             try:
-                return bool((await self.committed([spelling], topic))[0])
+                return bool((await self.committed([spelling], topic, stable=stable))[0])
             except OMSRuntimeException as failure:
                 if failure.code not in UNSEEN:
                     raise
@@ -110,7 +117,7 @@ class Groups:
         This library commits all partitions when it creates a group. So those beyond its commits were added later, and
         are read from their beginning. Other clients commit a partition only when they have read from it.
         """
-        [found] = await self.committed([group], topic)
+        [found] = await self.committed([group], topic, stable=True)
         done = {each.partition for each in found}
         known = max(done) + 1 if any(is_ours(each.metadata) for each in found) else topic.partitions
         if done.issuperset(range(known)):
@@ -124,7 +131,9 @@ class Groups:
                 raise
         return starts
 
-    async def committed(self, groups: Sequence[str], topic: Topic | None = None) -> list[list[TopicPartition]]:
+    async def committed(
+        self, groups: Sequence[str], topic: Topic | None = None, *, stable: bool = False
+    ) -> list[list[TopicPartition]]:
         """Each group id's committed offsets for one topic or all; an empty list for an unknown group."""
         if topic is None:
             positions = await self._topics.all_partitions() if groups else []
@@ -134,7 +143,7 @@ class Groups:
         def ask(client: Consumer) -> list[TopicPartition]:
             return [each for each in committed(client, positions) if each.offset >= 0]
 
-        return await asyncio.gather(*[self._ask(group, ask) for group in groups])
+        return await asyncio.gather(*[self._ask(group, ask, stable=stable) for group in groups])
 
     async def commit(self, group: str, topic: Topic, offsets: Mapping[int, int]) -> None:
         """Set the offsets of an inactive group. Raises 1400 if it has members."""
@@ -272,7 +281,7 @@ class Groups:
         client can only delete the whole group."""
         topic = await self._topics.find(queue)
         native, _ = await self.find(group, topic)
-        [positions] = await self.committed([native])
+        [positions] = await self.committed([native], stable=True)
         others = {each.topic for each in positions} - {topic.native}
         if others:
             step = "Delete it with Kafka's own tools, which can leave the others"

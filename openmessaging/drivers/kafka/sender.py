@@ -149,7 +149,7 @@ class Sender:
 
     async def refresh(self, topic: Topic) -> None:
         """Refresh the producers' metadata for a topic, because they refuse a partition that they do not know."""
-        await asyncio.gather(*[in_thread(_refresh, producer, topic) for producer in self._producers])
+        await asyncio.gather(*[in_thread(refresh_metadata, producer, topic) for producer in self._producers])
 
     def check(self) -> None:
         """Replace the producer if it has sends in flight and stays cut off. Those sends fail."""
@@ -228,7 +228,8 @@ class Sender:
         await in_thread(producers.clear)  # destroying a client waits for its threads
 
 
-def _refresh(producer: Producer, topic: Topic) -> None:
+def refresh_metadata(producer: Producer, topic: Topic) -> None:
+    """Refresh a producer's metadata until it has all partitions of a topic, or a short timeout has passed."""
     until = time.monotonic() + _REFRESH_TIMEOUT
     with contextlib.suppress(KafkaException):
         while time.monotonic() < until:

@@ -21,12 +21,12 @@ from openmessaging.drivers.kafka.contact import log_replaced
 from openmessaging.drivers.kafka.failures import REJOINING, is_passing, translate_error
 from openmessaging.drivers.kafka.membership import Membership
 from openmessaging.drivers.kafka.offsets import Commit, OffsetTracker
-from openmessaging.drivers.kafka.sender import PendingBatch, produce
+from openmessaging.drivers.kafka.sender import PendingBatch, produce, refresh_metadata
 from openmessaging.drivers.kafka.settings import Brokers
 from openmessaging.drivers.kafka.source import reassigned
 from openmessaging.drivers.kafka.topics import Topic
 from openmessaging.drivers.partial import unexpected
-from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import OutgoingBatch, Placement
 from openmessaging.system.threads import in_thread, start
 
@@ -54,6 +54,7 @@ _REFUSED = frozenset(
     )
 )
 _EFFECTS = frozenset((KafkaError._STATE, KafkaError._PURGE_QUEUE, KafkaError._PURGE_INFLIGHT))
+_FENCED = frozenset((KafkaError._FENCED, KafkaError.PRODUCER_FENCED, KafkaError.INVALID_PRODUCER_EPOCH))
 Addressed = tuple[Topic, int, OutgoingBatch]
 Settled = dict[Membership, dict[OffsetTracker, list[int]]]
 Outcome = list[Placement] | OMSRuntimeException
@@ -73,15 +74,15 @@ class _Aborted(Exception):
 
 
 class Transactor:
-    """A transactional producer. A `transactional.id` in its settings is the prefix of its id."""
+    """A transactional producer. Its id is the `transactional.id` of its settings plus `name`, or a random suffix."""
 
-    def __init__(self, settings: Mapping[str, Any], largest: int) -> None:
+    def __init__(self, settings: Mapping[str, Any], largest: int, name: str | None = None) -> None:
         self._prefix = str(settings.get(TRANSACTIONAL_ID) or "oms-")
         open_ms = settings.get("transaction.timeout.ms", _OPEN_MS)
         self._settings = {
             "retry.backoff.ms": 2,  # brokers refuse a transaction until the markers of the last one are written
             **settings,
-            TRANSACTIONAL_ID: self._prefix + secrets.token_hex(8),
+            TRANSACTIONAL_ID: self._prefix + (secrets.token_hex(8) if name is None else name),
             "transaction.timeout.ms": open_ms,
             "message.timeout.ms": open_ms,
         }
@@ -250,8 +251,7 @@ class Transactor:
 
     def _opened(self, topics: Sequence[Topic]) -> Producer:
         """Return the producer, replacing it if a topic has gained partitions or has a size limit outside its range."""
-        limits = [*self._sizes, *(topic.max_bytes or self._largest for topic in topics)]
-        sizes = min(limits), max(limits)
+        sizes = self._sizes_with(topics)
         counts = {topic.native: topic.partitions for topic in topics}
         if sizes != self._sizes or any(self._counts.get(name, count) < count for name, count in counts.items()):
             self._producer = None
@@ -270,12 +270,78 @@ class Transactor:
             self._producer = producer
         return self._producer
 
+    def _sizes_with(self, topics: Sequence[Topic]) -> tuple[int, int]:
+        limits = [*self._sizes, *(topic.max_bytes or self._largest for topic in topics)]
+        return min(limits), max(limits)
+
     async def close(self) -> None:
         """Return when the last transaction has ended."""
         if self._running is not None:
             await asyncio.wait([self._running])
         if self._producer is not None:
             await in_thread(setattr, self, "_producer", None)  # destroying a client waits for its threads
+
+
+class NamedTransactor(Transactor):
+    """A producer with a fixed `transactional.id`. Opening it fences earlier producers with that id.
+
+    Only `open` initializes it. If it did so again after a failure, it could fence its own successor and commit stale
+    state. So the first transaction that fails is its last.
+    """
+
+    def __init__(self, settings: Mapping[str, Any], largest: int, name: str, former: NamedTransactor | None) -> None:
+        super().__init__(settings, largest, name)
+        self.epoch: int = 1 if former is None else former.epoch + 1
+        """The number of times that this driver has opened the name."""
+        self._name = name
+        self._is_fenced = False
+        if former is not None:
+            self._sizes = former._sizes
+        self._client_sizes = self._sizes
+        """The size limits that the producer was made for. `_sizes` goes on to learn those for the next epoch."""
+
+    async def open(self) -> None:
+        """Fence the name's earlier producers, and return when their last transaction has ended."""
+        await in_thread(super()._opened, ())
+
+    def _serve(self, requests: Sequence[_Request]) -> list[Outcome]:
+        """Run requests in one transaction, which is not retried."""
+        try:
+            return list(self._transact(requests))
+        except OMSRuntimeException as raised:
+            failure = raised
+        except _Aborted as aborted:
+            failure = aborted.failure
+        self._producer = None
+        cause = failure.__cause__
+        if isinstance(cause, KafkaException) and cause.args[0].code() in _FENCED:
+            self._is_fenced = True
+            if not failure.indefinite:
+                failure = fenced(self._name)
+        elif failure.code == Code.MESSAGE_BODY_TOO_LARGE and self._sizes != self._client_sizes:
+            failure = self._given_up("was not made for the size limit of a topic")
+        return [failure] * len(requests)
+
+    def _opened(self, topics: Sequence[Topic]) -> Producer:
+        """Return the producer, which knows the topics' partitions. Raises OMSRuntimeException 1409, 1503."""
+        producer = self._producer
+        if producer is None:
+            raise fenced(self._name) if self._is_fenced else self._given_up("has failed or is closed")
+        self._sizes = self._sizes_with(topics)
+        for topic in topics:
+            if self._counts.setdefault(topic.native, topic.partitions) < topic.partitions:
+                refresh_metadata(producer, topic)
+                self._counts[topic.native] = topic.partitions
+        return producer
+
+    def _given_up(self, reason: str) -> OMSRuntimeException:
+        return error(1503, f"the producer {self._name!r} {reason}", next_step="Open it again")
+
+
+def fenced(name: str) -> OMSRuntimeException:
+    """The error for a commit of a named producer's earlier epoch."""
+    text = f"another producer has opened the name {name!r} since, or its transaction has timed out"
+    return error(1409, text, next_step="One producer per name: stop this one", field="name")
 
 
 def _snapshot(tracker: OffsetTracker, offsets: list[int]) -> Commit:

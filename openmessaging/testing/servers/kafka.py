@@ -45,6 +45,8 @@ group.initial.rebalance.delay.ms=0
 broker.session.timeout.ms=3000
 broker.heartbeat.interval.ms=500
 """
+"""A killed node can register again only when its session has expired, so a short session makes restarts quick. A
+longer `pause` fences the broker, and a transaction that ends then can hang for good (KAFKA-20734)."""
 MEMBER = """
 node.id={number}
 listeners=USERS://127.0.0.1:{port},PLAINTEXT://127.0.0.1:{far_port},CONTROLLER://127.0.0.1:{controller_port}

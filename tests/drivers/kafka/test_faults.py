@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import pytest
 
@@ -15,6 +15,18 @@ from tests.drivers.workload import LONG, PATIENT, Workload
 from tests.waiting import until_async
 
 MESSAGES = 2_000
+
+
+@pytest.fixture(scope="module")
+def pausable(kafka_server: Kafka) -> Iterator[Kafka]:
+    """A broker whose session outlasts any pause, so it is never fenced, which could leave a transaction hanging.
+
+    The shared one cannot have such a session, because a restart waits for its end.
+    """
+    if not isinstance(kafka_server, Kafka):
+        pytest.skip("kafka is not ours to hold")
+    with Kafka(settings={"broker.session.timeout.ms": str(2 * LONG * 1_000)}) as server:
+        yield server
 
 
 async def through_faults(url: str, queue: str, fault: Callable[[], object]) -> None:
@@ -90,8 +102,8 @@ async def hanging(kafka: Kafka, queue: str) -> None:
         assert result.offset >= 1
 
 
-def test_a_broker_that_hangs_is_told_in_time(kafka: Kafka, queue: str) -> None:
-    run(hanging(kafka, queue))
+def test_a_broker_that_hangs_is_told_in_time(pausable: Kafka, queue: str) -> None:
+    run(hanging(pausable, queue))
 
 
 async def forgetting(kafka: Kafka, queue: str) -> None:
@@ -126,8 +138,8 @@ def test_a_broker_that_lost_its_last_records_is_sent_to_again(kafka: Kafka, queu
     asyncio.run(asyncio.wait_for(forgetting(kafka, queue), LONG))
 
 
-async def test_an_outage_shows_in_health_and_uses_up_no_attempt(kafka: Kafka, queue: str) -> None:
-    app, begun, may_end = oms.App(kafka.url, {"OPERATION_TIMEOUT": 8_000}), asyncio.Event(), asyncio.Event()
+async def test_an_outage_shows_in_health_and_uses_up_no_attempt(pausable: Kafka, queue: str) -> None:
+    app, begun, may_end = oms.App(pausable.url, {"OPERATION_TIMEOUT": 8_000}), asyncio.Event(), asyncio.Event()
     once = oms.Backoff(max_delivery=1)
 
     @app.listener(queue, group=queue, sends_to=f"{queue}-out", retry=once, invisible_time=6)
@@ -140,14 +152,14 @@ async def test_an_outage_shows_in_health_and_uses_up_no_attempt(kafka: Kafka, qu
         await app.send(f"{queue}-out", 0)
         await app.send(queue, 1)
         await begun.wait()
-        kafka.pause()
+        pausable.pause()
         try:
             may_end.set()
             for reason in ("receiving failed", "results cannot be sent"):
                 await until_async(lambda part=reason: part in str(app.health().reasons))
             assert app.health().live
         finally:
-            kafka.resume()
+            pausable.resume()
         await until_async(lambda: app.health().ready)
         async with app.access_point.create_pull_consumer(f"{queue}-out", f"{queue}-out") as consumer:
             assert [(await consumer.receive(LONG)).json() for _ in range(2)] == [0, 1]

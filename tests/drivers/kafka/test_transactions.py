@@ -1,13 +1,14 @@
 """Consuming, processing and producing in one Kafka transaction."""
 
 import asyncio
+from contextlib import closing
 
 import pytest
-from confluent_kafka import KafkaError, KafkaException, Producer
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
 import openmessaging as oms
 from openmessaging.model.errors import OMSRuntimeException
-from tests.drivers.kafka.conftest import opened, receive, send
+from tests.drivers.kafka.conftest import native, opened, receive, send
 
 
 async def forward(producer, message, target, body=None):
@@ -68,6 +69,37 @@ async def test_after_a_lost_answer_kafka_says_whether_it_was_committed(kafka, qu
                 await forward(producer, message, f"{queue}-out")
         async with point.create_pull_consumer(f"{queue}-out", f"{queue}-out") as consumer:
             assert [message.data for message in await receive(consumer, 2)] == [b"0", b"1"]
+
+
+async def test_an_open_transaction_holds_up_no_description_but_its_group_waits_for_it(kafka, queue):
+    async with opened(kafka, queue) as point, oms.connect(kafka.url, {"OPERATION_TIMEOUT": 10_000}) as observer:
+        await point.resource_manager().create_queue(unrelated := f"{queue}-unrelated")
+        await send(point, queue, b"0", b"1", b"2")
+        group, producer = Consumer(native(kafka, group_id=queue)), Producer(native(kafka, transactional_id=queue))
+
+        def begin(offset):
+            producer.begin_transaction()
+            positions = [TopicPartition(queue, 0, offset)]
+            producer.send_offsets_to_transaction(positions, group.consumer_group_metadata(), 30)
+
+        async def first():
+            async with point.create_pull_consumer(queue, queue) as consumer:
+                return (await consumer.receive(30)).data
+
+        with closing(group):
+            producer.init_transactions(30)
+            begin(1)
+            producer.commit_transaction(30)
+            begin(2)
+            try:
+                receiving, manager = asyncio.create_task(first()), observer.resource_manager()
+                assert (await manager.describe_queue(unrelated)).groups == []
+                assert (await manager.describe_queue(queue)).groups == [queue]
+                assert (await manager.describe_group(queue, queue)).lag == 2
+                assert not receiving.done()
+            finally:
+                producer.commit_transaction(30)
+            assert await receiving == b"2"
 
 
 async def test_the_results_of_a_listener_share_transactions_and_keep_their_order(kafka, queue):
