@@ -19,7 +19,7 @@ FUZZ_SECONDS ?= 300
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup check format test test-slow test-systems clients dashboard pictures demo simulate conformance nightly $(NIGHTLY) bench docs site lock clean
+.PHONY: help setup check format test test-slow test-systems spark clients dashboard pictures demo simulate conformance nightly $(NIGHTLY) bench docs site lock clean
 
 help: ## show this list
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 22
@@ -59,6 +59,13 @@ test-slow: $(STAMP) ## the costly tests: earlier releases, more seeds, the progr
 test-systems: $(STAMP) ## the tests on real brokers, databases and a browser, as far as they are installed; SYSTEM=kafka for one
 	$(PYTEST) -m "system and not soak" $(addprefix --system=,$(SYSTEM))
 
+spark: build/spark/.stamp ## install PySpark (450 MB) into build/spark, where the tests of Spark find it; they also need Java 17
+
+build/spark/.stamp: requirements/spark.lock | $(STAMP)
+	rm -rf build/spark
+	$(PY) -m pip install --quiet --disable-pip-version-check --no-deps --target build/spark --requirement $<
+	@touch $@
+
 clients: $(STAMP) ## the clients in Go and C++: linters, their tests, the kit, and all three languages together; .ci/run names the packages
 	$(CLIENT) clients/go lint test checked
 	$(CLIENT) clients/cpp lint test checked
@@ -85,7 +92,7 @@ conformance: $(STAMP) ## the kit against each system, its real server started fo
 nightly: ## what takes hours: all of the parts below, also after one has failed
 	@$(MAKE) --keep-going $(NIGHTLY)
 
-nightly-tests: $(STAMP) ## the long tests, and the property tests with fresh examples
+nightly-tests: $(STAMP) spark ## the long tests, and the property tests with fresh examples
 	$(PY) -m pytest -m soak --ignore=tests/clients
 	$(PYTEST) -m "hypothesis and not soak" --hypothesis-profile fresh
 

@@ -30,6 +30,7 @@ nav:
       - tutorial/orders/10-every-evening.md
       - tutorial/orders/11-copies-for-others.md
       - tutorial/orders/12-the-whole-system.md
+      - tutorial/flights.md
   - Messaging:
       - how-to/send-messages.md
       - how-to/consumers.md
@@ -47,6 +48,9 @@ nav:
       - how-to/request-and-reply.md
       - how-to/replay.md
       - how-to/table.md
+      - how-to/sql.md
+      - how-to/windows.md
+      - how-to/spark.md
       - how-to/interceptors.md
       - how-to/namespaces.md
   - Applications:
@@ -140,6 +144,7 @@ nav:
           - reference/python/connectors.md
           - reference/python/omci.md
           - reference/python/schemas.md
+          - reference/python/streaming.md
           - reference/python/ledger.md
           - reference/python/benchmark.md
           - reference/python/interceptors.md
@@ -206,6 +211,7 @@ nav:
           - design/servers.md
           - design/sharing.md
           - design/storage.md
+          - design/streaming.md
           - design/threat-model.md
           - design/timers.md
           - design/transactions.md

@@ -64,7 +64,8 @@ def check_contents(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as archive:
         names = archive.namelist()
         page = archive.read(next(name for name in names if name.endswith("/METADATA"))).decode()
-    assert [name for name in names if not name.startswith(("openmessaging/", "openmessaging-"))] == []
+    beside = [name for name in names if not name.startswith(("openmessaging/", "openmessaging-"))]
+    assert beside == ["pyspark_openmessaging.py"], beside  # Spark looks for formats in modules with such names
     simulation = {name.split("/", 2)[2] for name in names if name.startswith("openmessaging/simulation/")}
     assert simulation == SIMULATION_TOOLS, f"scenarios belong into tests/simulation: {simulation ^ SIMULATION_TOOLS}"
     assert "# OpenMessaging for Python" in page

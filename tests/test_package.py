@@ -61,4 +61,4 @@ def test_all_is_all_that_needs_no_compiler() -> None:
         names = {name for group in found for name in group.split(",")}
         return names.union(*map(named, names))
 
-    assert named("all") == EXTRAS.keys() - {"all", "amqp"}
+    assert named("all") == EXTRAS.keys() - {"all", "amqp", "spark"}

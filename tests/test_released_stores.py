@@ -1,4 +1,4 @@
-"""What only the second release stores is written by its code, opened whole by today's, and continued.
+"""What only the second release stores, and the callbacks of both, are written by their code and continued by today's.
 
 Plain stores of both releases are in `drivers/embedded/test_older_stores.py`.
 """
@@ -6,19 +6,25 @@ Plain stores of both releases are in `drivers/embedded/test_older_stores.py`.
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
+from typing import Any
 
+import httpx
 import pytest
+from msgspec.structs import astuple
 
 from openmessaging import blocking, connect, schemas
 from openmessaging.ledger import Ledger
 from openmessaging.storage.inspect import verify
 from openmessaging.testing.servers import LocalCluster
-from tests.released import ROOT, SECOND, environment, oms, released, run
+from tests.released import RELEASES, ROOT, SECOND, environment, oms, released, run, server
+from tests.server.http.binding.requests import consuming, produce
+from tests.server.http.callbacks.receiver import Receiver
 from tests.waiting import PATIENCE, until
 
 pytestmark = pytest.mark.slow
@@ -174,6 +180,89 @@ async def test_a_schema_registry(then: Path, tmp_path: Path) -> None:
         assert await registry.check("flights", schemas.Definition("AVRO", FLIGHT % (gate % "")))
         added = await registry.register("flights", schemas.Definition("AVRO", FLIGHT % (gate % ', "default": 0')))
         assert (added.version, added.id) == (2, last_id + 1)
+
+
+def contents(store: Path, queue: str) -> tuple[Any, ...]:
+    """The settings of a queue, and the place, key, body, properties and headers of each of its messages."""
+    with blocking.connect(store) as mq:
+        info = mq.resource_manager().describe_queue(queue)
+        found = [(it.partition, it.offset, *astuple(it.record)) for it in mq.resource_manager().browse(queue)]
+    assert found
+    return info.config, info.offsets, found
+
+
+def test_changes_of_schemas_are_stored_as_they_were(then: Path, tmp_path: Path) -> None:
+    def written(sources: Path, folder: Path) -> str:
+        folder.mkdir()
+        run(sources, "-c", REGISTER, directory=folder)
+        shown = repr(contents(folder / "store", "oms.system://schemas"))
+        return re.sub(r'"(token|time_ms|checksum)":("[0-9a-f]{32}"|\d+)', r"\1", shown)
+
+    assert written(ROOT, tmp_path / "now") == written(then, tmp_path / "then")
+
+
+ENTRIES = """
+import asyncio, sys
+import openmessaging as oms
+from openmessaging.connectors.worker.table import COMPACT_AFTER, Table
+
+async def main():
+    async with oms.connect(sys.argv[1]) as mq:
+        await mq.resource_manager().create_queue("copied", 1, retention="keep")
+        for table in (Table(mq, "compacted"), Table(mq, "copied")):
+            for number in range(COMPACT_AFTER // 100 + 3):
+                await table.put({f"k{key}": b"%d" % number for key in range(100)})
+            await table.put({"k0": b""})
+            await table.compact()
+            await table.put({"k1": b"last"})
+
+asyncio.run(main())
+"""
+
+
+def test_tables_of_connectors_are_stored_as_they_were(then: Path, tmp_path: Path) -> None:
+    run(then, "-c", ENTRIES, str(tmp_path / "then"))
+    run(ROOT, "-c", ENTRIES, str(tmp_path / "now"))
+    for queue in ("compacted", "copied"):
+        assert contents(tmp_path / "now", queue) == contents(tmp_path / "then", queue)
+    assert "connect.original" in repr(contents(tmp_path / "now", "copied"))
+
+
+CALLBACKS = """
+[callbacks]
+hosts = ["127.0.0.1:*"]
+networks = ["127.0.0.0/8"]
+plain_http = true
+keys = [{id = "k1", secret = "a-secret-of-more-than-32-characters"}]
+"""
+
+
+@pytest.mark.parametrize("commit", RELEASES)
+def test_callbacks_are_stored_as_they_were_and_resume(commit: str, tmp_path: Path) -> None:
+    (config := tmp_path / "oms.toml").write_text(CALLBACKS)
+
+    @contextmanager
+    def client_of(sources: Path, folder: str) -> Iterator[httpx.Client]:
+        running = server(sources, tmp_path / folder, "--config", str(config))
+        with running, httpx.Client(base_url=running.http_url, timeout=PATIENCE, trust_env=False) as client:
+            yield client
+
+    with closing(Receiver()) as receiver:
+        for sources, folder in ((released(commit), "then"), (ROOT, "now")):
+            with client_of(sources, folder) as client:
+                for queue, path in (("orders", "old"), ("stopped", "stopped"), ("orders", "new")):
+                    fields = consuming(queue, **{"x-oms-callbackURL": f"{receiver.url}&{path}"})
+                    client.post("/", headers=fields).raise_for_status()
+                client.post("/", headers=consuming("stopped", **{"x-oms-callbackURL": ""})).raise_for_status()
+        before, now = (contents(tmp_path / folder / "store", "oms.system://callbacks") for folder in ("then", "now"))
+        assert now == before
+        assert [bool(body) for _, _, body, *_ in now[2]] == [True, True, True, False]
+
+        with client_of(ROOT, "then") as client:
+            [resumed] = client.get("/v1/callbacks").json()["callbacks"]
+            assert resumed["url"] == f"{receiver.url}&new"
+            produce(client, "orders", b"pizza").raise_for_status()
+            assert [call.body for call in receiver.wait(1)] == [b"pizza"]
 
 
 def test_proofs_stay_valid_and_their_tree_grows(then: Path, tmp_path: Path) -> None:

@@ -14,6 +14,7 @@ import { SchedulesPage } from "./pages/schedules";
 import { SchemasPage, SubjectPage } from "./pages/schemas";
 import { SignInPage } from "./pages/sign-in";
 import { UsersPage } from "./pages/users";
+import { WindowsPage } from "./pages/windows";
 import { Page, Waiting } from "./parts/page";
 import { place, to } from "./router";
 import { authorization, link, refused, signOut } from "./session";
@@ -28,6 +29,7 @@ const PAGES: [path: string, name: string][] = [
   ["delayed", "Delayed"],
   ["schedules", "Schedules"],
   ["routes", "Routes"],
+  ["windows", "Windows"],
   ["pipelines", "Pipelines"],
   ["schemas", "Schemas"],
   ["connections", "Connections"],
@@ -47,6 +49,7 @@ function Here({ cluster }: { cluster: Loaded<Cluster | null> }) {
   if (page === "delayed") return <DelayedPage queue={rest[0]} />;
   if (page === "schedules") return <SchedulesPage />;
   if (page === "routes") return <RoutesPage />;
+  if (page === "windows") return <WindowsPage />;
   if (page === "pipelines") return rest[0] ? <PipelinePage key={rest[0]} name={rest[0]} /> : <PipelinesPage />;
   if (page === "schemas") return rest[0] ? <SubjectPage key={rest[0]} name={rest[0]} /> : <SchemasPage />;
   if (page === "connections") return <ConnectionsPage />;

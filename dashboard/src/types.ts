@@ -143,6 +143,25 @@ export interface Route {
   paused: boolean;
 }
 
+export interface WindowJob {
+  name: string;
+  state: "running" | "stopped" | "stalled" | "failing";
+  problem: string | null;
+  queues: string[];
+  target: string;
+  kind: "tumbling" | "hopping" | "session";
+  sizeMs: number | null;
+  everyMs: number | null;
+  gapMs: number | null;
+  lag: number;
+  watermarkMs: number | null;
+  openMessages: number;
+  read: number;
+  results: number;
+  late: number;
+  invalid: number;
+}
+
 export interface Explanation {
   route: string;
   source: string;

@@ -39,6 +39,7 @@ from openmessaging.runtime.state import ServiceState, not_started
 
 if TYPE_CHECKING:
     from openmessaging.schemas import Registry
+    from openmessaging.streaming.windows.definition import Definition
 
 logger = logging.getLogger("openmessaging.app")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -52,9 +53,9 @@ class App(Declarations, JobCalls):
     """An application made of listeners. Run it with `oms run`, `app.run_sync()`, `await app.run()` or `async with`.
 
     A listener's parameters are filled by type: `oms.Message` gets the message, `oms.ListenerContext` its context,
-    `oms.App` this app, and `Annotated[T, oms.Depends(function)]` a dependency. One remaining parameter gets the decoded
-    body, or its only field if that has the parameter's name; several get its fields. A plain function runs in a thread
-    and may block.
+    `oms.App` this app, `oms.jobs.KeyState` the value of its key, and `Annotated[T, oms.Depends(function)]` a
+    dependency. One remaining parameter gets the decoded body, or its only field if that has the parameter's name;
+    several get its fields. A plain function runs in a thread and may block.
 
     A message is acknowledged when the listener returns, and redelivered after a back-off if it raises. A body that
     cannot be decoded is dead-lettered at once, with the invalid field as the reason.
@@ -124,6 +125,7 @@ class App(Declarations, JobCalls):
         self.schedules: dict[str, tuple[str, bytes, dict[str, Any]]] = {}
         """Queue, body and settings of the declared schedules; read when the app starts."""
         self.routes: list[AppRoute] = []
+        self.windows: list[Definition] = []
         self.publishers: list[Publisher[Any]] = []
         self.relays: list[Relay] = []
         self.dependency_overrides: dict[Callable[..., Any], Callable[..., Any]] = {}
@@ -182,8 +184,8 @@ class App(Declarations, JobCalls):
         """Connect, enter the lifespan and start the listeners, unless already started.
 
         Args:
-            only: run only these: names of functions, of the queues that they consume, or of relays. None: all. The
-                queues, schedules and routes of the others are still created.
+            only: run only these: names of functions, of the queues that they consume, or of relays and windows.
+                None: all. The queues, schedules and routes of the others are still created.
             exclude: do not run these.
 
         What `check` finds is logged, or named in the error if the app cannot start.
@@ -203,7 +205,10 @@ class App(Declarations, JobCalls):
             return missing + await checking.asked_of_system(self, chosen, access_point)
 
     async def launch(self, access_point: AccessPoint, watch: Watch) -> None:
-        """Like `start`, but with the given access point and a wrapper around each call; for test kits."""
+        """Like `start`, but with the given access point and a wrapper around each call; for test kits.
+
+        Window jobs do nothing until their `step` is called.
+        """
         self._borrowed |= self._running is None
         # A test must not write to the real registry.
         await self._launch(access_point, watch, bool(self.schemas), select(self))
@@ -214,7 +219,7 @@ class App(Declarations, JobCalls):
         if self._running is not None and self._running.chosen is None and chosen is not None:
             raise error(1418, "the app is open for sending only", next_step="Start it outside of `app.sending()`")
         if self._running is None:
-            self._running = AppResources(self, access_point, watch, chosen)
+            self._running = AppResources(self, access_point, watch, chosen, steps_windows=not self._borrowed)
             self._started_in = os.getpid()
             try:
                 await self._running.open(schemas)
@@ -272,8 +277,10 @@ class App(Declarations, JobCalls):
         with StopSignals(self.grace) as signals:
             await self.start(only=only, exclude=exclude)
             async with self:
-                counts = len(self.running.consumers), len(self.running.endpoints)
-                logger.info("%s runs on %s: %d listener(s), %d service(s)", self.title, self.url, *counts)
+                running = self.running
+                parts = f"{len(running.consumers)} listener(s), {len(running.endpoints)} service(s)"
+                parts += f", {len(running.windows)} window(s)" if running.windows else ""
+                logger.info("%s runs on %s: %s", self.title, self.url, parts)
                 if once:
                     await self.running.drain(signals.came)
                 else:

@@ -1,11 +1,14 @@
-"""An app's HTTP endpoints (health, AsyncAPI document, documentation), through ASGI or a minimal built-in server.
+"""An app's HTTP endpoints (health, metrics, AsyncAPI document, documentation), through ASGI or a built-in server.
 
-The built-in server is for health probes (`oms run --health`): it answers one GET per connection.
+The built-in server is for health probes and scrapes (`oms run --health`): it answers one GET per connection.
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
+import socket
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from http import HTTPStatus
@@ -15,19 +18,76 @@ import msgspec
 
 from openmessaging.app.asyncapi import document
 from openmessaging.app.page import page
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.runtime.positions import SPARSE_OFFSETS
+from openmessaging.serving.exposition import CONTENT_TYPE, text
+from openmessaging.serving.window_metrics import LAG, WindowStatus, families, status_of
+from openmessaging.system.threads import in_thread
 
 if TYPE_CHECKING:
     from openmessaging.app.application import App, ASGIApp
+    from openmessaging.streaming.windows.job import Job
 
 Answer = tuple[int, str, bytes]
 """Status, content type, body."""
 JSON = "application/json"
 REQUEST_SECONDS = 5.0
 """Seconds that the built-in server waits for a request."""
+SCRAPE_SECONDS = 5.0
+"""Seconds that a scrape waits for the broker: half of Prometheus' default timeout."""
+
+
+class Endpoints:
+    """The endpoints of an app, for one server. `patience`: the seconds that a scrape waits for the broker."""
+
+    def __init__(self, app: App, patience: float = SCRAPE_SECONDS) -> None:
+        self._app, self._patience = app, patience
+        self._reads: dict[Job, asyncio.Task[WindowStatus | None]] = {}
+        """The last read of each job's status. Scrapes share it, so that a broker that hangs holds one thread."""
+
+    async def get(self, path: str) -> Answer:
+        """The response to a GET request."""
+        if path.rstrip("/") == "/metrics":
+            return 200, CONTENT_TYPE, (await self._metrics()).encode()
+        return answer(self._app, path)
+
+    async def _metrics(self) -> str:
+        try:
+            running = self._app.running
+        except OMSRuntimeException:  # not started
+            return ""
+        jobs = {f"{running.access_point.namespace}://{job.definition.name}": job for job in running.windows}
+        unfinished = {job: read for job, read in self._reads.items() if not read.done()}
+        self._reads = reads = {
+            job: unfinished.get(job) or asyncio.create_task(in_thread(_status, name, job)) for name, job in jobs.items()
+        }
+        if reads:
+            await asyncio.wait(reads.values(), timeout=self._patience)
+        found = {name: reads[job].result() if reads[job].done() else None for name, job in jobs.items()}
+        unreachable = [name for name, status in found.items() if status is None]
+        counts = running.access_point.system not in SPARSE_OFFSETS
+        made = families([each for each in found.values() if each], unreachable=unreachable)
+        return "".join(text(each) for each in made if counts or each.name != LAG)
+
+
+def _status(name: str, job: Job) -> WindowStatus | None:
+    """Fetch a window job's status from the broker. Blocks, and returns None if that fails or there is no checkpoint."""
+    try:
+        progress = job.progress()
+    except OMSRuntimeException:
+        return None
+    if progress is None:
+        return None
+    checkpoint, offsets = progress
+    if not checkpoint.owner.startswith(f"{socket.gethostname()}:{os.getpid()}/"):
+        return status_of(name, checkpoint, offsets, time.time() - checkpoint.written_ms / 1000)
+    # The active process's own copy has no current `written_ms`. It knows its problems, also those it cannot store.
+    problem = "; ".join(job.problems(outages=True)) or None
+    return status_of(name, msgspec.structs.replace(checkpoint, problem=problem), offsets, 0.0)
 
 
 def answer(app: App, path: str) -> Answer:
-    """The response to a GET request."""
+    """The response to a GET request that needs no broker."""
     match path.rstrip("/"):
         case "/health/live":
             return _health(app.health().live, app)
@@ -37,7 +97,7 @@ def answer(app: App, path: str) -> Answer:
             return 200, JSON, msgspec.json.encode(document(app))
         case "/docs" | "":
             return 200, "text/html; charset=utf-8", page(document(app)).encode()
-    return 404, JSON, b'{"error":"there are /health/live, /health/ready, /docs and /asyncapi.json"}'
+    return 404, JSON, b'{"error":"there are /health/live, /health/ready, /metrics, /docs and /asyncapi.json"}'
 
 
 def _health(well: bool, app: App) -> Answer:
@@ -46,6 +106,7 @@ def _health(well: bool, app: App) -> Answer:
 
 def asgi(app: App) -> ASGIApp:
     """See `App.asgi`."""
+    endpoints = Endpoints(app)
 
     async def serve(scope: Any, receive: Any, send: Any) -> None:
         if scope["type"] == "lifespan":
@@ -53,7 +114,9 @@ def asgi(app: App) -> ASGIApp:
         elif scope["type"] == "http":
             path = scope["path"].removeprefix(scope.get("root_path", ""))
             status, kind, body = (
-                answer(app, path) if scope["method"] in ("GET", "HEAD") else (405, JSON, b'{"error":"only GET"}')
+                await endpoints.get(path)
+                if scope["method"] in ("GET", "HEAD")
+                else (405, JSON, b'{"error":"only GET"}')
             )
             headers = [(b"content-type", kind.encode()), (b"content-length", str(len(body)).encode())]
             await send({"type": "http.response.start", "status": status, "headers": headers})
@@ -81,6 +144,7 @@ async def served(app: App, host: str, port: int) -> AsyncIterator[int]:
 
     Raises OSError when the port is taken.
     """
+    endpoints = Endpoints(app)
 
     async def on_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
@@ -90,7 +154,7 @@ async def served(app: App, host: str, port: int) -> AsyncIterator[int]:
                     pass
             if len(request) == 3:
                 path = request[1].partition("?")[0]
-                status, kind, body = answer(app, path) if request[0] == "GET" else (405, JSON, b"{}")
+                status, kind, body = await endpoints.get(path) if request[0] == "GET" else (405, JSON, b"{}")
                 head = f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\ncontent-type: {kind}\r\n"
                 head += f"content-length: {len(body)}\r\nconnection: close\r\n\r\n"
                 writer.write(head.encode() + body)

@@ -16,7 +16,7 @@ import msgspec
 
 from openmessaging.app.signature import without_none
 from openmessaging.model.access_point import resolve
-from openmessaging.model.codec import Codec, is_pydantic, schema_of_custom
+from openmessaging.model.codec import Codec, JsonCodec, is_pydantic, schema_of_custom
 from openmessaging.model.message import Message
 from openmessaging.model.rpc import REPLY_TO
 from openmessaging.routing.text import show_operator
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from openmessaging.app.listener import Listener
     from openmessaging.app.route import AppRoute
     from openmessaging.app.service import Service
+    from openmessaging.streaming.windows.definition import Definition
 
 REFERENCE = "#/components/schemas/{name}"
 
@@ -55,6 +56,8 @@ class _Writer:
             self._service(service)
         for route in app.routes:
             self._route(route)
+        for window in app.windows:
+            self._window(window, JsonCodec())
         for publisher in app.publishers:
             operation = {
                 "action": "send",
@@ -137,6 +140,14 @@ class _Writer:
         for target in route.targets:
             operation = {"action": "send", **self._exchange(target, kind, route.codec), "x-oms-route": route.title}
             self._operations[self._free(f"{route.title}-to-{target}")] = operation
+
+    def _window(self, window: Definition, codec: Codec) -> None:
+        named = {"x-oms-window": window.name}
+        for queue in window.queues:
+            operation = {"action": "receive", **self._exchange(queue, window.schemas.get(queue) or Any, codec), **named}
+            self._operations[self._free(f"{window.name}-from-{queue}")] = operation
+        operation = {"action": "send", **self._exchange(window.sends_to, Any, codec), **named}
+        self._operations[self._free(f"{window.name}-to-{window.sends_to}")] = operation
 
     def _exchange(self, queue: str, kind: Any, codec: Codec, address: str | None = "") -> dict[str, Any]:
         """Register a channel and a message type, and return references to both. `address` is None if dynamic."""

@@ -14,10 +14,12 @@ from openmessaging.app.jobs import queues as job_queues
 from openmessaging.app.listener import Listener
 from openmessaging.app.outbox.relay import CHECKPOINTS
 from openmessaging.app.results import has_messages
+from openmessaging.app.state import lack_of_support
 from openmessaging.model.checking import Problem, Use
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.keywords import settings_for
 from openmessaging.model.spi import Capability, GroupConfig, capabilities_of, next_step_for
+from openmessaging.model.window_checkpoint import has_exact_windows
 from openmessaging.runtime.aio.consuming.consumer import is_pattern
 from openmessaging.runtime.aio.requesting import mailboxes
 
@@ -46,12 +48,19 @@ async def missing_features(app: App, chosen: Selection, access_point: AccessPoin
         for who, capability in _needs(app, chosen)
         if capability not in has
     ]
+    lacks = [lack_of_support(each, access_point) for each in chosen.listeners]
+    found += [Problem(each.reason, each.next_step) for each in lacks if each is not None]
     if Capability.MAILBOX not in has and not {Capability.ADMIN, Capability.BROWSE} <= has:
         step = "Use a system that has request and reply; see the table of systems"
         found += [Problem(f"the service {each.name} needs request and reply", step) for each in chosen.services]
     if Capability.TRANSACTIONS not in has and (senders := [each.name for each in chosen.listeners if _sends(each)]):
         text = f"the results of {', '.join(senders)} are sent before the acknowledgement, and twice after a crash"
         found.append(Problem(text, step_for(Capability.TRANSACTIONS), fatal=False))
+    if chosen.windows and not has_exact_windows(has, (await access_point.get_driver()).fences):
+        names = ", ".join(each.name for each in chosen.windows)
+        text = f"the results of the windows {names} may be sent twice after a crash, with the same message ids"
+        step = "Drop repeats by id, or use a system with transactions and deduplication, which emulate= may add"
+        found.append(Problem(text, step, fatal=False))
     functions = [each.function for each in (*chosen.listeners, *chosen.services, *chosen.routes)]
     for call in feature_calls(functions, has):
         text = f"{call.place} seems to use {call.what}, which needs {call.capability}"
@@ -66,6 +75,8 @@ def _needs(app: App, chosen: Selection) -> Iterator[tuple[str, Capability]]:
     yield from ((f"the route {each.title}", Capability.ROUTING) for each in app.routes)
     for capability in (Capability.UNIQUE, Capability.TRANSACTIONS):
         yield from ((f"the relay of {each.queue}", capability) for each in chosen.relays)
+    for capability in (Capability.BROWSE, Capability.ADMIN):
+        yield from ((f"the window {each.name}", capability) for each in chosen.windows)
     for listener in chosen.listeners:
         settings = [
             ("order", listener.order == "key", [Capability.KEY_ORDER]),
@@ -97,6 +108,7 @@ async def asked_of_system(app: App, chosen: Selection, access_point: AccessPoint
     uses += await _own_queues(chosen, access_point)
     targets = [each.queue for each in app.publishers] + [queue for queue, _, _ in app.schedules.values()]
     targets += [queue for route in app.routes for queue in route.targets]
+    targets += [queue for each in chosen.windows for queue in (each.sends_to, each.late_queue, each.invalid_queue)]
     uses += [use for queue in dict.fromkeys(map(full, targets)) if (use := Use(queue, sends=True)) not in uses]
     return await _ask(uses, access_point) + await _of_mailboxes(chosen, access_point)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import math
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, Unpack, overload
 
@@ -62,6 +62,7 @@ class Declarations(Sender):
         max_processing: Seconds | None = 900.0,
         rate_limit: float | str | None = None,
         keep_results: Seconds | None = None,
+        state: str | None = None,
         on_error: Rules | None = None,
         middleware: Iterable[Middleware] = (),
     ) -> Callable[[F], F]:
@@ -87,6 +88,8 @@ class Declarations(Sender):
             rate_limit: messages per second for all workers of the group together, or text such as `"100/m"`. It is set
                 for each queue when the app starts. None leaves the group as it is.
             keep_results: keep each message's state and progress, and for this many seconds its result; see `App.job`.
+            state: the compacted queue, created if missing, that keeps a value per message key for a parameter of type
+                `oms.jobs.KeyState`. It needs `order="key"` and one queue, and excludes `batch` and `keep_results`.
             on_error: exception rules that take precedence over the app's.
             middleware: wraps this listener, inside the app's middleware.
 
@@ -115,6 +118,7 @@ class Declarations(Sender):
                 max_processing=_limit(max_processing),
                 rate_limit=per_second(rate_limit),
                 keep_results=_kept_for(keep_results),
+                state=state,
                 rules=on_error or {},
                 middleware=tuple(middleware),
             )
@@ -357,6 +361,72 @@ class Declarations(Sender):
 
         return self._decorator(add)
 
+    @explains_keywords
+    def window(
+        self,
+        queue: str | Iterable[str],
+        *,
+        sends_to: str,
+        size: Seconds | None = None,
+        every: Seconds | None = None,
+        gap: Seconds | None = None,
+        sql: str | None = None,
+        time: str | Mapping[str, str] = "_time",
+        grace: Seconds = 0,
+        idle: Seconds | None = 5,
+        key: str | None = None,
+        tables: Iterable[str] = (),
+        schema: Any = None,
+        start: str = "earliest",
+        name: str | None = None,
+    ) -> Callable[[F], F]:
+        """Declare a job that computes results for each window of time over a queue. Needs the extra `sql`.
+
+        Call it with `sql`, or decorate a function that gets a window's rows as a `pyarrow.Table`: one for each queue,
+        then one for each of `tables`. It returns a dict or dataclass, a list of them, a table, or None. Each row of the
+        result becomes a JSON message with `window_start` and `window_end`. The columns are those of a `Scan`.
+
+        Args:
+            queue: one queue, or several to join.
+            sends_to: the queue for the results.
+            size: the seconds that a tumbling or hopping window lasts.
+            every: the seconds between the starts of hopping windows.
+            gap: instead of `size`, the seconds without a message of a key that end its session.
+            sql: a query in DuckDB's SQL. In it, each queue is a table with the rows of one window.
+            time: the column or SQL expression of the event time, or one for each queue: a timestamp, ISO text, or
+                milliseconds since 1970. By default it is the time when a message was stored.
+            grace: the seconds by which a message may be behind earlier ones. Later ones may go to `NAME.late`.
+            idle: the seconds after which a silent partition follows the clock; None: only messages close windows.
+            key: the field of a result that is its message key. For sessions, the column that they are formed by; None
+                there: the message key.
+            tables: queues to look values up in, usually compacted ones.
+            schema: the class whose fields are the columns, or one for each queue; None: they are inferred.
+            start: where a new job begins: `earliest`, `latest`, `offset:<n>` or `ts:<ms>`.
+            name: the job's name; None: `sends_to`. Its checkpoints go to the queue `window.NAME`.
+
+        Raises OMSRuntimeException 1418 for a wrong argument or a name in use. Starting raises it if the queues, times
+        or lengths differ from those of the checkpoint.
+        """
+        from openmessaging.streaming.windows.definition import define  # most apps need neither DuckDB nor Arrow
+
+        made = define(
+            queues_of(queue, "window"), sends_to=sends_to, size=size, every=every, gap=gap, grace=grace, idle=idle,
+            time=time, key=key, sql=sql, tables=tables, schema=schema, start=start, name=name,
+        )  # fmt: skip
+
+        def add(app: App) -> None:
+            if any(each.name == made.name for each in app.windows):
+                step = "Give one of them a name="
+                raise error(1418, f"two windows would be named {made.name}", next_step=step, field="name")
+            app.windows.append(made)
+
+        def decorate(function: F) -> F:
+            made.attach(function)
+            return function
+
+        self._declare(add)
+        return decorate
+
     def _declare(self, declaration: Callable[[App], object]) -> None:
         """Apply a declaration to the app, now or when there is one."""
         raise NotImplementedError
@@ -380,6 +450,11 @@ def _check_alone(app: App, made: Listener | Service) -> None:
 
 def _add_listener(app: App, made: Listener) -> None:
     _check_alone(app, made)
+    for other in app.listeners if made.state is not None else ():
+        if other.state == made.state:
+            text = f"{made.name} and {other.name} would overwrite each other's values in {made.state}"
+            step = "Give each a state= of its own, or send both kinds of messages to one listener"
+            raise error(1418, text, next_step=step, field="state")
     app.listeners.append(made)
     for word in ("delay", "apply_async", "send", "send_with_options"):  # how Celery and Dramatiq start a job
         if inspect.isfunction(made.function) and not hasattr(made.function, word):

@@ -10,7 +10,9 @@ from msgspec.structs import replace
 from openmessaging.app.callee import Callee, decoder_of
 from openmessaging.app.jobs.context import JobContext, job_context
 from openmessaging.app.signature import Depends, Signature, bad, signature, without_none
+from openmessaging.app.state import state_of, value_type
 from openmessaging.filters import compile_condition
+from openmessaging.model.codec import decoder
 from openmessaging.model.errors import error
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.aio.consuming.consumer import is_pattern
@@ -35,6 +37,8 @@ class Listener(Callee, frozen=True, eq=False):
     keep_results: float | None = None
     skips: bool = False
     """Whether it is a cron function with `skip_if_running`."""
+    state: str | None = None
+    """The queue that keeps its value per key."""
 
     @property
     def takes_batches(self) -> bool:
@@ -70,6 +74,9 @@ def listener(function: Callable[..., Any], names: Mapping[str, Any] | None, **se
     """Create a listener. Raises OMSRuntimeException 1418 for an unfillable parameter or an invalid filter."""
     made = Listener(function=function, signature=signature(function, names), **settings)
     made = replace(made, signature=_with_job_context(made))
+    made = replace(made, signature=_with_state(made))
+    if made.state is not None:
+        _check_state(made)
     for field in ("rate_limit", "keep_results"):
         if getattr(made, field) is not None and any(map(is_pattern, made.queues)):
             raise error(
@@ -97,3 +104,44 @@ def _with_job_context(made: Listener) -> Signature:
                 raise bad(made.function, parameter.name, text, "Add keep_results=86400, or take an oms.ListenerContext")
             parameters[at] = replace(parameter, depends=Depends(job_context))
     return replace(made.signature, parameters=tuple(parameters))
+
+
+def _with_state(made: Listener) -> Signature:
+    """A listener's signature, in which the parameter of the type `KeyState` is a dependency."""
+    parameters = list(made.signature.parameters)
+    for at, parameter in enumerate(parameters):
+        if (kind := value_type(parameter)) is None:
+            continue
+        if made.state is None:
+            step = 'Name its table: @app.listener(…, order="key", state="counts")'
+            raise bad(made.function, parameter.name, "only a listener with state= has a KeyState", step)
+        if any(value_type(each) is not None for each in parameters[:at]):
+            raise bad(made.function, parameter.name, "a listener has one KeyState", "Keep the values in one dataclass")
+        try:
+            decoder(made.codec, kind)
+        except TypeError as cause:
+            step = f"Use a type that {made.codec.content_type} bodies can be read as"
+            raise bad(made.function, parameter.name, str(cause), step) from cause
+        parameters[at] = replace(parameter, depends=parameter.depends or Depends(state_of))
+    return replace(made.signature, parameters=tuple(parameters))
+
+
+def _check_state(made: Listener) -> None:
+    """Raise OMSRuntimeException 1418 for settings with which a listener's state would not be exact."""
+    if not isinstance(made.state, str):
+        why, step = "is not the name of a queue", 'Write state="counts"'
+    elif all(value_type(each) is None for each in made.signature.parameters):
+        why, step = "has no parameter to fill", "Add one such as `state: oms.jobs.KeyState[int]`"
+    elif made.order != "key":
+        why, step = "would lose updates when two calls have the same key", 'Add order="key"'
+    elif len(made.queues) != 1 or is_pattern(made.queues[0]):
+        why, step = "would lose updates, since keys are in order only within a queue", "Route the queues into one"
+    elif made.state in (*made.queues, made.sends_to):
+        why, step = "is also a queue that it receives from or sends to", "Give the state a queue of its own"
+    elif made.takes_batches:
+        why, step = "does not go with batch", "Leave batch out; different keys still run in parallel"
+    elif made.keep_results is not None:
+        why, step = "does not go with keep_results", "Leave keep_results out, and use sends_to for the results"
+    else:
+        return
+    raise error(1418, f"state= of {made.name} {why}", next_step=step, field="state")

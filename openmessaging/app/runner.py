@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
 from functools import partial
@@ -24,6 +25,8 @@ from openmessaging.app.route import routing
 from openmessaging.app.selection import Selection
 from openmessaging.app.sender import Connection
 from openmessaging.app.service import Service, answering
+from openmessaging.app.state import StateKeeper, provide_state
+from openmessaging.app.windows import have_caught_up, open_job
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Message
 from openmessaging.model.rate import rate_text
@@ -38,11 +41,13 @@ from openmessaging.runtime.aio.primitives import settled
 from openmessaging.runtime.aio.requesting.service import ServiceEndpoint
 from openmessaging.runtime.listener import ListenerContext, Reject, Retry
 from openmessaging.runtime.requirements import require
+from openmessaging.system.threads import in_thread
 
 if TYPE_CHECKING:
     from openmessaging.app.application import App
     from openmessaging.app.callee import Callee
     from openmessaging.schemas import Registry
+    from openmessaging.streaming.windows.job import Job
 
 logger = logging.getLogger("openmessaging.app")
 POLL_INTERVAL = 0.1
@@ -52,15 +57,20 @@ POLL_INTERVAL = 0.1
 class AppResources(Connection):
     """The resources of an app between start and stop."""
 
-    def __init__(self, app: App, access_point: AccessPoint, watch: Watch, chosen: Selection | None) -> None:
+    def __init__(
+        self, app: App, access_point: AccessPoint, watch: Watch, chosen: Selection | None, *, steps_windows: bool
+    ) -> None:
         super().__init__(access_point, asyncio.get_running_loop())
         self._app = app
         self._watch = watch
+        self._steps_windows = steps_windows
+        self._schemas: bool | str | Registry = False
         self._stack = AsyncExitStack()
         self.chosen = chosen
         """What runs here; None if the app only sends."""
         self.consumers: dict[Listener, PushConsumer] = {}
         self.endpoints: dict[Service, ServiceEndpoint] = {}
+        self.windows: list[Job] = []
         self.router: Router | None = None
         """Runs the routes, if there are any."""
         self.ready = False
@@ -68,6 +78,7 @@ class AppResources(Connection):
 
     async def open(self, schemas: bool | str | Registry) -> None:
         """Start everything, cleaning up on failure. `schemas` is as for `App`."""
+        self._schemas = schemas
         try:
             await self._stack.enter_async_context(self.access_point)
             if schemas:
@@ -112,6 +123,10 @@ class AppResources(Connection):
             await self._stack.enter_async_context(self._app.lifespan(self._app))
 
     async def _start(self, chosen: Selection) -> None:
+        for definition in chosen.windows:  # before a listener acknowledges messages that a window needs
+            self.windows.append(await open_job(self._app, self.access_point, definition, self._schemas))
+        for job in self.windows if self._steps_windows else ():
+            job.start()
         for relay in chosen.relays:
             await relay.start()
             self._stack.push_async_callback(relay.stop)
@@ -136,6 +151,8 @@ class AppResources(Connection):
         if listener.keep_results is not None:
             for queue in listener.queues:
                 await job_queues.provide(self.access_point, listener, queue, update=True)
+        if listener.state is not None:
+            await provide_state(self.access_point, listener, listener.state)
         if listener.rate_limit is not None:
             require(self.access_point.capabilities, Capability.RATE_LIMIT)
             # This creates the group without receiving, so that the very first messages are limited too.
@@ -164,10 +181,11 @@ class AppResources(Connection):
             await self._stack.aclose()
 
     async def rest(self) -> None:
-        """Stop listeners and services, all at once."""
+        """Stop listeners, services and windows, all at once."""
         self.ready = False
         parts = [*self.consumers.values(), *self.endpoints.values(), *([self.router] if self.router else [])]
-        stops = [each.stop() for each in parts]
+        jobs, self.windows = self.windows, []
+        stops = [each.stop() for each in parts] + [in_thread(each.close, self._app.grace) for each in jobs]
         failures = [each for each in await asyncio.gather(*stops, return_exceptions=True) if each is not None]
         if failures:
             raise failures[0]
@@ -175,13 +193,19 @@ class AppResources(Connection):
     async def drain(self, stop: asyncio.Event) -> None:
         """Wait until two checks in a row find no due messages and no progress, or until `stop` is set."""
         before: object = None
+        for job in self.windows:
+            job.counts_pause = True  # or no run would last long enough to see a partition fall silent
+        since = time.monotonic()
         while not stop.is_set():
+            are_idle = have_caught_up(self.windows, since)
+            results = [each.results for each in self.windows]
             groups = [group for _, group in await self._groups()]
-            done = [group.committed_offsets for group in groups]
+            done = [group.committed_offsets for group in groups], results
             due = any(group.in_flight or (group.lag > group.retrying and not group.paused) for group in groups)
-            if done == before and not due:
+            if done != before or due:
+                before, since = done, time.monotonic()
+            elif are_idle:
                 return
-            before = done
             with suppress(TimeoutError):
                 async with asyncio.timeout(POLL_INTERVAL):
                     await stop.wait()
@@ -215,7 +239,15 @@ class AppResources(Connection):
 
     async def _bind(self, consumer: PushConsumer, listener: Listener) -> None:
         """Bind the function that calls the handler, applies exception rules and sends the result."""
-        handle = handler(listener, self._app, self._app.dependency_overrides, self._watch)
+        overrides, keeper = self._app.dependency_overrides, None
+        if listener.state is None:
+            handle = handler(listener, self._app, overrides, self._watch)
+        else:
+            keeper = StateKeeper(listener, await self.access_point.table(listener.state).follow(), self.producer)
+            around = keeper.around
+            handle = keeper.dropping(
+                handler(listener, self._app, overrides, lambda of, it: self._watch(of, around(it)))
+            )
         rules = (listener.rules, self._app.rules)
         driver = await self.access_point.get_driver()
 
@@ -233,6 +265,9 @@ class AppResources(Connection):
                 self._stack.push_async_callback(tracker.stop)
                 consumer.add_interceptor(tracker)
                 await consumer.bind_queue(queue, tracker.serve, batch=listener.takes_batches)
+            return
+        if keeper is not None:
+            await consumer.bind_queue(listener.queues, keeper.committing(call))
             return
         has_no_result = listener.sends_to is None and listener.signature.result is NoneType and not any(rules)
         serve = handle if has_no_result else self._replying(listener, call)
@@ -303,6 +338,8 @@ def check(running: AppResources | None) -> Health:
 
     def problems(*, outages: bool) -> list[str]:
         found = [f"{what.name}, {each}" for what, at_work in parts for each in at_work.problems(outages=outages)]
+        for job in running.windows:
+            found += [f"window {job.definition.name}, {each}" for each in job.problems(outages=outages)]
         return found if running.router is None else found + running.router.problems(outages=outages)
 
     reasons = problems(outages=True)

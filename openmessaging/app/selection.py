@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from openmessaging.app.outbox.relay import Relay
     from openmessaging.app.route import AppRoute
     from openmessaging.app.service import Service
+    from openmessaging.streaming.windows.definition import Definition
 
 Names = str | Iterable[str] | None
 
@@ -24,18 +25,20 @@ class Selection(NamedTuple):
     services: list[Service]
     routes: list[AppRoute]
     relays: list[Relay]
+    windows: list[Definition]
 
 
 def select(app: App, only: Names = None, exclude: Names = None) -> Selection:
     """The parts that `only` names (None: all), without those that `exclude` names.
 
-    A name is that of a function, of a queue that functions consume, or of a route or relay.
+    A name is that of a function, of a queue that functions consume, or of a route, relay or window.
 
     Raises OMSRuntimeException 1418 for an unknown name, and if nothing is left.
     """
     names: dict[object, set[str]] = {each: {each.name, *each.queues} for each in (*app.listeners, *app.services)}
     names |= {each: {each.name, each.title, *each.queues} for each in app.routes}
     names |= {each: {each.queue.removeprefix("outbox.")} for each in app.relays}
+    names |= {each: {each.name, *each.queues} for each in app.windows}
     known = {name for each in names.values() for name in each}
     wanted, unwanted = _checked(only, known, "only"), _checked(exclude, known, "exclude")
     chosen = {part for part, its in names.items() if (only is None or its & wanted) and not its & unwanted}
@@ -46,6 +49,7 @@ def select(app: App, only: Names = None, exclude: Names = None) -> Selection:
         [each for each in app.services if each in chosen],
         [each for each in app.routes if each in chosen],
         [each for each in app.relays if each in chosen],
+        [each for each in app.windows if each in chosen],
     )
 
 

@@ -17,6 +17,7 @@ COMMANDS = {
     "demo": "Run a demo: send real flights, kill a process halfway, lose nothing.",
     "send": "Send messages to a queue.",
     "receive": "Receive messages from a queue, or peek at them.",
+    "sql": "Query queues with SQL, and join them with one another and with files.",
     "request": "Send a request to the services of a queue, and print the answer.",
     "rpc": "List and ping the services that answer requests.",
     "queue": "Create, list, describe, update, copy, read as a table, delete and purge queues.",

@@ -34,7 +34,9 @@ class Choice(NamedTuple):
 @click.option(
     "--workers", type=click.IntRange(1), default=1, show_default=True, help="Processes; 1 on a store in memory."
 )
-@click.option("--health", callback=address, metavar="[HOST:]PORT", help="Answer /health/live, /health/ready, /docs.")
+@click.option(
+    "--health", callback=address, metavar="[HOST:]PORT", help="Answer /health/live, /health/ready, /metrics, /docs."
+)
 @click.option("--once", is_flag=True, help="End when all waiting messages are handled.")
 @click.option("--only", multiple=True, metavar="NAME", help="Run only this function or queue; repeat, or use commas.")
 @click.option("--except", "exclude", multiple=True, metavar="NAME", help="Run all but this function or queue.")

@@ -12,6 +12,9 @@ from openmessaging.schemas.definition import SchemaId
 ID_PROPERTY = "schema.id"
 MESSAGE_PROPERTY = "schema.message"
 """Confluent's message indexes in hexadecimal, for a Protobuf message that is not the first of its file."""
+_CONFLUENT_HEADER = "__value_schema_id"
+ID_PROPERTIES = (ID_PROPERTY, MESSAGE_PROPERTY, _CONFLUENT_HEADER)
+"""All properties that name the schema of a body."""
 FIRST_MESSAGE = b"\0"
 _STEP = "Send it with a serializer, or read it without one"
 
@@ -38,7 +41,7 @@ def frames(body: bytes, properties: Mapping[str, Any] | None, key: bool = False)
                 return [Frame(int(given), body, bytes.fromhex(properties.get(MESSAGE_PROPERTY, "00")))]
             except (ValueError, TypeError, OverflowError) as cause:
                 raise bad_format(ID_PROPERTY, f"it cannot be read: {cause}", next_step=_STEP) from None
-        name = "__key_schema_id" if key else "__value_schema_id"
+        name = "__key_schema_id" if key else _CONFLUENT_HEADER
         if (header := properties.get(name)) is not None:
             # A driver gives a header as text if its bytes happen to be UTF-8.
             found = _confluent(header if isinstance(header, bytes) else str(header).encode())

@@ -1,7 +1,8 @@
 """A registry's changes as messages in a queue, which several processes may write without a lock.
 
 A message proposes a change for the revision on which it was decided. Every reader accepts the first proposal for each
-revision and skips the others, whose writers decide again.
+revision and skips the others, whose writers decide again. So this is no table: the messages have no key, the first one
+wins, and the state needs all of them in order.
 """
 
 from __future__ import annotations

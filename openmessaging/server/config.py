@@ -102,7 +102,7 @@ class MetricsSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Limits of `/metrics`."""
 
     max_series: int = 500
-    """Largest number of queues, and of groups, with metrics of their own, the oldest first. The others are summed."""
+    """Largest number each of queues, groups and window jobs with their own metrics, oldest first. Others are summed."""
 
 
 class ClusterSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -1,6 +1,6 @@
 """Prometheus metrics of a node. Most are read from the store at scrape time; only the rest are counted.
 
-Cardinality is bounded: queues and groups beyond the oldest `max_series` are summed as `(others)`.
+Cardinality is bounded: queues, groups and window jobs beyond the oldest `max_series` are summed as `(others)`.
 """
 
 from __future__ import annotations
@@ -16,10 +16,11 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Literal
 
 from openmessaging.broker.maintenance.figures import GroupCounts, StoreFigures
-from openmessaging.serving.exposition import Counters, Family, Histogram, labels, single, text
+from openmessaging.serving.exposition import OTHERS, Counters, Family, Histogram, labels, single, text
+from openmessaging.serving.stored_windows import stored_windows
+from openmessaging.serving.window_metrics import families as window_families
 from openmessaging.wire import software
 
-OTHERS = "(others)"
 BROADCAST = "(broadcast)"
 """Label for broadcast groups, each of which lives only as long as its consumer."""
 _SLICE = 0.001
@@ -30,7 +31,7 @@ class Metrics:
     """The metrics registry of a node.
 
     Args:
-        max_series: maximum number of queues, and of groups, with their own labels.
+        max_series: maximum number of queues, of groups, and of window jobs with their own labels.
     """
 
     def __init__(self, max_series: int = 500) -> None:
@@ -69,6 +70,9 @@ class Metrics:
             if time.perf_counter() - began > _SLICE:
                 await asyncio.sleep(0)
                 began = time.perf_counter()
+        if (figures := self._figures) is not None:
+            windows = await stored_windows(figures, figures.queue_ids())
+            parts += map(text, window_families(windows, self._max_series))
         return "".join(parts)
 
     def _gathered(self) -> Iterator[Family | None]:

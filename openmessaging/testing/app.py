@@ -29,6 +29,7 @@ from openmessaging.runtime.aio.access_point import connect
 from openmessaging.runtime.lease import DeliveryOrigin
 from openmessaging.runtime.listener import ListenerContext
 from openmessaging.runtime.result import SendResult
+from openmessaging.system.threads import in_thread
 from openmessaging.testing.time import VirtualTime
 
 IDLE_ITERATIONS = 10
@@ -182,7 +183,7 @@ class TestApp(Recording):
         return result
 
     async def advance(self, seconds: float) -> None:
-        """Advance the clock, firing back-offs, delays, lease expiries and event-loop timers in order."""
+        """Advance the clock, firing back-offs, delays, lease expiries, windows and event-loop timers in order."""
         clock = self._time.clock
         end = clock.monotonic() + seconds
         await self.settle(stuck=STUCK / 10)
@@ -193,16 +194,29 @@ class TestApp(Recording):
                 iterations += 1
             deadline = self._next_deadline()
             idle = not self._running and not self._store.runner.engine.leases
-            waits_for = [each for each in (deadline, self._time.until_timer(idle=idle)) if each is not None]
+            windows = [job.silence_needed(clock.monotonic()) for job in self.app.running.windows]
+            waits_for = [each for each in (deadline, self._time.until_timer(idle=idle), *windows) if each is not None]
             self._time.move(min([left, *waits_for]) if min(waits_for, default=left) > 0 else min(left, 0.001))
             await self.settle(stuck=STUCK / 10)
 
     async def settle(self, *, stuck: float = STUCK) -> None:
-        """Wait until the listeners have handled all due messages.
+        """Wait until the listeners and windows have handled all due messages. Raises what a window job raises.
 
         A call that waits for the clock, or runs longer than ten real seconds, is left running. `advance` then takes
         it to its time limit.
         """
+        await self._settle_calls(stuck)
+        while await self._step_windows():
+            await self._settle_calls(stuck)
+
+    async def _step_windows(self) -> bool:
+        """Give each window job a turn, and return whether one has stored something or has more to do."""
+        before, has_more = self._store.runner.storage.max_index(), False
+        for job in self.app.running.windows:
+            has_more |= await in_thread(job.step, self._time.clock.monotonic())
+        return has_more or self._store.runner.storage.max_index() != before
+
+    async def _settle_calls(self, stuck: float) -> None:
         seen: object = None
         still = 0
         since = time.monotonic()

@@ -2,13 +2,19 @@
 
 import asyncio
 import json
+import threading
 from typing import Any
 
+import httpx
 import pytest
 
 import openmessaging as oms
-from openmessaging.app.asgi import answer, served
+from openmessaging.app.asgi import Endpoints, answer, served
+from openmessaging.serving.exposition import CONTENT_TYPE
 from tests.app.program import app as documented
+from tests.servers import memory
+from tests.serving.test_window_metrics import samples
+from tests.waiting import PATIENCE, until_async
 
 
 def application() -> oms.App:
@@ -83,3 +89,45 @@ async def test_the_own_server_answers() -> None:
         assert await ask(b"nonsense\r\n\r\n") == b""
         assert await ask(b"x" * 100_000 + b"\r\n\r\n") == b""
         assert b" 200 " in await ask(b"GET /health/live HTTP/1.1\r\n\r\n")
+
+
+def counting(url: str) -> oms.App:
+    app = oms.App(url)
+    app.window("clicks", sends_to="totals", size=10, time="at", idle=None, sql="select count(*) as n from clicks")
+    return app
+
+
+async def test_both_servers_have_the_metrics_of_windows() -> None:
+    app, job = counting(memory()), "default://totals"
+    serve = app.asgi()
+
+    async def scrape() -> dict[tuple[str, ...], float]:
+        return samples((await get(serve, "/metrics"))[1].decode())
+
+    assert await get(serve, "/metrics") == (200, b"")
+    async with app, served(app, "127.0.0.1", 0) as port, httpx.AsyncClient(trust_env=False) as client:
+        for at in (1_000, 2_000, 11_000):
+            await app.send("clicks", {"at": at})
+        found = await until_async(scrape, lambda found: found["results_total", job] == 1)
+        assert (found["state", job, "running"], found["lag", job], found["watermark_seconds", job]) == (1, 0, 11)
+        own = await client.get(f"http://127.0.0.1:{port}/metrics")
+        assert (own.headers["content-type"], samples(own.text)) == (CONTENT_TYPE, found)
+        await app.access_point.resource_manager().delete_queue("clicks")
+        await until_async(scrape, lambda found: found["state", job, "failing"])
+
+
+async def test_scrapes_share_a_read_that_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
+    released, calls = threading.Event(), []
+
+    def hang() -> None:
+        calls.append(None)
+        released.wait(PATIENCE)
+
+    async with counting(memory()) as app:
+        monkeypatch.setattr(app.running.windows[0], "progress", hang)
+        endpoints = Endpoints(app, patience=0.01)
+        for _ in range(3):
+            found = samples((await endpoints.get("/metrics"))[2].decode())
+            assert [key for key, value in found.items() if value] == [("state", "default://totals", "failing")]
+        assert len(await until_async(lambda: calls)) == 1
+        released.set()

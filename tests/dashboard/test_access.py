@@ -27,6 +27,7 @@ PLACES = {
     "calls": "#/delayed/default%3A%2F%2Fcalls",
     "schedules": "#/schedules",
     "routes": "#/routes",
+    "windows": "#/windows",
     "connections": "#/connections",
     "users": "#/users",
 }

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator
 from typing import NamedTuple, TypeVar
 
 from openmessaging.broker.admin import describe_group
 from openmessaging.broker.group import Group
 from openmessaging.broker.maintenance.counters import Count, GroupCounters
+from openmessaging.broker.replay.browser import Browser
 from openmessaging.broker.runner import Runner
+from openmessaging.model.spi import Delivery
 
 T = TypeVar("T")
 
@@ -109,6 +112,20 @@ class StoreFigures:
                 sum(each.pending for each in queue.delayed_partitions.values()),
                 sum(each.end for each in queue.partitions),
             )
+
+    def offsets(self, name: str) -> list[tuple[int, int]]:
+        """Return `QueueInfo.offsets` of a queue; empty if it was deleted."""
+        with self._runner.lock:
+            queue = self._runner.engine.queues.get(name)
+            return [] if queue is None else [(each.start, each.visible) for each in queue.partitions]
+
+    def newest_batch(self, name: str) -> Delivery | None:
+        """Read the last batch of a queue's first partition; None if that is empty. Raises 1404, 1503."""
+        return Browser(self._runner).read_before(name, 0, sys.maxsize)
+
+    def age(self, store_ms: int) -> float:
+        """Return the seconds since a store time."""
+        return max(self._runner.clock.now_ms() - store_ms, 0) / 1000
 
     def groups(self, record: Callable[[GroupCounts], T]) -> Iterator[tuple[T, Backlog]]:
         """Yield for each group, oldest first, what `record` returns for its counts, and its backlog.

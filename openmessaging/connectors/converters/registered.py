@@ -21,9 +21,8 @@ from openmessaging.connectors.interface import ConnectException, RetriableExcept
 from openmessaging.connectors.record import Record, Schema
 from openmessaging.model.errors import OMSMessageFormatException, OMSRuntimeException
 from openmessaging.schemas import formats
-from openmessaging.schemas.framing import ID_PROPERTY, MESSAGE_PROPERTY
+from openmessaging.schemas.framing import ID_PROPERTIES
 
-_IDS = (ID_PROPERTY, MESSAGE_PROPERTY, "__value_schema_id")
 _ARGS = """
 
     Args:
@@ -76,7 +75,7 @@ class _Registered(Converter):
         self._derive = per_schema(lambda schema: json.dumps(derive(schema)))
 
     def write(self, record: Record, queue: str, properties: dict[str, str]) -> bytes:
-        for name in _IDS:
+        for name in ID_PROPERTIES:
             properties.pop(name, None)
         value = record.data
         if value is None:
@@ -103,7 +102,7 @@ class _Registered(Converter):
         return body
 
     def read(self, body: bytes, _: str, properties: Mapping[str, Any]) -> Record:
-        if not body and not any(name in properties for name in _IDS):
+        if not body and not any(name in properties for name in ID_PROPERTIES):
             return Record(None)
         try:
             written, value = self._deserializer.decode_cached(body, properties)
@@ -124,7 +123,9 @@ class _Registered(Converter):
     def decode(self, body: bytes, key: str | None, properties: Mapping[str, Any] | None, queue: str) -> Record:
         record = super().decode(body, key, properties, queue)
         if record.extensions:
-            record.extensions = {name: value for name, value in record.extensions.items() if name not in _IDS} or None
+            record.extensions = {
+                name: value for name, value in record.extensions.items() if name not in ID_PROPERTIES
+            } or None
         return record
 
     async def close(self) -> None:

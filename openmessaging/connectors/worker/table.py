@@ -2,6 +2,9 @@
 
 Where the system has no compaction, writers do it: they append a copy of every entry and let the system delete what
 came before. A copy carries the offset of its original, so it never replaces a value that was written meanwhile.
+
+`AccessPoint.table` cannot hold these tables. It would take such a copy for the newest value, RocketMQ cannot provide
+it, and its emulation keeps every message where the system does not compact.
 """
 
 from __future__ import annotations

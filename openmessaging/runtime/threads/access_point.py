@@ -128,6 +128,11 @@ class AccessPoint(Openable):
             return "UnKnown"
 
     @property
+    def url(self) -> str:
+        """The URL that it connects to."""
+        return self._parsed.url
+
+    @property
     def system(self) -> str:
         """The name of the driver in the URL: `embedded`, `oms`, `kafka`…"""
         return self._parsed.driver

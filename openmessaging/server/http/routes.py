@@ -24,6 +24,7 @@ from openmessaging.server.http import (
     timers,
     transactions,
     ui,
+    windows,
 )
 from openmessaging.server.http.binding import routes as binding
 from openmessaging.server.http.callbacks import routes as callbacks
@@ -45,6 +46,7 @@ MODULES: tuple[Any, ...] = (
     callbacks,
     timers,
     routing,
+    windows,
     transactions,
     rpc,
     pipelines,

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import httpx
+import msgspec
 import pytest
 
 from openmessaging import blocking as oms
@@ -21,6 +22,7 @@ from tests.server.http.clients import CLIENT
 from tests.server.http.connect.test_pipelines import IDLE, ONE
 from tests.servers import memory, serving
 from tests.serving.native.test_connection import Raw
+from tests.serving.test_window_metrics import checkpoint
 from tests.waiting import PATIENCE, until
 
 
@@ -110,6 +112,15 @@ def test_a_follower_answers_probes_for_itself(nodes: Nodes) -> None:
         metrics = ask(nodes, name, "/metrics").text
         assert f"\noms_cluster_is_leader {leads}\n" in metrics
         assert ("oms_queue_messages{" in metrics) == ("oms_cluster_member_lag_entries{" in metrics) == leads
+
+
+def test_any_node_lists_window_jobs_and_the_leader_has_their_metrics(nodes: Nodes) -> None:
+    leader, follower = nodes.leader(), nodes.follower()
+    body = msgspec.json.encode(checkpoint())
+    ask(nodes, leader, "/v1/queues/window.job/messages", "POST", content=body).raise_for_status()
+    for name in (leader, follower):
+        assert [each["name"] for each in ask(nodes, name, "/v1/windows").json()["windows"]] == ["default://job"]
+        assert ("oms_window_lag{" in ask(nodes, name, "/metrics").text) == (name == leader)
 
 
 def test_schemas_pipelines_callbacks_and_streams_follow_the_leadership(nodes: Nodes) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from time import monotonic
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
@@ -10,14 +11,17 @@ from weakref import WeakKeyDictionary
 from openmessaging.model.conversion import (
     Key,
     converting,
+    shown,
 )
-from openmessaging.model.errors import Code, OMSRuntimeException
-from openmessaging.model.message import Message
+from openmessaging.model.errors import Code, OMSDestinationException, OMSRuntimeException, error, unless_exists
+from openmessaging.model.keywords import Properties
+from openmessaging.model.message import Message, as_body
 from openmessaging.model.offset_table import OffsetTable
 from openmessaging.model.spi import Capability
 from openmessaging.model.timing import Seconds, seconds
 from openmessaging.runtime.aio.admin.replay import before, between
 from openmessaging.runtime.aio.primitives import Driver, Lock, current_scope, has_ended, sleep
+from openmessaging.runtime.aio.producing.transaction import Transaction
 from openmessaging.runtime.positions import READ_MESSAGES, end_of, messages_of, partitions_of
 from openmessaging.runtime.requirements import require
 
@@ -65,6 +69,44 @@ class Table:
         finally:
             await driver.close_view(view.id)
         return None
+
+    @converting
+    async def put(
+        self, key: Key, body: object, *, properties: Properties | None = None, transaction: Transaction | None = None
+    ) -> None:
+        """Set the value of a key. A missing queue is created compacted; an existing one keeps its settings.
+
+        Args:
+            key: the key.
+            body: bytes, text (sent as UTF-8), or a dict, list, dataclass, Struct or pydantic model (sent as JSON).
+            properties: your own fields.
+            transaction: one from `producer.transaction()`. The value takes effect with its commit, and `get` returns
+                the old one until then. None: return when the value is stored.
+
+        Raises OMSRuntimeException 1418 for an empty body; OMSUnsupportException; otherwise as `Producer.send` or
+        `Transaction.send`.
+        """
+        if not (data := as_body(body)):
+            step = "Call delete(key) to remove it"
+            raise error(1418, "an empty body would delete the key", next_step=step, field="body")
+        await self._write(key, data, properties, transaction)
+
+    @converting
+    async def delete(self, key: Key, *, transaction: Transaction | None = None) -> None:
+        """Remove a key, if it is there, by sending a tombstone. Otherwise as `put`."""
+        await self._write(key, b"", None, transaction)
+
+    async def _write(
+        self, key: str, data: bytes, properties: Properties | None, transaction: Transaction | None
+    ) -> None:
+        if not isinstance(transaction, Transaction | None):
+            text, step = f"transaction: {shown(transaction)} is not a transaction", "Give producer.transaction()"
+            raise error(1418, text, next_step=step, field="transaction")
+        await provide_table(await self._driver(), self.queue)  # each time: the queue may have been deleted
+        if transaction is None:
+            await self._access_point.send(self.queue, data, key=key, properties=properties)
+        else:
+            await transaction.send(self.queue, data, key=key, properties=properties)
 
     async def __aiter__(self) -> AsyncIterator[Message]:
         """Iterate over a snapshot of the table in offset order. Reads the queue twice and uses 24 to 72 bytes per key.
@@ -117,6 +159,18 @@ class Table:
             for ended in [each for each in copies if has_ended(each[0])]:
                 del copies[ended]
         return copies.get(place) or copies.setdefault(place, _Copy(self.queue))
+
+
+async def provide_table(driver: Driver, queue: str) -> bool:
+    """Create a compacted queue unless it exists, and return whether it is compacted.
+
+    A send would create it too, but with a retention that drops values. An existing one needs no `manage` permission.
+    """
+    with suppress(OMSDestinationException):
+        return bool((await driver.describe_queue(queue)).config.get("compact"))
+    with unless_exists():
+        await driver.create_queue(queue, 1, {"compact": True})
+    return bool((await driver.describe_queue(queue)).config.get("compact"))
 
 
 class _Copy:

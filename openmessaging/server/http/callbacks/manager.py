@@ -18,8 +18,7 @@ from openmessaging.server.http.callbacks.addresses import FIELD, Rules
 from openmessaging.server.http.callbacks.delivery import Callback, History, signed
 from openmessaging.server.http.callbacks.registry import Registration, Registry
 from openmessaging.server.http.callbacks.transport import CallbackClient, Resolve, resolve
-from openmessaging.serving.exposition import Counters, Family, labels
-from openmessaging.serving.metrics import OTHERS
+from openmessaging.serving.exposition import OTHERS, Counters, Family, labels
 from openmessaging.serving.spi import Driver
 
 if TYPE_CHECKING:

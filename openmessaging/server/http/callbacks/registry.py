@@ -5,26 +5,24 @@ Records are signed with a server key, so permission to send to that queue is not
 
 from __future__ import annotations
 
-import contextlib
 import hmac
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
 from hashlib import sha256
 from typing import Literal
 
 import msgspec
 
-from openmessaging.model.batch import HOLE
-from openmessaging.model.errors import Code, OMSRuntimeException
-from openmessaging.model.message import Record
-from openmessaging.runtime.lease import read
-from openmessaging.runtime.packer import Packer
+from openmessaging.model.errors import OMSDestinationException
+from openmessaging.model.message import Message
+from openmessaging.runtime.aio.consuming.table import Table
+from openmessaging.server.http.clients import RequestAccessPoint
 from openmessaging.server.http.problem import logger
 from openmessaging.serving.spi import Driver
 
 NAMESPACE = "oms.system"
 QUEUE = f"{NAMESPACE}://callbacks"
 SEAL = "seal"
-_READ = 500
 
 
 class Registration(msgspec.Struct, frozen=True):
@@ -66,52 +64,39 @@ class Registry:
     def __init__(self, driver: Driver, keys: Mapping[str, str]) -> None:
         self._driver = driver
         self._keys = keys
-        self._packer = Packer("default", "none")
-        self._packer.capabilities = driver.capabilities
 
     async def load(self) -> list[Registration]:
         """All registrations."""
-        found: dict[str, Record] = {}
         try:
-            ((first, end), *_) = (await self._driver.describe_queue(QUEUE)).offsets
-        except OMSRuntimeException as failure:
-            if failure.code in (Code.DESTINATION_NOT_FOUND, Code.NAMESPACE_NOT_FOUND):
-                return []
-            raise
-        while first < end:
-            deliveries = await self._driver.read(QUEUE, 0, first, _READ)
-            if not deliveries:
-                break
-            for delivery in deliveries:
-                for record in read(delivery)[2][delivery.first : delivery.last]:
-                    if record is not HOLE and record.message_key is not None:
-                        found[record.message_key] = record
-                first = delivery.base_offset + delivery.last
-        return [each for record in found.values() if record.data and (each := self._verified(record)) is not None]
+            table = await RequestAccessPoint(self._driver, NAMESPACE).table(QUEUE).follow()
+        except OMSDestinationException:
+            return []
+        return [each for message in (await table.messages()).values() if (each := self._verified(message)) is not None]
 
     async def put(self, registration: Registration) -> None:
         """Durably add or replace a group's registration."""
         body = msgspec.json.encode(registration)
-        await self._write(registration.key, body, {SEAL: _seal(next(iter(self._keys.values())), body)})
+        async with self._writing() as table:
+            await table.put(registration.key, body, properties={SEAL: _seal(next(iter(self._keys.values())), body)})
 
     async def remove(self, key: str) -> None:
         """Durably remove a registration."""
-        await self._write(key, b"", None)
+        async with self._writing() as table:
+            await table.delete(key)
 
-    async def _write(self, key: str, body: bytes, properties: dict[str, str] | None) -> None:
-        with contextlib.suppress(OMSRuntimeException):
+    @asynccontextmanager
+    async def _writing(self) -> AsyncIterator[Table]:
+        with suppress(OMSDestinationException):
             await self._driver.create_namespace(NAMESPACE)
-        with contextlib.suppress(OMSRuntimeException):
-            await self._driver.create_queue(QUEUE, 1, {"compact": True})
-        batch, _ = self._packer.pack(QUEUE, 0, (Record(body, key, properties),), True)
-        await self._driver.send((batch,))
+        async with RequestAccessPoint(self._driver, NAMESPACE) as access_point:
+            yield access_point.table(QUEUE)
 
-    def _verified(self, record: Record) -> Registration | None:
-        seal = str((record.properties or {}).get(SEAL, ""))
-        if not any(hmac.compare_digest(seal, _seal(secret, record.data)) for secret in self._keys.values()):
-            logger.warning("the callback %s is dropped: no key of [callbacks] signed it", record.message_key)
+    def _verified(self, message: Message) -> Registration | None:
+        seal = str(message.properties.get(SEAL, ""))
+        if not any(hmac.compare_digest(seal, _seal(secret, message.data)) for secret in self._keys.values()):
+            logger.warning("the callback %s is dropped: no key of [callbacks] signed it", message.key)
             return None
-        return msgspec.json.decode(record.data, type=Registration)
+        return msgspec.json.decode(message.data, type=Registration)
 
 
 def _seal(secret: str, data: bytes) -> str:

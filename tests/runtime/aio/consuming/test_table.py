@@ -71,3 +71,51 @@ async def test_any_queue_and_messages_without_keys(memory: str) -> None:
         await put(access_point, ("a", "1"), ("a", "2"), queue="plain")
         assert await rows(access_point.table("plain")) == [("a", b"2")]
         assert list(await (await access_point.table("plain").follow()).messages()) == ["a"]
+
+
+async def test_put_and_delete_make_a_compacted_queue(url: str) -> None:
+    async with connect(url) as access_point:
+        table, manager = access_point.table("prices"), access_point.resource_manager()
+        await table.put("a", b"1", properties={"by": "ada"})
+        await table.put(17, {"price": 2})
+        await table.put("c", "3")
+        await table.delete("c")
+        await table.delete("never")
+        assert await rows(table) == [("a", b"1"), ("17", b'{"price":2}')]
+        assert (await table.get("a")).properties == {"by": "ada"}
+        assert (await manager.describe_queue("prices")).config["compact"]
+        await manager.delete_queue("prices")
+        await table.delete("a")
+        assert (await manager.describe_queue("prices")).config["compact"]
+
+
+async def test_a_wrong_put_is_refused() -> None:
+    async with connect("memory://") as access_point:
+        table = access_point.table("prices")
+        for empty in (b"", ""):
+            with pytest.raises(OMSRuntimeException, match=r"delete\(key\)"):
+                await table.put("a", empty)
+        with pytest.raises(OMSRuntimeException, match="key"):
+            await table.put(None, b"1")
+        with pytest.raises(OMSRuntimeException, match="transaction"):
+            await table.put("a", b"1", transaction=True)
+        assert "default://prices" not in await access_point.resource_manager().list_queues()
+
+
+async def test_a_put_takes_effect_with_its_transaction(url: str) -> None:
+    async with connect(url) as access_point, access_point.create_producer() as producer:
+        table = access_point.table("prices")
+        await table.put("old", b"1")
+        await access_point.send("in", b"x")
+        async with access_point.create_pull_consumer("in", "g") as consumer:
+            message = await consumer.receive(PATIENCE)
+            for commits in (False, True):
+                transaction = producer.transaction()
+                await table.put("new", b"2", transaction=transaction)
+                await table.delete("old", transaction=transaction)
+                await transaction.ack(message)
+                assert await rows(table) == [("old", b"1")]
+                await (transaction.commit() if commits else transaction.rollback())
+                assert await rows(table) == [("new", b"2") if commits else ("old", b"1")]
+                group = await access_point.resource_manager().describe_group("in", "g")
+                assert group.in_flight == (0 if commits else 1)

@@ -72,3 +72,51 @@ def test_any_queue_and_messages_without_keys(memory: str) -> None:
         put(access_point, ("a", "1"), ("a", "2"), queue="plain")
         assert rows(access_point.table("plain")) == [("a", b"2")]
         assert list((access_point.table("plain").follow()).messages()) == ["a"]
+
+
+def test_put_and_delete_make_a_compacted_queue(url: str) -> None:
+    with connect(url) as access_point:
+        table, manager = access_point.table("prices"), access_point.resource_manager()
+        table.put("a", b"1", properties={"by": "ada"})
+        table.put(17, {"price": 2})
+        table.put("c", "3")
+        table.delete("c")
+        table.delete("never")
+        assert rows(table) == [("a", b"1"), ("17", b'{"price":2}')]
+        assert (table.get("a")).properties == {"by": "ada"}
+        assert (manager.describe_queue("prices")).config["compact"]
+        manager.delete_queue("prices")
+        table.delete("a")
+        assert (manager.describe_queue("prices")).config["compact"]
+
+
+def test_a_wrong_put_is_refused() -> None:
+    with connect("memory://") as access_point:
+        table = access_point.table("prices")
+        for empty in (b"", ""):
+            with pytest.raises(OMSRuntimeException, match=r"delete\(key\)"):
+                table.put("a", empty)
+        with pytest.raises(OMSRuntimeException, match="key"):
+            table.put(None, b"1")
+        with pytest.raises(OMSRuntimeException, match="transaction"):
+            table.put("a", b"1", transaction=True)
+        assert "default://prices" not in access_point.resource_manager().list_queues()
+
+
+def test_a_put_takes_effect_with_its_transaction(url: str) -> None:
+    with connect(url) as access_point, access_point.create_producer() as producer:
+        table = access_point.table("prices")
+        table.put("old", b"1")
+        access_point.send("in", b"x")
+        with access_point.create_pull_consumer("in", "g") as consumer:
+            message = consumer.receive(PATIENCE)
+            for commits in (False, True):
+                transaction = producer.transaction()
+                table.put("new", b"2", transaction=transaction)
+                table.delete("old", transaction=transaction)
+                transaction.ack(message)
+                assert rows(table) == [("old", b"1")]
+                (transaction.commit() if commits else transaction.rollback())
+                assert rows(table) == [("new", b"2") if commits else ("old", b"1")]
+                group = access_point.resource_manager().describe_group("in", "g")
+                assert group.in_flight == (0 if commits else 1)

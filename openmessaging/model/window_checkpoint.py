@@ -1,0 +1,115 @@
+"""The checkpoint of a window job, as it is stored: the newest JSON message of the queue `window.NAME`."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+
+import msgspec
+
+from openmessaging.model.keywords import QueueSettings
+from openmessaging.model.spi import Capability
+
+PREFIX = "window."
+HEARTBEAT = 2.0
+"""Seconds after which the active process writes a checkpoint even if nothing has changed."""
+PATIENCE = 10.0
+"""Seconds without a checkpoint after which the active process counts as dead."""
+CHECKPOINT_SETTINGS: QueueSettings = {"retention": "keep", "retention_bytes": 16 << 20}
+"""Settings of the checkpoint queue, where the system has them."""
+
+
+def has_exact_windows(capabilities: Collection[Capability], fences: bool) -> bool:
+    """Whether results can be stored in one transaction with a checkpoint, which a replaced process cannot commit."""
+    return Capability.TRANSACTIONS in capabilities and (Capability.UNIQUE in capabilities or fences)
+
+
+class Layout(msgspec.Struct, frozen=True):
+    """What decides which messages share a window. It cannot change under a checkpoint. Lengths are in ms."""
+
+    times: dict[str, str]
+    """The event time's column or expression, by full queue name."""
+    size: int | None = None
+    every: int | None = None
+    gap: int | None = None
+    key: str | None = None
+    """The column that sessions are formed by."""
+
+
+class PartitionClock(msgspec.Struct):
+    """The event time that a partition has reached, in ms."""
+
+    time: int | None = None
+    delay: int = 0
+    """How long after its event time the message that set `time` was stored."""
+    jump: int | None = None
+    """The time of the last message, if it was so far ahead that another has to confirm it."""
+    jump_delay: int = 0
+
+
+class PartitionState(msgspec.Struct):
+    """How far a partition is read, and which part of it the open windows need."""
+
+    start: int
+    """The first offset that an open window needs."""
+    position: int
+    """The next offset to read."""
+    clock: PartitionClock = msgspec.field(default_factory=PartitionClock)
+    open: int = 0
+    """The number of its messages in open windows."""
+    left_out: bytes = b""
+    """The offsets of the messages that were put aside though their window is open, as deflated JSON differences."""
+    last_stored_ms: int | None = None
+    """The store time of the last message read, which tells the queue from a new one of the same name."""
+    read_to: int | None = None
+    """The partition's end offset, if the last read found nothing. Offsets before it may lack a message."""
+    heard_ms: int | None = None
+    """The time since which it is silent, by the job's clock."""
+
+
+class Counts(msgspec.Struct):
+    """The totals of a job since its first start."""
+
+    read: int = 0
+    results: int = 0
+    late: int = 0
+    invalid: int = 0
+
+
+class Checkpoint(msgspec.Struct, kw_only=True):
+    """A window job's progress. With the messages from each partition's `start`, it is the job's whole state."""
+
+    format: int = 1
+    layout: Layout
+    sends_to: str
+    term: int = 0
+    """The number of takeovers."""
+    owner: str = ""
+    """The active process, as `host:pid/number`; empty after a clean stop."""
+    written_ms: int = 0
+    watermark: int | None = None
+    """The event time (ms) up to which all windows are closed and their results stored."""
+    horizon: int | None = None
+    """The event time before which no message is in an open window."""
+    closing: int | None = None
+    """The next watermark, while its results are sent in several parts."""
+    sent: tuple[int, int] = (0, 0)
+    """The progress of `closing`: the number of whole windows, and of results of the next one."""
+    partitions: dict[str, list[PartitionState]] = {}
+    """The progress of each partition, by full queue name."""
+    columns: dict[str, str] = {}
+    """The inferred columns, by full queue name."""
+    leads: list[tuple[int, int]] = []
+    """Pairs of clock time and event time of the partition that is furthest ahead. Idle partitions follow them."""
+    counts: Counts = msgspec.field(default_factory=Counts)
+    problem: str | None = None
+    """Why the job makes no progress."""
+
+    def lag(self, offsets: Mapping[str, Sequence[tuple[int, int]]]) -> int:
+        """The number of unread messages that still exist, given `QueueInfo.offsets` of each queue."""
+        total = 0
+        for queue, ranges in offsets.items():
+            known = self.partitions.get(queue, [])
+            for number, (first, end) in enumerate(ranges):
+                position = known[number].position if number < len(known) else first
+                total += max(end - max(position, first), 0)
+        return total

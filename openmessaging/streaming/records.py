@@ -1,0 +1,179 @@
+"""The rows of a table as the records of messages: a JSON body, a key and properties."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from decimal import Decimal
+from functools import lru_cache
+from typing import Any
+
+import msgspec
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from openmessaging.connectors.converters.base import SCHEMA, TYPES
+from openmessaging.connectors.converters.digits import Number
+from openmessaging.connectors.converters.typed_json import dumps
+from openmessaging.model.errors import OMSRuntimeException, bad_format, error
+from openmessaging.model.message import Record
+from openmessaging.schemas.framing import ID_PROPERTIES
+from openmessaging.streaming.rows import MESSAGE_COLUMNS, PROPERTIES
+
+_OF_THE_OLD_BODY = (SCHEMA, TYPES, *ID_PROPERTIES)
+_PLAIN = (pa.null(), pa.bool_(), pa.string(), pa.large_string(), pa.string_view())
+_UNWRITABLE = (ValueError, TypeError, KeyError, OverflowError)
+_MOST_TIMED = 32
+"""The most columns of times that are written in bulk. With many more, `dumps` describes an object by all its values."""
+_NEEDS_ESCAPE = re.compile(r'["\\\x00-\x1f]')
+"""The names that msgspec refuses for the fields of a class."""
+_encode = msgspec.json.Encoder(decimal_format="number").encode
+
+
+def opened(table: Any) -> Any:
+    """A `pyarrow.RecordBatchReader` of any kind of table. Raises OMSRuntimeException 1418."""
+    step = "Give a data frame or an Arrow table, such as pyarrow.Table.from_pylist(rows)"
+    if not hasattr(table, "__arrow_c_stream__"):
+        raise error(1418, f"table: a {type(table).__name__} is not a table", next_step=step, field="table")
+    try:
+        if hasattr(table, "reset_index"):  # pandas: an index is a column if it has a name, whatever its values
+            named = [name for name in table.index.names if name is not None and name not in table]
+            table = (table.reset_index(named) if named else table).reset_index(drop=True)
+        return pa.RecordBatchReader.from_stream(table)
+    except (ValueError, TypeError, pa.ArrowException) as cause:
+        raise error(1418, f"table: Arrow cannot read it: {cause}", next_step=step, field="table") from None
+
+
+def check_columns(schema: Any, key: str | None = None) -> None:
+    """Check that rows of a `pyarrow.Schema` can be sent. Raises OMSRuntimeException 1418."""
+    names = schema.names
+    for field in schema:
+        if _is_span(field.type):
+            text = f"the column {field.name} is {field.type}, which JSON cannot hold"
+            raise error(1418, text, next_step="Cast it to text or to a number", field="table")
+    if key is not None and key not in names:
+        raise error(1418, f"key: no column is named {key!r}", next_step=f"There are: {', '.join(names)}", field="key")
+    if twice := [name for name in names if names.count(name) > 1]:
+        raise error(1418, f"two columns are named {twice[0]!r}", next_step="Rename one", field="table")
+
+
+def records_of(table: Any, key: str, *, decimals_as_numbers: bool = False) -> list[Record]:
+    """The records of an Arrow table or batch that has passed `check_columns`. The column `key` need not exist.
+
+    Raises OMSMessageFormatException 1400 for a value that JSON cannot hold.
+    """
+    names, nothing = table.schema.names, [None] * len(table)
+    try:
+        columns = dict(zip(names, map(_in_microseconds, table.columns), strict=True))
+        keys = [each if each is None else str(each) for each in _values(columns[key])] if key in names else nothing
+        fields = {name: column for name, column in columns.items() if name not in MESSAGE_COLUMNS}
+        bodies, types = _bodies(fields, len(table), decimals_as_numbers)
+        given = _values(columns[PROPERTIES]) if PROPERTIES in names else nothing
+    except _UNWRITABLE as cause:
+        raise not_json(cause, "Cast that column") from cause
+    shared = {each: _properties(None, each) for each in set(types)}
+    properties = [_properties(own, each) if own else shared[each] for own, each in zip(given, types, strict=True)]
+    return list(map(Record, bodies, keys, properties))
+
+
+def record_of(row: Mapping[str, Any], key: str) -> Record:
+    """The record of one row. Raises as `records_of`."""
+    try:
+        body, types = dumps({name: value for name, value in row.items() if name not in MESSAGE_COLUMNS})
+        properties = _properties(row.get(PROPERTIES), types)
+    except _UNWRITABLE as cause:
+        raise not_json(cause, "Convert that value") from cause
+    return Record(body, None if row.get(key) is None else str(row[key]), properties)
+
+
+def not_json(cause: object, next_step: str) -> OMSRuntimeException:
+    """The error for a row that cannot be written."""
+    return bad_format("table", f"a row cannot be written as JSON: {cause}", next_step=next_step)
+
+
+def _bodies(fields: dict[str, Any], count: int, decimals_as_numbers: bool) -> tuple[list[bytes], list[str | None]]:
+    """The JSON of each row, and the description of its types if it needs one.
+
+    Columns of times are written once for each distinct value. Only other columns that JSON has no type for make it
+    necessary to look at each row.
+    """
+    if not fields:
+        return [b"{}"] * count, [None] * count
+    timed = [name for name, each in fields.items() if pa.types.is_temporal(each.type)]
+    are_plain = all(name in timed or _is_plain(each, decimals_as_numbers) for name, each in fields.items())
+    if not are_plain or len(timed) > _MOST_TIMED or any(map(_NEEDS_ESCAPE.search, fields)):
+        rows = [dict(zip(fields, each, strict=True)) for each in zip(*map(_values, fields.values()), strict=True)]
+        written = [dumps(_as_number(row) if decimals_as_numbers else row) for row in rows]
+        return [body for body, _ in written], [types for _, types in written]
+    cells, sample = [], {}
+    for name, column in fields.items():
+        if name not in timed:
+            cells.append(_values(column))
+            continue
+        distinct = pc.unique(column)
+        sample[name] = next(iter(distinct.drop_null()[:1].to_pylist()), None)
+        texts = _texts(distinct)
+        cells.append([texts[at] for at in pc.index_in(column, distinct).to_pylist()])
+    return list(map(_encode, map(_row_class(tuple(fields)), *cells))), [dumps(sample)[1]] * count
+
+
+def _texts(times: Any) -> list[Any]:
+    """Times as `dumps` writes them. Arrow is much faster, which counts where each row has its own."""
+    if not pa.types.is_timestamp(times.type) or times.type.tz != "UTC":
+        return [msgspec.Raw(dumps(each)[0]) for each in times.to_pylist()]
+    pc.min_max(times).as_py()  # raises for a year that Python does not have
+    texts = pc.replace_substring(times.cast(pa.timestamp("us")).cast(pa.string()), " ", "T")
+    return _values(pc.binary_join_element_wise(pc.replace_substring(texts, ".000000", ""), "+00:00", ""))
+
+
+@lru_cache(64)
+def _row_class(names: tuple[str, ...]) -> Any:
+    """A class whose instances are written as objects with these fields, faster than dicts are."""
+    renamed = {f"field_{at}": name for at, name in enumerate(names)}
+    return msgspec.defstruct("Row", list(renamed), rename=renamed, gc=False)
+
+
+def _as_number(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _as_number(each) for key, each in value.items()}
+    if isinstance(value, list):
+        return list(map(_as_number, value))
+    if isinstance(value, Decimal):
+        return int(value) if value.as_tuple().exponent == 0 else Number(str(value))
+    return value
+
+
+def _is_plain(column: Any, decimals: bool) -> bool:
+    """Whether JSON has a type for all values of a column."""
+    kind = column.type
+    if pa.types.is_struct(kind):
+        return all(_is_plain(each, decimals) for each in column.flatten())
+    if pa.types.is_list(kind) or pa.types.is_large_list(kind):
+        return _is_plain(pc.list_flatten(column), decimals)
+    if kind in (pa.float32(), pa.float64()):
+        return pc.all(pc.is_finite(column)).as_py() is not False
+    return pa.types.is_integer(kind) or kind in _PLAIN or (decimals and pa.types.is_decimal(kind))
+
+
+def _is_span(kind: Any) -> bool:
+    """Whether it is, or contains, a length of time or a period of pandas."""
+    is_period = getattr(kind, "extension_name", "") == "pandas.period"
+    if pa.types.is_duration(kind) or pa.types.is_interval(kind) or is_period:
+        return True
+    return any(_is_span(kind.field(at).type) for at in range(kind.num_fields))
+
+
+def _in_microseconds(column: Any) -> Any:
+    """A column with its nanoseconds as microseconds. Raises ValueError for a finer time, which would be cut."""
+    kind = column.type
+    return column.cast(pa.timestamp("us", kind.tz)) if pa.types.is_timestamp(kind) and kind.unit == "ns" else column
+
+
+def _values(column: Any) -> list[Any]:
+    values: list[Any] = column.to_pylist(maps_as_pydicts="strict" if column.type.num_fields else None)
+    return values
+
+
+def _properties(given: Any, types: str | None) -> dict[str, Any] | None:
+    properties = {name: value for name, value in dict(given or {}).items() if name not in _OF_THE_OLD_BODY}
+    return (properties if types is None else properties | {TYPES: types}) or None

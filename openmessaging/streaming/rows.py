@@ -1,0 +1,80 @@
+"""Messages as the rows of a table: the fields of their bodies, and five columns of their own."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import pyarrow as pa
+
+from openmessaging.model.errors import OMSRuntimeException, bad_format
+from openmessaging.model.value_text import to_text
+from openmessaging.streaming.bodies import Bodies
+from openmessaging.streaming.chunks import Chunk
+from openmessaging.streaming.columns import NotInSample, with_distinct_names
+
+KEY, TIME, PARTITION, OFFSET, PROPERTIES = "_key", "_time", "_partition", "_offset", "_properties"
+MESSAGE_COLUMNS = {
+    KEY: pa.string(),
+    TIME: pa.timestamp("ms", "UTC"),
+    PARTITION: pa.int32(),
+    OFFSET: pa.int64(),
+    PROPERTIES: pa.map_(pa.string(), pa.string()),
+}
+"""The columns of every message. The underscore keeps them apart from bodies' fields and SQL's reserved words."""
+Refuse = Callable[[Chunk, int, Exception], None]
+"""A callback for an unreadable record, given its chunk, its index there and the error. Unless it raises, the record is
+skipped."""
+
+
+class Rows:
+    """The columns of a queue's messages, and the conversion of chunks to Arrow batches."""
+
+    def __init__(self, bodies: Bodies) -> None:
+        self.bodies = bodies
+        fields = [
+            each.with_name(f"body.{each.name}") if each.name.lower() in MESSAGE_COLUMNS else each
+            for each in bodies.fields
+        ]
+        self.schema = pa.schema([*with_distinct_names(pa.struct(fields)), *MESSAGE_COLUMNS.items()])
+
+    def batch(self, chunk: Chunk, refuse: Refuse) -> Any:
+        """Convert a chunk to a `pyarrow.RecordBatch`."""
+        arrays, kept = self.bodies.convert(chunk.records, partial(refuse, chunk))
+        if kept is not None:
+            chunk = chunk.only(kept)
+        arrays = [
+            each if each.type == kind else each.view(kind)
+            for each, kind in zip(arrays, self.schema.types, strict=False)
+        ]
+        count = len(chunk.records)
+        properties = [record.properties for record in chunk.records]
+        arrays += [
+            _texts([record.message_key for record in chunk.records]),
+            pa.array(chunk.times, MESSAGE_COLUMNS[TIME]),
+            pa.repeat(pa.scalar(chunk.partition, MESSAGE_COLUMNS[PARTITION]), count),
+            pa.array(chunk.offsets, MESSAGE_COLUMNS[OFFSET]),
+            pa.array([each and _as_text(each) for each in properties], MESSAGE_COLUMNS[PROPERTIES])
+            if any(properties)
+            else pa.nulls(count, MESSAGE_COLUMNS[PROPERTIES]),
+        ]
+        return pa.RecordBatch.from_arrays(arrays, schema=self.schema)
+
+
+def unreadable(queue: str, chunk: Chunk, at: int, cause: Exception, next_step: str) -> OMSRuntimeException:
+    """The error for a record that `Rows.batch` has refused, with its partition and offset."""
+    why = "is unlike the sampled messages" if isinstance(cause, NotInSample) else "cannot be read"
+    text = f"{queue}, partition {chunk.partition}, offset {chunk.offsets[at]} {why}: {cause}"
+    return bad_format("body", text, next_step=next_step)
+
+
+def _texts(keys: list[str | None]) -> Any:
+    try:
+        return pa.array(keys, pa.string())
+    except UnicodeError:  # other clients' keys need not be text
+        return pa.array([key and key.encode(errors="backslashreplace").decode() for key in keys], pa.string())
+
+
+def _as_text(properties: dict[str, Any]) -> dict[str, str]:
+    return {name: value if type(value) is str else to_text(value)[1] for name, value in properties.items()}

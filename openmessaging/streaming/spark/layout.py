@@ -1,0 +1,197 @@
+"""The columns of a data frame, fixed on Spark's driver, and the conversion of messages to them in the tasks."""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from typing import Any
+
+import msgspec
+import pyarrow as pa
+from pyspark.sql.pandas.types import from_arrow_schema, to_arrow_schema
+
+from openmessaging.connectors import record as connect
+from openmessaging.connectors.converters.typed_json import as_text
+from openmessaging.connectors.inference import PLAIN
+from openmessaging.connectors.record import Field, FieldType, Schema
+from openmessaging.model.errors import error
+from openmessaging.model.message import Record
+from openmessaging.runtime.positions import Position
+from openmessaging.runtime.threads.access_point import AccessPoint
+from openmessaging.streaming.bodies import BODY, Bodies, Values, registry_of
+from openmessaging.streaming.chunks import Chunk
+from openmessaging.streaming.rows import MESSAGE_COLUMNS, Rows, unreadable
+from openmessaging.streaming.scanning import Scan
+from openmessaging.streaming.spark.options import Options
+
+_TYPES = {
+    "boolean": FieldType.BOOLEAN,
+    "byte": FieldType.INT8,
+    "short": FieldType.INT16,
+    "integer": FieldType.INT32,
+    "long": FieldType.INT64,
+    "float": FieldType.FLOAT32,
+    "double": FieldType.FLOAT64,
+    "string": FieldType.STRING,
+    "binary": FieldType.BYTES,
+    "date": FieldType.DATE,
+    "timestamp": FieldType.TIMESTAMP,
+    "timestamp_ntz": FieldType.DATETIME,
+}
+"""The type of a field, by Spark's `typeName`."""
+
+
+class Layout(msgspec.Struct, frozen=True):
+    """The columns of a data frame, and how bodies fill them."""
+
+    columns: Any
+    """The columns, as a `StructType`."""
+    kind: Any
+    """What `Bodies` takes: a `Schema`, `str` or `bytes`."""
+    is_inferred: bool
+
+    @property
+    def ddl(self) -> str:
+        """The columns as text for `DataStreamReader.schema`."""
+        return ", ".join(f"{_quoted(each.name)} {_ddl(each.dataType)}" for each in self.columns)
+
+    def batches(self, mq: AccessPoint, options: Options, chunks: Iterable[Chunk]) -> Iterator[Any]:
+        """Convert chunks to Arrow batches with exactly these columns. Raises OMSMessageFormatException 1400."""
+        queue, registry = mq.full(options.queue), registry_of(mq, options.registry)
+        is_whole = self.is_inferred or not isinstance(self.kind, Schema)
+        wanted = to_arrow_schema(self.columns, timezone="UTC")
+
+        def refuse(chunk: Chunk, at: int, cause: Exception) -> None:
+            step = 'Give a schema that holds it, or read the bodies as they are with .schema("body binary")'
+            raise unreadable(queue, chunk, at, cause if self.is_inferred else ValueError(cause), step) from None
+
+        with closing(Values(queue, registry) if is_whole else _Declared(queue, registry, self.kind)) as values:
+            rows = Rows(Bodies(values, self.kind, ()))
+            for chunk in chunks:
+                batch = rows.batch(chunk, refuse)
+                fields = iter(batch.columns)
+                arrays = [batch.column(name) if name in MESSAGE_COLUMNS else next(fields) for name in wanted.names]
+                yield pa.RecordBatch.from_arrays(
+                    [each.cast(kind) for each, kind in zip(arrays, wanted.types, strict=True)], schema=wanted
+                )
+
+
+def inferred(mq: AccessPoint, options: Options, start: Position, end: Position) -> Layout:
+    """The columns that a `Scan` of a range has."""
+    scan = Scan(mq, options.queue, start=start, end=end, registry=options.registry)
+    bodies = scan._rows.bodies
+    columns = from_arrow_schema(pa.schema(_without_times(pa.struct(scan.schema))), prefer_timestamp_ntz=True)
+    return Layout(columns, bodies.kind or bodies.schema, True)
+
+
+def _without_times(kind: Any) -> Any:
+    """An Arrow type with text for times of day, which Spark has only behind a setting."""
+    if pa.types.is_struct(kind):
+        return pa.struct([each.with_type(_without_times(each.type)) for each in kind])
+    if pa.types.is_map(kind):
+        return pa.map_(_without_times(kind.key_type), _without_times(kind.item_type))
+    if pa.types.is_list(kind):
+        return pa.list_(_without_times(kind.value_type))
+    return pa.string() if pa.types.is_time(kind) else kind
+
+
+def declared(columns: Any) -> Layout:
+    """The layout of a user's `StructType`. Raises OMSRuntimeException 1418 for a type that no body can fill."""
+    own = from_arrow_schema(pa.schema(MESSAGE_COLUMNS.items()))
+    for each in columns:
+        if each.name in MESSAGE_COLUMNS and _ddl(each.dataType) != (wanted := _ddl(own[each.name].dataType)):
+            text = f"schema: {each.name} is {_ddl(each.dataType)}"
+            raise error(1418, text, next_step=f"Declare it as {wanted}", field="schema")
+    fields = [each for each in columns if each.name not in MESSAGE_COLUMNS]
+    names = [(each.name, each.dataType.typeName()) for each in fields]
+    if names == [(BODY, "string")]:
+        return Layout(columns, str, False)
+    return Layout(columns, bytes if names in ([], [(BODY, "binary")]) else _struct(fields), False)
+
+
+def _struct(fields: list[Any]) -> Schema:
+    """The schema of fields under the names that they have in a body: `Rows` renames those that would clash."""
+    stems = [each.name.rpartition("#")[0].lower() for each in fields]
+    found = []
+    for each, stem in zip(fields, stems, strict=True):
+        name = each.name[: len(stem)] if stem and stems.count(stem) > 1 else each.name
+        if (bare := name.removeprefix("body.")).lower() in MESSAGE_COLUMNS:
+            name = bare
+        found.append(Field(name, _schema(each.dataType, each.name)))
+    return Schema(FieldType.STRUCT, tuple(found))
+
+
+def _schema(kind: Any, column: str) -> Schema:
+    name = kind.typeName()
+    if name in _TYPES:
+        return PLAIN[_TYPES[name]]
+    if name == "decimal":
+        return Schema(FieldType.DECIMAL, parameters={"precision": str(kind.precision), "scale": str(kind.scale)})
+    if name == "struct" and kind.fields:
+        return _struct(kind.fields)
+    if name == "array":
+        return Schema(FieldType.ARRAY, value_schema=_schema(kind.elementType, column))
+    if name == "map":
+        keys, values = _schema(kind.keyType, column), _schema(kind.valueType, column)
+        return Schema(FieldType.MAP, key_schema=keys, value_schema=values)
+    text = f"schema: {column} is {kind.simpleString()}, which a body cannot fill"
+    raise error(1418, text, next_step="Declare it as string, and convert it in Spark", field="schema")
+
+
+def _ddl(kind: Any) -> str:
+    """`simpleString` with quoted names, which Spark can parse again."""
+    name = kind.typeName()
+    if name == "struct":
+        return f"struct<{', '.join(f'{_quoted(each.name)}: {_ddl(each.dataType)}' for each in kind)}>"
+    if name == "array":
+        return f"array<{_ddl(kind.elementType)}>"
+    if name == "map":
+        return f"map<{_ddl(kind.keyType)}, {_ddl(kind.valueType)}>"
+    return str(kind.simpleString())
+
+
+def _quoted(name: str) -> str:
+    return name if name.isascii() and name.isidentifier() else f"`{name.replace('`', '``')}`"
+
+
+class _Declared(Values):
+    """Decodes bodies to the fields and types of a user's schema."""
+
+    def __init__(self, queue: str, registry: Any, schema: Schema) -> None:
+        super().__init__(queue, registry)
+        self._schema = schema
+
+    def read(self, record: Record) -> connect.Record:
+        """The value of a body, without the fields that the schema leaves out. Raises ValueError."""
+        return connect.Record(_fitted(self._schema, super().read(record).data))
+
+
+def _fitted(schema: Schema | None, value: Any) -> Any:
+    """A value in the declared type where JSON has another way to write it. What does not fit is left for `Bodies`."""
+    if schema is None or value is None:
+        return value
+    kind = schema.field_type
+    if kind == "string":
+        return as_text(value)
+    if kind == "struct" and isinstance(value, dict):
+        return {each.name: _fitted(each.schema, value.get(each.name)) for each in schema.fields}
+    if kind == "map" and isinstance(value, dict):
+        return {_fitted(schema.key_schema, key): _fitted(schema.value_schema, each) for key, each in value.items()}
+    if kind == "array" and isinstance(value, list):
+        return [_fitted(schema.value_schema, each) for each in value]
+    if kind in ("float32", "float64") and type(value) in (int, Decimal):
+        return float(value)
+    if kind == "decimal" and type(value) in (str, float):
+        return msgspec.convert(value, Decimal)
+    if kind == "bytes" and isinstance(value, str):
+        return b64decode(value, validate=True)
+    if kind == "date" and isinstance(value, str):
+        return date.fromisoformat(value)
+    if kind in ("timestamp", "datetime") and isinstance(value, str):
+        value = datetime.fromisoformat(value)
+    if kind == "timestamp" and isinstance(value, datetime) and value.tzinfo is None:
+        return value.replace(tzinfo=UTC)
+    return value

@@ -1,0 +1,184 @@
+"""The checked arguments of `App.window`."""
+
+from __future__ import annotations
+
+import inspect
+import math
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
+
+import duckdb
+import msgspec
+
+from openmessaging.model.conversion import shown
+from openmessaging.model.destination import check_name, full_name
+from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.timing import Seconds, seconds
+from openmessaging.model.window_checkpoint import PREFIX, Layout
+from openmessaging.streaming.columns import declared
+from openmessaging.streaming.rows import KEY, TIME
+
+_LONGEST = 100 * 365 * 86_400
+_MOST_OVERLAP = 10_000
+"""The most windows that a message may be in."""
+
+
+class Definition(msgspec.Struct, eq=False):
+    """A window job as it was declared. Queues have the names that the user wrote, and lengths are in ms."""
+
+    name: str
+    times: dict[str, str]
+    """The event time's column or expression, by queue."""
+    sends_to: str
+    size: int | None
+    every: int | None
+    gap: int | None
+    grace: int
+    idle: int | None
+    key: str | None
+    sql: str | None
+    tables: tuple[str, ...]
+    schemas: dict[str, Any]
+    start: str
+    function: Callable[..., Any] | None = None
+
+    @property
+    def queues(self) -> tuple[str, ...]:
+        """The queues that it reads."""
+        return tuple(self.times)
+
+    @property
+    def checkpoint_queue(self) -> str:
+        """The queue of its checkpoints, and the group that holds back retention."""
+        return PREFIX + self.name
+
+    @property
+    def late_queue(self) -> str:
+        """The queue of the messages that came after their window had closed."""
+        return f"{self.name}.late"
+
+    @property
+    def invalid_queue(self) -> str:
+        """The queue of the messages without a readable body, time or key."""
+        return f"{self.name}.invalid"
+
+    @property
+    def session_key(self) -> str | None:
+        """The column that sessions are formed by; None for other windows."""
+        return None if self.gap is None else self.key or KEY
+
+    def layout(self, full: Callable[[str], str]) -> Layout:
+        """What a checkpoint must agree with. `full` gives the full name of a queue."""
+        times = {full(queue): time for queue, time in self.times.items()}
+        return Layout(times, self.size, self.every, self.gap, self.session_key)
+
+    def attach(self, function: Callable[..., Any]) -> None:
+        """Set the function that gets each window. Raises OMSRuntimeException 1418."""
+        if self.sql is not None:
+            raise _wrong("sql", "a window has a query or a function, not both", "Leave out sql=, or the @")
+        names = (*self.queues, *self.tables)
+        try:
+            inspect.signature(function).bind(*names)
+        except TypeError:
+            text = f"the function of {self.name} must take {len(names)} Arrow table(s): {', '.join(names)}"
+            raise _wrong("function", text, "Give it one parameter for each") from None
+        self.function = function
+
+
+def define(
+    queues: tuple[str, ...],
+    *,
+    sends_to: str,
+    size: Seconds | None,
+    every: Seconds | None,
+    gap: Seconds | None,
+    grace: Seconds,
+    idle: Seconds | None,
+    time: str | Mapping[str, str],
+    key: str | None,
+    sql: str | None,
+    tables: str | Iterable[str],
+    schema: Any,
+    start: str,
+    name: str | None,
+) -> Definition:
+    """Check the arguments of `App.window`. Raises OMSRuntimeException 1418 with the name of a wrong one."""
+    if not isinstance(tables, Iterable) or isinstance(tables, Mapping):
+        raise _wrong("tables", f"{shown(tables)} is not a list of queues", 'Write tables=["airports"]')
+    lookups = (tables,) if isinstance(tables, str) else tuple(tables)
+    names = [full_name(each, "default") for each in (*queues, *lookups, _text("sends_to", sends_to))]
+    if not queues or len({each.lower() for each in names}) < len(names):
+        step = "Name at least one queue, and each only once among the queues, tables and sends_to"
+        raise _wrong("queue", f"the queues are {shown([*queues, *lookups, sends_to])}", step)
+    if (size is None) == (gap is None) or (gap is not None and every is not None):
+        step = "Write size=60 for tumbling windows, size=60, every=10 for hopping ones, or gap=60 for sessions"
+        raise _wrong("size", "a window has either a size or a gap", step)
+    length, hop = _ms("size", size), _ms("every", size if every is None else every)
+    if length and hop and not hop <= length <= _MOST_OVERLAP * hop:
+        raise _wrong("every", f"it must be from size / {_MOST_OVERLAP:,} to size", "Change it or the size")
+    times = _by_queue("time", time, queues, queues)
+    schemas = _by_queue("schema", schema, queues, (*queues, *lookups))
+    for kind in schemas.values():
+        if kind not in (None, str, bytes) and declared(kind) is None:
+            step = "Give a dataclass, a msgspec Struct, a TypedDict, str or bytes"
+            raise _wrong("schema", f"{shown(kind)} has no fields to make columns of", step)
+    made = Definition(
+        name=check_name(sends_to.rpartition("://")[2] if name is None else name, "name"),
+        times={queue: _text("time", times.get(queue, TIME)) for queue in queues},
+        sends_to=sends_to,
+        size=length,
+        every=hop,
+        gap=_ms("gap", gap),
+        grace=_ms("grace", grace, least=0) or 0,
+        idle=_ms("idle", idle),
+        key=None if key is None else _text("key", key),
+        sql=None if sql is None else _one_select(_text("sql", sql)),
+        tables=lookups,
+        schemas=schemas,
+        start=_text("start", start),
+    )
+    for queue in (made.checkpoint_queue, made.invalid_queue):
+        check_name(queue, "name")
+    return made
+
+
+def _ms(field: str, given: Seconds | None, least: int = 1) -> int | None:
+    if given is None:
+        return None
+    length = seconds(given, field)
+    if isinstance(given, bool) or not math.isfinite(length) or not least <= round(length * 1000) <= _LONGEST * 1000:
+        raise _wrong(field, f"{shown(given)} is not from {least} ms to 100 years", "Give seconds or a timedelta")
+    return round(length * 1000)
+
+
+def _text(field: str, given: object) -> str:
+    if not isinstance(given, str) or not given.strip():
+        raise _wrong(field, f"{shown(given)} is not text", "Write it in quotes")
+    return given
+
+
+def _by_queue(field: str, given: Any, queues: tuple[str, ...], known: tuple[str, ...]) -> dict[str, Any]:
+    if not isinstance(given, Mapping):
+        return dict.fromkeys(queues, given)
+    if unknown := [each for each in given if each not in known]:
+        raise _wrong(field, f"{shown(unknown[0])} is not a queue of this window", f"There are: {', '.join(known)}")
+    return dict(given)
+
+
+def _one_select(sql: str) -> str:
+    try:
+        statements = duckdb.extract_statements(sql)
+    except duckdb.Error as cause:
+        raise _wrong("sql", str(cause), "Correct the query") from None
+    if [each.type for each in statements] != [duckdb.StatementType.SELECT]:
+        raise _wrong("sql", "it must be one SELECT", "Join several with WITH, and list the values of a PIVOT with IN")
+    query: bytes = statements[0].query.encode()  # DuckDB gives the places of tokens in bytes
+    for place, _ in reversed(duckdb.tokenize(query.decode())):
+        if not query.startswith((b";", b"--", b"/*"), place):
+            break
+        query = query[:place]
+    return query.decode().strip()
+
+
+def _wrong(field: str, text: str, step: str) -> OMSRuntimeException:
+    return error(1418, f"{field}: {text}", next_step=step, field=field)

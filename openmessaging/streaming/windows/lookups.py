@@ -1,0 +1,59 @@
+"""The queues that a job looks values up in."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from openmessaging.connectors.inference import UNKNOWN
+from openmessaging.connectors.record import Schema
+from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.runtime.threads.access_point import AccessPoint
+from openmessaging.streaming.rows import MESSAGE_COLUMNS
+from openmessaging.streaming.scanning import Scan
+from openmessaging.streaming.windows.definition import Definition
+
+_CORRECT = "Replace or delete that row; the job goes on from this window"
+
+
+class Lookups:
+    """Whole queues as Arrow tables, each read again when it has changed. `is_used`: whether the job reads a field."""
+
+    def __init__(
+        self, mq: AccessPoint, definition: Definition, registry: str | None, is_used: Callable[[str], bool]
+    ) -> None:
+        self._mq, self._definition, self._registry, self._is_used = mq, definition, registry, is_used
+        self._offsets: dict[str, object] = {}
+        self._tables: dict[str, Any] = {}
+
+    def current(self) -> dict[str, Any]:
+        """The tables by name. Raises as `Scan`, and OMSRuntimeException 1418 if the columns of one are unknown."""
+        for name in self._definition.tables:
+            offsets = self._mq.get_driver().describe_queue(self._mq.full(name)).offsets
+            if self._offsets.get(name) != offsets:
+                self._tables[name], self._offsets[name] = self._read(name), offsets
+        return self._tables
+
+    def _read(self, name: str) -> Any:
+        kind = self._definition.schemas.get(name)
+        scan = Scan(self._mq, name, schema=kind, infer_all=True, registry=self._registry, on_unreadable=_refuse)
+        if len(scan.schema) == len(MESSAGE_COLUMNS):
+            if name in self._tables:
+                return self._tables[name].schema.empty_table()
+            text = f"the columns of {scan.queue} are unknown, because it has no message"
+            raise error(1418, text, next_step="Declare them with schema=, or send one", field="schema")
+        for field in () if kind else scan._rows.bodies.schema.fields:
+            if _is_mixed(field.schema) and self._is_used(field.name):  # as JSON text it would match nothing
+                text = f"{scan.queue} has a row whose field {field.name!r} is of another type than in the others"
+                raise error(1418, text, next_step=f"{_CORRECT}. Or declare the field as Any in schema=", field="tables")
+        return scan.to_arrow()
+
+
+def _is_mixed(schema: Schema) -> bool:
+    parts = [each.schema for each in schema.fields] + ([schema.value_schema] if schema.value_schema else [])
+    return (schema.field_type == "json" and schema is not UNKNOWN) or any(map(_is_mixed, parts))
+
+
+def _refuse(failure: OMSRuntimeException) -> None:
+    failure.next_step = _CORRECT
+    raise failure

@@ -1,0 +1,173 @@
+"""A queue's messages as rows with an event time."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+import duckdb
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from openmessaging.connectors.inference import UNKNOWN
+from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.streaming.bodies import UNFIT, Bodies, Values
+from openmessaging.streaming.chunks import Chunk
+from openmessaging.streaming.columns import NotInSample
+from openmessaging.streaming.database import quoted
+from openmessaging.streaming.rows import MESSAGE_COLUMNS, OFFSET, Rows
+from openmessaging.streaming.windows import inference
+from openmessaging.streaming.windows.shapes import EVENT_TIME, SESSION_KEY
+
+logger = logging.getLogger("openmessaging.app")
+GIVE_SCHEMA = "Without schema=, only fields that a message has had are columns"
+_YEAR_1000, _YEAR_9000 = -30_610_224_000_000, 221_845_392_000_000
+_LIKE_SECONDS = range(1_000_000_000, 4_000_000_000)
+_LEARNED_AT_ONCE = 200
+"""The bodies that columns are grown by before the rest is tried with them."""
+
+
+class Parser:
+    """Converts the chunks of one queue.
+
+    Args:
+        queue: its full name.
+        values: decodes its bodies.
+        kind: as for `Bodies`. The columns of a `Schema` grow.
+        time: the column or SQL expression of the event time.
+        key: the column of the session key, if there are sessions.
+        is_used: tells whether the job reads a field.
+        database: evaluates `time`.
+    """
+
+    def __init__(
+        self,
+        queue: str,
+        values: Values,
+        kind: Any,
+        time: str,
+        key: str | None,
+        is_used: Callable[[str], bool],
+        database: Any,
+    ) -> None:
+        self._queue, self._values, self._time, self._key = queue, values, time, key
+        self._is_used, self._database = is_used, database
+        self._has_warned = False
+        self._use(kind)
+
+    def _use(self, kind: Any) -> None:
+        self._rows = Rows(bodies := Bodies(self._values, kind, ()))
+        self.inferred = bodies.schema if bodies.kind is None else None
+        """The columns so far, unless they are declared."""
+        self._untyped = [at for at, each in enumerate(bodies.schema.fields) if each.schema is UNKNOWN]
+        schema = self._rows.schema
+        for at in self._untyped:  # as text they could not be summed
+            schema = schema.set(at, schema[at].with_type(pa.null()))
+        self._extra = [pa.field(EVENT_TIME, pa.int64()), *([pa.field(SESSION_KEY, pa.string())] if self._key else [])]
+        self.schema = pa.schema([*schema, *self._extra])
+        self._query: str | None = None
+
+    @property
+    def has_columns(self) -> bool:
+        """Whether the fields of the bodies are known."""
+        return self.inferred is None or bool(self.inferred.fields)
+
+    def parse(self, chunk: Chunk) -> tuple[Any, dict[int, str]]:
+        """A chunk as a table, and by offset the reason for each message that is not in it. `schema` may grow.
+
+        Raises OMSRuntimeException 1418 if the time or the key is not a column.
+        """
+        before = self.inferred
+        table, invalid = self._parsed(chunk)
+        if not len(table) and self.inferred is not before:  # an invalid first message must not set the types
+            self._use(before)
+            table = self.schema.empty_table()
+        return table, invalid
+
+    def widened(self, table: Any) -> Any:
+        """A table that `parse` returned earlier, with the present columns."""
+        if table.schema == self.schema:
+            return table
+        own = len(MESSAGE_COLUMNS) + len(self._extra)
+        old = [each.combine_chunks() for each in table.columns[:-own]]
+        old += [pa.nulls(len(table))] * (len(self.schema) - table.num_columns)
+        arrays = map(inference.widened, old, self.schema.types)
+        return pa.Table.from_arrays([*arrays, *table.columns[-own:]], schema=self.schema)
+
+    def check(self) -> None:
+        """Raise as `parse` would, if the columns are declared."""
+        if self.inferred is None:
+            self._evaluated(self._rows.schema.empty_table())
+
+    def _parsed(self, chunk: Chunk) -> tuple[Any, dict[int, str]]:
+        batch, invalid = self._converted(chunk)
+        if not len(batch):
+            return self.schema.empty_table(), invalid
+        arrays = [pa.nulls(len(batch)) if at in self._untyped else each for at, each in enumerate(batch.columns)]
+        try:
+            found = self._evaluated(pa.Table.from_arrays(arrays, batch.schema.names))
+        except OMSRuntimeException:
+            if self.has_columns:
+                raise
+            return self.schema.empty_table(), dict.fromkeys(chunk.offsets, "it has no fields") | invalid
+        table = pa.Table.from_arrays([*arrays, *found.columns], schema=self.schema)
+        for name, reason in ((EVENT_TIME, f"no time in {self._time}"), (SESSION_KEY, f"no key in {self._key}")):
+            if name in table.schema.names and table[name].null_count:
+                invalid |= dict.fromkeys(table[OFFSET].filter(table[name].is_null()).to_pylist(), f"it has {reason}")
+                table = table.filter(table[name].is_valid())
+        return table, invalid
+
+    def _converted(self, chunk: Chunk) -> tuple[Any, dict[int, str]]:
+        tried: set[int] = set()
+        refused: dict[int, Exception] = {}
+        batch = None
+        while True:
+            if batch is None:
+                refused.clear()
+                batch = self._rows.batch(chunk, lambda _, at, cause: refused.__setitem__(at, cause))
+            unlike = [at for at, cause in refused.items() if isinstance(cause, NotInSample) and at not in tried]
+            if self.inferred is None or not unlike:
+                return batch, {chunk.offsets[at]: str(cause) for at, cause in refused.items()}
+            tried.update(unlike := unlike[:_LEARNED_AT_ONCE])
+            with suppress(*UNFIT):
+                bodies = [self._values.read(chunk.records[at]) for at in unlike]
+                grown = inference.grown(self.inferred, bodies, self._is_used)
+                if inference.to_text(grown) != inference.to_text(self.inferred):
+                    self._use(grown)
+                    batch = None
+
+    def _evaluated(self, table: Any) -> Any:
+        """The event times and session keys of rows; null where a row has none."""
+        try:
+            rows = self._database.from_arrow(table)
+            self._query = self._query or self._selection(rows)
+            found = rows.select(self._query).to_arrow_table().cast(pa.schema(self._extra))
+        except duckdb.Error as cause:
+            named = f"time={self._time!r}" + (f" or key={self._key!r}" if self._key else "")
+            text = f"{named} does not fit {self._queue}: {str(cause).splitlines()[0]}"
+            step = f"Its columns are {', '.join(table.schema.names)}. {GIVE_SCHEMA}"
+            raise error(1418, text, next_step=step, field="time") from None
+        if not self._has_warned and (pc.min(found[0]).as_py() or 0) in _LIKE_SECONDS:
+            self._has_warned = True
+            text = "times in %s are in January 1970. If %s counts seconds, write time='to_timestamp(%s)'"
+            logger.warning(text, self._queue, self._time, quoted(self._time))
+        return found
+
+    def _selection(self, rows: Any) -> str:
+        time = quoted(self._time) if self._time in rows.columns else f"({self._time})"
+        kind = rows.select(time).types[0].id
+        if kind.endswith("int") or kind in ("integer", "uinteger", "float", "double", "decimal"):
+            ms = f"try(floor({time}::double)::bigint)"
+        elif kind.startswith(("timestamp", "date", "varchar", "null")):
+            ms = f"try(epoch_ms(date_trunc('millisecond', {time}::timestamptz)))"
+        else:
+            raise duckdb.BinderException(f"it is a {kind}, not a timestamp, ISO text or milliseconds since 1970")
+        parts = [f"case when {ms} between {_YEAR_1000} and {_YEAR_9000} then {ms} end as {EVENT_TIME}"]
+        if self._key:
+            text = f"{quoted(self._key)}::varchar"
+            if rows.select(quoted(self._key)).types[0].id == "double":  # a key stays 1 when its column widens
+                text = rf"regexp_replace({text}, '\.0$', '')"
+            parts.append(f"{text} as {SESSION_KEY}")
+        return ", ".join(parts)

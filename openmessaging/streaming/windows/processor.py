@@ -1,0 +1,266 @@
+"""A job's state in memory, and the step that reads messages, closes windows and commits their results."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import Executor
+from copy import copy
+from typing import Any
+
+from msgspec.structs import replace
+
+from openmessaging.model.errors import error
+from openmessaging.model.message import Record
+from openmessaging.model.window_checkpoint import HEARTBEAT, Checkpoint
+from openmessaging.runtime import clock
+from openmessaging.runtime.threads.access_point import AccessPoint
+from openmessaging.streaming.chunks import FIRST_MESSAGES, Chunk
+from openmessaging.streaming.windows import inference
+from openmessaging.streaming.windows.definition import Definition
+from openmessaging.streaming.windows.event_time import EventTime
+from openmessaging.streaming.windows.lookups import Lookups
+from openmessaging.streaming.windows.outgoing import Outgoing, in_commits, sizes_of
+from openmessaging.streaming.windows.shapes import Closed, Open, shape_of
+from openmessaging.streaming.windows.source import Partition, Source, Taken
+from openmessaging.streaming.windows.work import Results, Work
+from openmessaging.streaming.windows.writer import Writer
+
+logger = logging.getLogger("openmessaging.app")
+_READING = 0.25
+"""Seconds that a step reads for at least, if there is a backlog."""
+_DESCRIBE_EVERY = 10_000
+"""Milliseconds between looks for new partitions, on systems where that is slow."""
+_PLENTY_BYTES = 128 << 20
+"""The size of the rows in memory above which partitions that are ahead wait for the others."""
+_ASIDE_BYTES = 1 << 20
+_WARN_EVERY = 60_000
+
+
+class Processor:
+    """A job's state, rebuilt from a checkpoint and the queues. After any exception it must be made anew.
+
+    Raises OMSRuntimeException 1501 if messages that the checkpoint needs are gone.
+    """
+
+    def __init__(
+        self,
+        mq: AccessPoint,
+        definition: Definition,
+        checkpoint: Checkpoint,
+        sources: Sequence[Source],
+        work: Work,
+        lookups: Lookups,
+        writer: Writer,
+        readers: Executor,
+    ) -> None:
+        self._mq, self._definition, self._sources = mq, definition, sources
+        self._work, self._lookups, self._writer, self._readers = work, lookups, writer, readers
+        self._base = checkpoint
+        self._shape = shape_of(checkpoint.layout)
+        self._time = EventTime(self._shape, definition.grace, definition.idle)
+        self._counts = copy(checkpoint.counts)
+        self._watermark, self._horizon = checkpoint.watermark, checkpoint.horizon
+        self._unfinished = checkpoint.closing
+        self._due: int | None = None
+        """The lowest watermark at which a window may close."""
+        self._target: int | None = None
+        """The watermark that the last step has reached only in part."""
+        self._aside: dict[str, Outgoing] = {}
+        self._closing_took = 0.0
+        self._described_at: int | None = None
+        self._committed_at: int | None = None
+        self._warned_at: dict[str, int] = {}
+        self._to_wall = 0
+        self._has_counted_pause = False
+        self._refill()
+
+    def step(self, now: int, *, counts_pause: bool) -> bool:
+        """Do a round of work, and return whether more is waiting.
+
+        Args:
+            now: the monotonic time in ms.
+            counts_pause: whether the time before this process started counts as silence.
+        """
+        self._to_wall = _wall_ms() - now
+        if counts_pause and not self._has_counted_pause:
+            self._count_pause()
+        if self._unfinished is not None:
+            self._close(self._unfinished, self._base.sent)
+            self._unfinished = None
+            return True
+        target, self._target, has_more = self._target, None, True
+        if target is None:
+            wall_ms, has_more = _wall_ms(), self._read(now)
+            target = self._time.advance([each.activity for _, each in self._partitions()], now, wall_ms)
+        if target is not None and (self._watermark is None or target > self._watermark):
+            if self._due is not None and target >= self._due:
+                began = time.monotonic()
+                self._target = target if self._close(target, (0, 0)) < target else None
+                self._closing_took, self._committed_at = time.monotonic() - began, now
+            else:
+                self._watermark = target
+        if self._aside or self._committed_at is None or now - self._committed_at >= HEARTBEAT * 1000:
+            self._commit(self.checkpoint())
+            self._committed_at = now
+        return has_more or self._target is not None
+
+    def silence_needed(self, now: int) -> int | None:
+        """The ms after which a window may close if nothing arrives; None if none would."""
+        if self._due is None:
+            return None
+        return self._time.silence_needed([each.activity for _, each in self._partitions()], self._due, now)
+
+    def checkpoint(self) -> Checkpoint:
+        """A copy of the state."""
+        columns = {each.queue: each.parser.inferred for each in self._sources}
+        return replace(
+            self._base,
+            watermark=self._watermark,
+            horizon=self._horizon,
+            closing=self._unfinished,
+            sent=(0, 0) if self._unfinished is None else self._base.sent,
+            partitions={
+                source.queue: [each.state(self._to_wall) for each in source.partitions] for source in self._sources
+            },
+            columns={queue: inference.to_text(each) for queue, each in columns.items() if each is not None},
+            leads=[(at + self._to_wall, time) for at, time in self._time.leads()] or self._base.leads,
+            counts=copy(self._counts),
+            problem=None,
+        )
+
+    def _partitions(self) -> Iterator[tuple[Source, Partition]]:
+        return ((source, partition) for source in self._sources for partition in source.partitions)
+
+    def _count_pause(self) -> None:
+        self._has_counted_pause = True
+        self._time.recall([(at - self._to_wall, time) for at, time in self._base.leads])
+        for _, partition in self._partitions():
+            if partition.heard_ms is not None:
+                partition.activity.heard_at = partition.heard_ms - self._to_wall
+
+    def _refill(self) -> None:
+        for source in self._sources:
+            source.refill(self._horizon)
+        tables = [each.rows() for each in self._sources]
+        rest = self._shape.still_open(tables, -(1 << 60) if self._watermark is None else self._watermark)
+        for source, table in zip(self._sources, rest.tables, strict=True):
+            source.check_is_whole(table)
+        self._keep(replace(rest, horizon=self._horizon) if self._watermark is None else rest)
+
+    def _keep(self, rest: Open) -> None:
+        self._horizon, self._due = rest.horizon, rest.due
+        for source, table in zip(self._sources, rest.tables, strict=True):
+            source.keep(table, rest.horizon)
+
+    def _read(self, now: int) -> bool:
+        """Read for a while, and return whether a backlog is left.
+
+        Closing takes time for each open row, so reading goes on for longer than that did.
+        """
+        until = time.monotonic() + max(_READING, 2 * self._closing_took)
+        unread = self._maybe_unread(now)
+        while wanted := self._not_ahead(unread, now):
+            read = self._readers.map if len(wanted) > 1 and not self._mq.is_own else map
+            for (source, partition), found in zip(
+                wanted, read(lambda each: each[0].read(each[1]), wanted), strict=True
+            ):
+                if found is None or self._take(source, partition, found[0], found[1], now):
+                    partition.activity.at_end = found is None
+                    partition.read_to = partition.end if found is None else None
+                    unread.remove((source, partition))
+                if sum(sum(sizes_of(each.records)) for each in self._aside.values()) > _ASIDE_BYTES:
+                    return True
+            if time.monotonic() > until:
+                return bool(unread)
+        return False
+
+    def _maybe_unread(self, now: int) -> list[tuple[Source, Partition]]:
+        is_own = self._mq.is_own
+        if is_own or self._described_at is None or now - self._described_at >= _DESCRIBE_EVERY:
+            self._described_at = now
+            for source in self._sources:
+                source.describe()
+        for _, partition in self._partitions():
+            activity = partition.activity
+            activity.heard_at = now if activity.heard_at is None else activity.heard_at
+            activity.at_end = is_own and partition.position >= partition.end
+        return [each for each in self._partitions() if not each[1].activity.at_end]
+
+    def _not_ahead(self, unread: list[tuple[Source, Partition]], now: int) -> list[tuple[Source, Partition]]:
+        if sum(each.bytes for each in self._sources) < _PLENTY_BYTES:
+            return list(unread)
+        holding = [each.activity for _, each in self._partitions() if not self._time.is_idle(each.activity, now)]
+        slowest = min((each.time for each in holding), default=0)
+        return [each for each in unread if each[1].activity.time <= slowest]
+
+    def _take(self, source: Source, partition: Partition, chunk: Chunk, after: int, now: int) -> bool:
+        """Add a chunk, and return whether it was the partition's last for now."""
+        is_short = len(chunk.records) < min(partition.count, FIRST_MESSAGES)
+        taken = source.take(chunk, after, self._time, self._watermark, self._horizon, _wall_ms())
+        self._counts.read += len(chunk.records)
+        if taken.late or taken.invalid:
+            self._put_aside(source, chunk, taken, now)
+        if taken.earliest is None:
+            return False  # only an empty read shows that it is idle
+        partition.activity.heard_at, partition.heard_ms = now, None
+        due = self._shape.first_due(taken.earliest)
+        self._due = due if self._due is None else min(self._due, due)
+        return after >= partition.end if self._mq.is_own else is_short
+
+    def _put_aside(self, source: Source, chunk: Chunk, taken: Taken, now: int) -> None:
+        definition, records = self._definition, dict(zip(chunk.offsets, chunk.records, strict=True))
+        late = dict.fromkeys(taken.late, "it came after the grace period")
+        self._counts.late += len(late)
+        self._counts.invalid += len(taken.invalid)
+        for queue, reasons in ((definition.late_queue, late), (definition.invalid_queue, taken.invalid)):
+            for offset, reason in sorted(reasons.items()):
+                place = {"window.queue": source.queue, "window.partition": chunk.partition, "window.offset": offset}
+                record = records[offset]
+                properties = {**(record.properties or {}), **place, "window.reason": reason[:500]}
+                outgoing = self._aside.setdefault(queue, Outgoing(queue, [], []))
+                outgoing.records.append(Record(record.data, record.message_key, properties))
+                outgoing.identities.append((source.queue, chunk.partition, offset))
+                if now - self._warned_at.get(queue, now - _WARN_EVERY) >= _WARN_EVERY:
+                    self._warned_at[queue] = now
+                    text = "%s, partition %d, offset %d goes to %s, because %s. More are logged once a minute"
+                    logger.warning(text, source.queue, chunk.partition, offset, queue, reason)
+
+    def _close(self, target: int, sent: tuple[int, int]) -> int:
+        """Close windows, store their results from `sent` on, and return the new watermark."""
+        closed = self._shape.close([each.rows() for each in self._sources], self._watermark, target)
+        results = self._results(closed)
+        pieces = list(in_commits(self._definition.sends_to, closed, results, sent, with_ids=not self._writer.is_exact))
+        if self._unfinished is None and pieces and (len(pieces) > 1 or self._aside or not self._writer.is_exact):
+            # A successor repeats this very step, and so can tell which results are stored.
+            self._commit(replace(self.checkpoint(), closing=closed.watermark))
+        for outgoing, reached in pieces[:-1]:
+            self._counts.results += len(outgoing.records)
+            self._commit(replace(self.checkpoint(), closing=closed.watermark, sent=reached), outgoing)
+        self._watermark, self._unfinished = closed.watermark, None
+        self._keep(closed.rest)
+        if pieces:
+            self._counts.results += len(pieces[-1][0].records)
+            self._commit(self.checkpoint(), pieces[-1][0])
+        elif closed.ends:
+            self._commit(self.checkpoint())
+        return closed.watermark
+
+    def _results(self, closed: Closed) -> Results:
+        if not closed.ends:
+            return Results([], [], is_ordered=True)
+        tables: Mapping[str, Any] = self._lookups.current()
+        for source in self._sources:
+            if not source.parser.has_columns and len(self._sources) > 1:
+                text = f"the columns of {source.queue} are unknown, because it has had no message"
+                raise error(1418, text, next_step="Declare them with schema=, or send one", field="schema")
+        return self._work.results(closed, tables)
+
+    def _commit(self, checkpoint: Checkpoint, *results: Outgoing) -> None:
+        aside, self._aside = self._aside, {}
+        self._writer.commit(checkpoint, [*aside.values(), *results])
+
+
+def _wall_ms() -> int:
+    return clock.time_ns() // 1_000_000

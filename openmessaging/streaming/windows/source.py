@@ -1,0 +1,235 @@
+"""A queue that a job reads, with its rows that are in open windows."""
+
+from __future__ import annotations
+
+import logging
+import zlib
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from copy import copy
+from itertools import accumulate, pairwise
+from typing import Any
+
+import msgspec
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.window_checkpoint import PartitionState
+from openmessaging.runtime.positions import JUMPING_OFFSETS
+from openmessaging.runtime.threads.access_point import AccessPoint
+from openmessaging.streaming import chunks
+from openmessaging.streaming.chunks import Chunk
+from openmessaging.streaming.rows import OFFSET, PARTITION, TIME
+from openmessaging.streaming.windows.event_time import Activity, EventTime
+from openmessaging.streaming.windows.parsing import Parser
+from openmessaging.streaming.windows.shapes import EVENT_TIME
+
+logger = logging.getLogger("openmessaging.app")
+_DAY = 86_400_000
+_CHUNK_BYTES = 2 << 20
+"""The size that a chunk aims at. All of it may be late, and then has to fit in one transaction."""
+_UNTIL_START_PASSES = 1 << 62
+
+
+class Partition:
+    """A partition's progress."""
+
+    def __init__(self, number: int, state: PartitionState) -> None:
+        self.number = number
+        self.start, self.position, self.open = state.start, state.position, state.open
+        self.last_stored_ms, self.read_to = state.last_stored_ms, state.read_to
+        self.activity = Activity(copy(state.clock))
+        self.heard_ms = state.heard_ms
+        """The checkpoint's `heard_ms`; None once this process has had a message."""
+        offsets = accumulate(msgspec.json.decode(zlib.decompress(state.left_out))) if state.left_out else ()
+        self.left_out: dict[int, int] = dict.fromkeys(offsets, _UNTIL_START_PASSES)
+        """The event times of the messages that a refill must skip, by offset."""
+        self.end = 0
+        """The end offset when the queue was last described."""
+        self.count = chunks.FIRST_MESSAGES
+        """The size of the next read."""
+
+    def state(self, to_wall: int) -> PartitionState:
+        """A copy for a checkpoint. `to_wall`: the wall time minus the monotonic time."""
+        steps = [after - before for before, after in pairwise([0, *sorted(self.left_out)])]
+        left_out = zlib.compress(msgspec.json.encode(steps)) if steps else b""
+        clock, heard_at = copy(self.activity.clock), self.activity.heard_at
+        heard_ms = self.heard_ms if heard_at is None else heard_at + to_wall
+        return PartitionState(
+            self.start, self.position, clock, self.open, left_out, self.last_stored_ms, self.read_to, heard_ms
+        )
+
+
+class Taken(msgspec.Struct):
+    """What became of a chunk's messages."""
+
+    earliest: int | None
+    """The earliest event time of those that are in windows now."""
+    late: list[int]
+    """The offsets of the late ones."""
+    invalid: dict[int, str]
+    """The reason for each invalid one, by offset."""
+
+
+class Source:
+    """One queue of a job. `restart`: the advice for when the checkpoint cannot be used any more."""
+
+    def __init__(
+        self, mq: AccessPoint, queue: str, parser: Parser, states: Iterable[PartitionState], restart: str
+    ) -> None:
+        self._driver, self._restart = mq.get_driver(), restart
+        self._jumps = mq.system in JUMPING_OFFSETS
+        self._is_described = False
+        self.queue, self.parser = queue, parser
+        self.partitions = [Partition(number, state) for number, state in enumerate(states)]
+        self._tables: list[Any] = []
+        self.bytes = 0
+        """The size of its rows."""
+
+    def describe(self) -> None:
+        """Find new partitions and the end of each. Raises OMSRuntimeException 1501 if unread messages are gone."""
+        info = self._driver.describe_queue(self.queue)
+        offsets, may_lose = info.offsets, not self._is_described and info.config.get("retention") != "consumed"
+        self._is_described = True
+        if len(offsets) < len(self.partitions):
+            raise self._gone(f"{self.queue} was made anew: it has fewer partitions than before")
+        for number, (first, end) in enumerate(offsets):
+            if number == len(self.partitions):
+                self.partitions.append(Partition(number, PartitionState(first, first)))
+            partition = self.partitions[number]
+            partition.end = end
+            if partition.position > end:
+                raise self._gone(f"{self.queue} was made anew: partition {number} ends before {partition.position}")
+            self._check_is_kept(partition, first)
+            if may_lose and partition.last_stored_ms and first > max(partition.position, partition.read_to or 0):
+                text = "%s, partition %d: any messages at offsets %d to %d were deleted while the job was stopped"
+                logger.warning(text, self.queue, number, partition.position, first - 1)
+            if partition.position < end:
+                self._check_is_same(partition)
+
+    def read(self, partition: Partition) -> tuple[Chunk, int] | None:
+        """The next chunk of a partition and the offset after it; None at its end. Changes nothing, in any thread."""
+        driver, number, position = self._driver, partition.number, partition.position
+        found = chunks.read_next(driver, self.queue, number, position, partition.count, may_shrink=True)
+        if found and (first := found[0].offsets[0]) > position and not driver.read_before(self.queue, number, first):
+            self._check_is_kept(partition, driver.describe_queue(self.queue).offsets[number][0])
+        return found
+
+    def take(
+        self, chunk: Chunk, after: int, time: EventTime, watermark: int | None, horizon: int | None, wall_ms: int
+    ) -> Taken:
+        """Add the rows of a chunk that are neither late nor invalid."""
+        partition = self.partitions[chunk.partition]
+        table, invalid = self.parser.parse(chunk)
+        stored = pc.fill_null(table[TIME].cast(pa.int64()), wall_ms)
+        is_wild = pc.greater(pc.subtract(table[EVENT_TIME], pc.min_element_wise(stored, wall_ms)), _DAY)
+        if pc.any(is_wild).as_py():  # its window would hold back retention for years
+            wild = table[OFFSET].filter(is_wild).to_pylist()
+            invalid |= dict.fromkeys(wild, "its time is more than a day in the future")
+            partition.left_out |= dict.fromkeys(wild, _UNTIL_START_PASSES)
+            table, stored = table.filter(pc.invert(is_wild)), stored.filter(pc.invert(is_wild))
+        times = table[EVENT_TIME].to_pylist()
+        places = time.admit(partition.activity.clock, times, stored.to_pylist(), watermark)
+        late = table[OFFSET].take(pa.array(places, pa.int64())).to_pylist()
+        if late:
+            pairs = zip(late, (times[at] for at in places), strict=True)
+            partition.left_out |= {offset: each for offset, each in pairs if horizon is None or each >= horizon}
+            table = _without(table, late)
+        if len(table):
+            partition.start = partition.start if partition.open else table[OFFSET][0].as_py()
+            partition.open += len(table)
+            self._append(table)
+        elif not partition.open:
+            partition.start, partition.left_out = after, {}
+        partition.position, partition.last_stored_ms, partition.read_to = after, chunk.times[-1], None
+        partition.count = chunks.next_count(partition.count, chunk, _CHUNK_BYTES)
+        return Taken(pc.min(table[EVENT_TIME]).as_py(), late, invalid)
+
+    def refill(self, horizon: int | None) -> None:
+        """Read again the messages that may be in open windows. Raises OMSRuntimeException 1501 if some are gone."""
+        for partition in self.partitions:
+            self._check_is_same(partition)
+            with self._needing(number := partition.number, partition.start):
+                for chunk in chunks.read(self._driver, self.queue, number, partition.start, partition.position):
+                    table, _ = self.parser.parse(chunk)
+                    table = _without(table, [each for each in chunk.offsets if each in partition.left_out])
+                    if horizon is not None:
+                        table = table.filter(pc.greater_equal(table[EVENT_TIME], horizon))
+                    self._append(table)
+
+    def check_is_whole(self, table: Any) -> None:
+        """Raise OMSRuntimeException 1501 if a refill has found fewer rows than the checkpoint has counted."""
+        found = _spans(table)
+        for partition in self.partitions:
+            if (count := found.get(partition.number, (0, 0))[1]) < partition.open:
+                text = f"{self.queue}, partition {partition.number}: of {partition.open:,} messages in open windows"
+                raise self._gone(f"{text}, {partition.open - count:,} are gone or do not fit the schema any more")
+
+    def rows(self) -> Any:
+        """Its rows as one table."""
+        self._tables = [self.parser.widened(each) for each in self._tables]
+        return pa.concat_tables(self._tables) if self._tables else self.parser.schema.empty_table()
+
+    def keep(self, table: Any, horizon: int | None) -> None:
+        """Replace its rows by those that are still in open windows."""
+        self._tables, self.bytes, found = [table], table.nbytes, _spans(table)
+        for partition in self.partitions:
+            partition.start, partition.open = found.get(partition.number, (partition.position, 0))
+            partition.left_out = {
+                offset: time
+                for offset, time in partition.left_out.items()
+                if offset > partition.start and (horizon is None or time >= horizon)
+            }
+
+    def _append(self, table: Any) -> None:
+        """Add rows. Small tables are merged, because Arrow needs kilobytes for each."""
+        self.bytes += table.nbytes
+        tables = self._tables
+        while tables and len(tables[-1]) <= min(2 * len(table), 2_000) and tables[-1].schema == table.schema:
+            table = pa.concat_tables([tables.pop(), table]).combine_chunks()
+        tables.append(table)
+
+    def _check_is_kept(self, partition: Partition, first: int) -> None:
+        """Raise if unread messages may have been before the first offset that is stored."""
+        read_to = partition.read_to
+        if first > partition.position and (read_to is None or (first > read_to and not self._jumps)):
+            raise self._deleted(partition.number, partition.position, first)
+
+    def _check_is_same(self, partition: Partition) -> None:
+        if partition.last_stored_ms is None:
+            return
+        last = partition.position - 1
+        for chunk in chunks.read(self._driver, self.queue, partition.number, last, last + 1, may_shrink=True):
+            if chunk.times != [partition.last_stored_ms]:
+                raise self._gone(f"{self.queue} was made anew: partition {partition.number} has other messages now")
+
+    @contextmanager
+    def _needing(self, partition: int, start: int) -> Iterator[None]:
+        """Give the error for deleted messages the advice that fits a job."""
+        try:
+            yield
+        except OMSRuntimeException as failure:
+            if (
+                failure.code == 1501
+                and (first := self._driver.describe_queue(self.queue).offsets[partition][0]) > start
+            ):
+                raise self._deleted(partition, start, first) from None
+            raise
+
+    def _deleted(self, partition: int, start: int, first: int) -> OMSRuntimeException:
+        text = f"{self.queue}, partition {partition}: offsets {start} to {first - 1} are needed, but deleted already"
+        return self._gone(text)
+
+    def _gone(self, text: str) -> OMSRuntimeException:
+        return error(1501, text, next_step=self._restart)
+
+
+def _without(table: Any, offsets: list[int]) -> Any:
+    return table.filter(pc.invert(pc.is_in(table[OFFSET], pa.array(offsets, pa.int64())))) if offsets else table
+
+
+def _spans(table: Any) -> dict[int, tuple[int, int]]:
+    """The first offset and the number of rows, by partition."""
+    found = table.group_by(PARTITION, use_threads=False).aggregate([(OFFSET, "min"), (OFFSET, "count")])
+    return {row[PARTITION]: (row[f"{OFFSET}_min"], row[f"{OFFSET}_count"]) for row in found.to_pylist()}

@@ -1,0 +1,249 @@
+"""The work on closed windows, by an SQL query or by a function, and its results as records."""
+
+# ruff: noqa: S608 - the query is the application's own
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import duckdb
+import msgspec
+import pyarrow as pa
+import pyarrow.compute as pc
+from sqlglot import exp
+
+from openmessaging.model.conversion import shown
+from openmessaging.model.errors import error
+from openmessaging.model.message import Record
+from openmessaging.streaming.bounds import parsed
+from openmessaging.streaming.columns import as_values
+from openmessaging.streaming.database import quoted
+from openmessaging.streaming.records import check_columns, opened, record_of, records_of
+from openmessaging.streaming.rows import KEY, MESSAGE_COLUMNS
+from openmessaging.streaming.windows.definition import Definition
+from openmessaging.streaming.windows.parsing import GIVE_SCHEMA
+from openmessaging.streaming.windows.shapes import EVENT_TIME, SESSION_KEY, WINDOW, Closed
+
+START, END = "window_start", "window_end"
+_TIMESTAMP = pa.timestamp("ms", "UTC")
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_ONE_BY_ONE = 2
+"""The most windows for which a query for each is no slower than one for all."""
+_CANNOT_JOIN = (duckdb.ProgrammingError, duckdb.NotImplementedException, duckdb.InternalException)
+
+
+class Results(msgspec.Struct):
+    """The results of closed windows, and for each result the index of its window, ascending."""
+
+    records: list[Record]
+    windows: list[int]
+    is_ordered: bool
+    """Whether the work gives a window's results an order."""
+
+
+class QueryWork:
+    """Runs a query that is written for one window."""
+
+    def __init__(self, definition: Definition, sql: str, database: Any) -> None:
+        self._definition, self._sql, self._database = definition, sql, database
+        tree = parsed(sql)
+        self._is_ordered = tree is None or any(each.args.get("order") for each in (tree, tree.unnest()))
+        # DuckDB applies these to the rows of all windows together.
+        self._may_join = not self._is_ordered and tree is not None and not tree.find(exp.TableSample)
+        stars = tree.find_all(exp.Star, exp.Columns) if tree else ()
+        self._uses_all = tree is None or any(not isinstance(each.parent, exp.Count) for each in stars)
+
+    def uses(self, field: str) -> bool:
+        """Whether the query may read a field."""
+        return self._uses_all or mentions(self._sql, field)
+
+    def check(self, closed: Closed, lookups: Mapping[str, Any]) -> None:
+        """Raise as `results` would for a query that does not fit the columns."""
+        self.results(closed, lookups)
+
+    def results(self, closed: Closed, lookups: Mapping[str, Any]) -> Results:
+        """Run the query for each window. Raises OMSRuntimeException 1418."""
+        tables, database = _visible(closed), self._database
+        try:
+            for name, table in lookups.items():
+                database.register(name, table)
+            found = self._one([each.slice(0, 0) for each in tables], 0, bind_only=True)
+            names = found.schema.names
+            together = self._all(tables, len(closed.ends)) if len(closed.ends) > _ONE_BY_ONE else None
+            if together is not None:
+                found = together.rename_columns(names)
+            elif closed.ends:
+                found = pa.concat_tables(self._one(each, at) for at, each in enumerate(_each_window(closed, tables)))
+        except duckdb.Error as cause:
+            text = f"the query of {self._definition.name} failed: {str(cause).strip()}"
+            raise error(1418, text, next_step=self._advice(cause), field="sql") from None
+        finally:
+            for name in (*self._definition.queues, *map(_hidden, range(len(tables))), _hidden(-1)):
+                database.unregister(name)
+        windows = found[-1].combine_chunks()
+        rows = _with_bounds(_distinct(found.remove_column(len(names) - 1)), closed, windows)
+        return Results(_records(rows, self._definition, closed, windows), windows.to_pylist(), self._is_ordered)
+
+    def _one(self, tables: Sequence[Any], window: int, *, bind_only: bool = False) -> Any:
+        """The results of one window, with its index as the last column."""
+        for name, table in zip(self._definition.queues, tables, strict=True):
+            self._database.register(name, table.drop_columns(WINDOW))
+        relation = self._database.sql(self._sql)
+        found = (relation.limit(0) if bind_only else relation).to_arrow_table().rename_columns(relation.columns)
+        return found.append_column(WINDOW, pa.repeat(window, len(found)))
+
+    def _all(self, tables: Sequence[Any], count: int) -> Any:
+        """As `_one` for all windows, in one lateral join: planning a query costs more than a small window does.
+
+        Returns None where DuckDB cannot run the query that way.
+        """
+        if not self._may_join:
+            return None
+        self._database.register(_hidden(-1), pa.table({WINDOW: pa.array(range(count), pa.int64())}))
+        views = []
+        for at, (name, table) in enumerate(zip(self._definition.queues, tables, strict=True)):
+            self._database.unregister(name)  # what reaches past the views, as `main.orders` does, must not bind
+            self._database.register(_hidden(at), table)
+            rows = f"select * exclude ({WINDOW}) from {_hidden(at)} where {_hidden(at)}.{WINDOW} = _oms_each.{WINDOW}"
+            views.append(f"{quoted(name)} as not materialized ({rows})")
+        query = f"with {', '.join(views)} select * from (\n{self._sql}\n)"
+        whole = f"select _oms_result.*, _oms_each.{WINDOW} from {_hidden(-1)} _oms_each, lateral ({query}) _oms_result"
+        try:
+            found = self._database.sql(whole).to_arrow_table()
+        except _CANNOT_JOIN:
+            return None
+        return found.take(pc.sort_indices(found[-1]))
+
+    def _advice(self, cause: Exception) -> str:
+        if isinstance(cause, duckdb.CatalogException):
+            return "Name other queues in tables=, and write a name with . or - in double quotes"
+        if isinstance(cause, duckdb.BinderException):
+            return f"Correct the query. {GIVE_SCHEMA}"
+        return "Change the query so that it takes these rows too, as with try_cast; the job goes on from this window"
+
+
+class FunctionWork:
+    """Calls a function for each window. `finish` is given what it returns, and waits for a coroutine."""
+
+    def __init__(self, definition: Definition, function: Callable[..., Any], finish: Callable[[Any], Any]) -> None:
+        self._definition, self._function, self._finish = definition, function, finish
+
+    def uses(self, _field: str) -> bool:
+        """Return True: a function may read any field."""
+        return True
+
+    def check(self, closed: Closed, lookups: Mapping[str, Any]) -> None:
+        """Do nothing: a function is only called for real windows."""
+
+    def results(self, closed: Closed, lookups: Mapping[str, Any]) -> Results:
+        """Call the function for each window. Raises what it raises; OMSRuntimeException 1418 for a wrong result."""
+        found = Results([], [], is_ordered=True)
+        for at, tables in enumerate(_each_window(closed, _visible(closed))):
+            returned = self._finish(self._function(*(each.drop_columns(WINDOW) for each in tables), *lookups.values()))
+            records = self._records(returned, closed, at)
+            found.records += records
+            found.windows += [at] * len(records)
+        return found
+
+    def _records(self, returned: Any, closed: Closed, at: int) -> list[Record]:
+        if returned is None:
+            return []
+        if hasattr(returned, "__arrow_c_stream__"):
+            table = opened(returned).read_all()
+            windows = pa.repeat(0, len(table))
+            one = Closed(0, [closed.starts[at]], [closed.ends[at]], closed.keys and [closed.keys[at]], [], closed.rest)
+            return _records(_with_bounds(table, one, windows), self._definition, one, windows)
+        is_many = isinstance(returned, Iterable) and not isinstance(returned, Mapping | str | bytes)
+        bounds = {START: _moment(closed.starts[at]), END: _moment(closed.ends[at])}
+        records = []
+        for each in returned if is_many else [returned]:
+            if hasattr(each, "__arrow_c_stream__"):
+                records += self._records(each, closed, at)
+                continue
+            row = bounds | self._row(each)
+            key = _key_column(list(row), self._definition)
+            records.append(record_of(row, key or KEY))
+            if key is None and closed.keys:
+                records[-1].message_key = closed.keys[at]
+        return records
+
+    def _row(self, value: Any) -> dict[str, Any]:
+        row = value
+        with suppress(TypeError):  # for what has no values, such as a class
+            row = value.model_dump() if hasattr(value, "model_dump") else value
+            row = dict(row) if isinstance(row, Mapping) else as_values(row)
+        if not isinstance(row, dict):
+            text = f"the function of {self._definition.name} returned {shown(value)}, which has no fields"
+            raise error(1418, text, next_step="Return a dict or a dataclass, a list of them, a table, or None")
+        return row
+
+
+Work = QueryWork | FunctionWork
+
+
+def mentions(text: str, field: str) -> bool:
+    """Whether SQL has a field's name in it."""
+    return re.search(rf"(?<!\w){re.escape(field)}(?!\w)", text, re.IGNORECASE) is not None
+
+
+def _hidden(number: int) -> str:
+    return f"_oms_rows_{number}" if number >= 0 else "_oms_windows"
+
+
+def _moment(ms: int) -> datetime:
+    return _EPOCH + timedelta(milliseconds=ms)
+
+
+def _visible(closed: Closed) -> list[Any]:
+    """Each queue's rows as the user sees them, and their `WINDOW`."""
+    tables = []
+    for table in closed.tables:
+        names = [f"body.{each}" if each.lower() in (START, END) else each for each in table.schema.names]
+        own = table.rename_columns(names).drop_columns([each for each in (EVENT_TIME, SESSION_KEY) if each in names])
+        tables.append(_with_bounds(own, closed, table[WINDOW]))
+    return tables
+
+
+def _each_window(closed: Closed, tables: Sequence[Any]) -> Iterator[list[Any]]:
+    counts = [{each["values"]: each["counts"] for each in pc.value_counts(t[WINDOW]).to_pylist()} for t in tables]
+    places = [0] * len(tables)
+    for window in range(len(closed.ends)):
+        sizes = [each.get(window, 0) for each in counts]
+        yield [table.slice(place, size) for table, place, size in zip(tables, places, sizes, strict=True)]
+        places = [place + size for place, size in zip(places, sizes, strict=True)]
+
+
+def _with_bounds(table: Any, closed: Closed, windows: Any) -> Any:
+    for name, times in ((END, closed.ends), (START, closed.starts)):
+        if name not in table.schema.names:
+            table = table.add_column(0, name, pa.array(times, _TIMESTAMP).take(windows))
+    return table
+
+
+def _distinct(table: Any) -> Any:
+    """A table without the second copy of the columns that both sides of a join have from us."""
+    names = table.schema.names
+    ours = (START, END, *MESSAGE_COLUMNS)
+    return table.select([at for at, name in enumerate(names) if name not in ours or names.index(name) == at])
+
+
+def _key_column(names: list[str], definition: Definition) -> str | None:
+    """The field of results that is their key; None if it is the session's, or if they have none."""
+    if definition.gap is not None:
+        return None
+    if definition.key is not None and definition.key not in names:
+        text = f"key: the results of {definition.name} have no field {definition.key!r}"
+        raise error(1418, text, next_step=f"They have: {', '.join(names)}", field="key")
+    return definition.key
+
+
+def _records(table: Any, definition: Definition, closed: Closed, windows: Any) -> list[Record]:
+    check_columns(table.schema)
+    key = _key_column(table.schema.names, definition)
+    if closed.keys is not None:
+        table = table.drop_columns([KEY] if KEY in table.schema.names else [])
+        table = table.append_column(KEY, pa.array(closed.keys, pa.string()).take(windows))
+    return records_of(table, key or KEY, decimals_as_numbers=True)

@@ -1,0 +1,120 @@
+"""When windows close, and which messages are put aside."""
+
+import time
+
+import pytest
+
+from tests.streaming.conftest import fill
+from tests.streaming.windows.harness import catch_up, define, flush, messages, opened, results
+
+COUNT = "select count(*) as n from q"
+
+
+def counts(mq):
+    return [(each["window_start"] // 1000, each["n"]) for each in results(mq)]
+
+
+def send(mq, *seconds, partition=0):
+    fill(mq, "q", [{"t": each * 1000} for each in seconds], partition=partition)
+
+
+def test_a_window_closes_after_the_grace_period_and_later_messages_are_late(mq):
+    with opened(mq, define("q", size=60, grace=10, sql=COUNT)) as job:
+        send(mq, 1, 69, 59)
+        catch_up(job)
+        assert counts(mq) == []
+        send(mq, 70)
+        fill(mq, "q", [{"t": 58_000}], key="k", properties={"own": "x"})
+        catch_up(job)
+        assert job.progress()[0].counts.late == 1
+    assert counts(mq) == [(0, 2)]
+    [late] = messages(mq, "out.late")
+    assert (late.json(), late.key, late.properties["own"], late.properties["window.offset"]) == (
+        {"t": 58_000},
+        "k",
+        "x",
+        4,
+    )
+
+
+def test_a_quiet_stream_closes_its_last_window_when_its_time_has_passed(mq):
+    with opened(mq, define("q", size=60, grace=10, sql=COUNT)) as job:
+        send(mq, 1, 30)
+        for now, wanted in ((0, []), (39.9, []), (40, [(0, 2)])):
+            catch_up(job, now)
+            assert counts(mq) == wanted
+
+
+def test_without_idle_only_messages_close_windows(mq):
+    with opened(mq, define("q", size=60, idle=None, sql=COUNT)) as job:
+        send(mq, 1, 30)
+        flush(job)
+    assert counts(mq) == []
+
+
+def test_a_partition_that_never_had_a_message_holds_windows_back_only_for_idle(mq):
+    mq.resource_manager().create_queue("q", 2)
+    with opened(mq, define("q", size=60, sql=COUNT)) as job:
+        send(mq, 1, 30, 61)
+        for now, wanted in ((0, []), (4.9, []), (5, [(0, 2)])):
+            catch_up(job, now)
+            assert counts(mq) == wanted
+
+
+def test_after_a_pause_the_first_partition_does_not_make_the_second_late(mq):
+    mq.resource_manager().create_queue("q", 2)
+    with opened(mq, define("q", size=600, sql=COUNT)) as job:
+        send(mq, 1, 2)
+        catch_up(job, 0)
+        catch_up(job, 20)
+        send(mq, 100, 700, 1300)
+        catch_up(job, 21)
+        send(mq, 100, 700, 1300, partition=1)
+        catch_up(job, 22)
+    assert counts(mq) == [(0, 4), (600, 2)]
+
+
+@pytest.mark.parametrize("place", range(4))
+def test_one_wild_time_in_the_past_closes_nothing(mq, place):
+    seconds = [1, 2, 3]
+    with opened(mq, define("q", size=60, sql=COUNT)) as job:
+        send(mq, *seconds[:place], 10**9, *seconds[place:])
+        catch_up(job, 0)
+        catch_up(job, 10)
+        send(mq, 20, 61)
+        catch_up(job, 11)
+    assert (counts(mq), messages(mq, "out.late")) == ([(0, 4)], [])
+
+
+def test_times_in_the_future_close_nothing_and_far_ones_are_invalid(mq):
+    now = int(time.time())
+    with opened(mq, define("q", size=60, grace=3000, sql=COUNT)) as job:
+        send(mq, now, now, now + 7200, now + 7201, now + 10**8, now)
+        catch_up(job)
+    assert (counts(mq), messages(mq, "out.late")) == ([], [])
+    assert [each.properties["window.offset"] for each in messages(mq, "out.invalid")] == [4]
+
+
+@pytest.mark.parametrize(
+    ("value", "expression"),
+    [
+        (61_000.9, "at"),
+        ("1970-01-01T01:01:01+01:00", "at"),
+        ("1970-01-01 00:01:01", "at"),
+        (61, 'to_timestamp("at")'),
+        ("01.01.1970 00:01", "strptime(\"at\", '%d.%m.%Y %H:%M')"),
+    ],
+)
+def test_forms_of_time(mq, value, expression):
+    with opened(mq, define("q", size=60, time=expression, sql=COUNT)) as job:
+        fill(mq, "q", [{"at": value}, {"at": None}, {"at": "soon"}, {"at": 1e300}, b"{", b"[1]"])
+        flush(job)
+    assert counts(mq) == [(60, 1)]
+    assert len(messages(mq, "out.invalid")) == 5
+
+
+def test_very_many_late_messages_are_all_kept(mq):
+    with opened(mq, define("q", size=1, sql=COUNT)) as job:
+        send(mq, 5, 6, *[0] * 12_000)
+        catch_up(job)
+    assert mq.resource_manager().describe_queue("out.late").messages == 12_000
