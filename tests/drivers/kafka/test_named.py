@@ -1,6 +1,7 @@
 """A producer with a name fences the earlier ones, and never takes the name back by itself."""
 
 import asyncio
+import time
 
 import pytest
 from confluent_kafka import Producer
@@ -21,7 +22,8 @@ async def writer(point, queue):
     unique = Unique(queue, (await driver.open_producer(queue)).epoch)
 
     async def write(body, partition=0):
-        batch = OutgoingBatch(point.full(queue), partition, encode_own([Record(body)], 1), unique=unique)
+        now_ms = time.time_ns() // 1_000_000  # Kafka's retention goes by it, also in an open transaction
+        batch = OutgoingBatch(point.full(queue), partition, encode_own([Record(body)], now_ms), unique=unique)
         try:
             await driver.commit([batch], ())
         except OMSRuntimeException as failure:

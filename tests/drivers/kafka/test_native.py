@@ -59,7 +59,7 @@ def test_other_clients_read_ours(kafka: Any, queue: str) -> None:
 
 
 async def reading(kafka: Any, queue: str) -> None:
-    async with opened(kafka, queue) as point:
+    async with opened(kafka, queue, retention="keep") as point:  # or Kafka may delete the record of 2020
         native = confluent_kafka.Producer({"bootstrap.servers": f"127.0.0.1:{kafka.port}"})
         headers = [("colour", "red"), ("raw", b"\xff")]
         native.produce(queue, b"one", key="k", headers=headers, timestamp=1_600_000_000_000)
