@@ -353,9 +353,9 @@ class Membership:
             except KafkaException as cause:
                 if not is_retriable(cause.args[0]):
                     raise
-                self._check()
-                with self._mutex:
-                    self._mutex.wait(_REST)
+            self._check()  # in the `except` block, a failed call of the client would keep this frame forever
+            with self._mutex:
+                self._mutex.wait(_REST)
         return []
 
     def _on_revoke(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:

@@ -174,6 +174,7 @@ class Transactor:
                 held.enter_context(group.committing())
             identities = {group: group.identity for group in settled}
             commits = {each: _snapshot(each, also) for group in settled.values() for each, also in group.items()}
+            failure: KafkaError | None
             try:
                 producer.begin_transaction()
                 for group, trackers in settled.items():
@@ -186,8 +187,11 @@ class Transactor:
                 _flush(producer, [each for batches in pending for each in batches])
                 placements = [list(map(_placement, each)) for each in pending]
             except KafkaException as cause:
-                raise self._abort(producer, cause.args[0]) from cause
-            self._end(producer, settled)
+                failure = cause.args[0]
+            else:
+                failure = self._end(producer, settled)
+            if failure is not None:
+                raise self._abort(producer, failure)
             for trackers in settled.values():
                 for tracker, offsets in trackers.items():
                     version = tracker.settle(offsets)
@@ -221,20 +225,27 @@ class Transactor:
         if failure is not None:
             raise failure
 
-    def _end(self, producer: Producer, settled: Settled) -> None:
+    def _end(self, producer: Producer, settled: Settled) -> KafkaError | None:
+        """Commit the transaction, or return the error for which it must be aborted. Raises OMSRuntimeException 1410."""
         try:
             producer.commit_transaction(_STEP_TIMEOUT)
         except KafkaException as cause:
-            if cause.args[0].txn_requires_abort():
-                raise self._abort(producer, cause.args[0]) from cause
+            failure: KafkaError = cause.args[0]
+            if failure.txn_requires_abort():
+                return failure
             self._producer = None  # opening the next one ends this transaction
             for group, trackers in settled.items():
                 group.doubt(trackers)
             step = "It may have been committed. If not, its received messages are delivered again"
-            raise error(1410, f"the transaction did not end: {cause.args[0].str()}", next_step=step) from cause
+            raise error(1410, f"the transaction did not end: {failure.str()}", next_step=step) from cause
+        return None
 
     def _abort(self, producer: Producer, failure: KafkaError) -> _Aborted:
-        """Abort the transaction. If that fails, opening the next producer aborts it."""
+        """Abort the transaction. If that fails, opening the next producer aborts it.
+
+        Not to be called in an `except` block: a call of the client that fails there keeps the handled exception
+        forever, and with its frames the producer.
+        """
         try:
             # Always fails, and reports the root cause, of which `failure` may be an effect.
             producer.begin_transaction()

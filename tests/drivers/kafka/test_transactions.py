@@ -1,6 +1,7 @@
 """Consuming, processing and producing in one Kafka transaction."""
 
 import asyncio
+import weakref
 from contextlib import closing
 
 import pytest
@@ -118,3 +119,20 @@ async def test_the_results_of_a_listener_share_transactions_and_keep_their_order
             results = await receive(consumer, 300)
     assert [message.json() for message in results] == list(range(300))
     assert results[-1].offset < 2 * 299, "each transaction leaves one mark"
+
+
+async def test_an_aborted_transaction_leaves_no_client_behind(kafka, queue, monkeypatch):
+    """Each has threads and connections, and a process can have only about a thousand."""
+    clients = []
+
+    class Watched(Producer):
+        def __init__(self, settings):
+            super().__init__(settings)
+            clients.append(weakref.ref(self))
+
+    monkeypatch.setattr("openmessaging.drivers.kafka.transactions.Producer", Watched)
+    async with opened(kafka, queue, kafka={"max.message.bytes": 2_000}) as point, point.create_producer() as producer:
+        with pytest.raises(OMSRuntimeException) as refused:
+            await producer.send([producer.create_message(queue, body) for body in (b"x", b"x" * 5_000)])
+        assert refused.value.code == 1413
+        assert {client() for client in clients} == {None}
