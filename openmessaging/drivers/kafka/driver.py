@@ -414,22 +414,29 @@ class KafkaDriver(PartialDriver):
         self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0
     ) -> list[Delivery]:
         """Read messages from an offset."""
-        return await self._reader.read(await self._with(destination, partition), partition, offset, max_messages, wait)
+        topic = await self._readable(destination, partition)
+        return await self._reader.read(topic, partition, offset, max_messages, wait)
 
     async def read_before(self, destination: str, partition: int, offset: int) -> Delivery | None:
         """The message before an offset."""
-        return await self._reader.read_before(await self._with(destination, partition), partition, offset)
+        return await self._reader.read_before(await self._readable(destination, partition), partition, offset)
 
     async def find_time(self, destination: str, partition: int, timestamp_ms: int) -> int:
         """The first offset stored at or after a time, by record timestamp."""
-        return await self._reader.find_time(await self._with(destination, partition), partition, timestamp_ms)
+        return await self._reader.find_time(await self._readable(destination, partition), partition, timestamp_ms)
 
-    async def _with(self, destination: str, partition: int) -> Topic:
-        """Return a queue's topic, checking that it has this partition. Raises 1404, 1418."""
+    async def _readable(self, destination: str, partition: int) -> Topic:
+        """Return a queue's topic once this driver's commits are visible in a partition. Raises 1404, 1418, 1503."""
         topic = self._catalog.known.get(destination)
         if topic is None or partition >= topic.partitions:
             topic = await self._catalog.find(destination)
         check_partition(destination, partition, topic.partitions)
+        key = (topic.id, partition)
+        unmarked = [each.unmarked for each in (self._transactor, *self._named.values())]
+        if starts := {offsets[key] for offsets in unmarked if key in offsets}:
+            await self._reader.wait_for_markers(topic, partition, starts)
+            for offsets in unmarked:
+                offsets.pop(key, None)
         return topic
 
     async def create_queue(self, name: str, partitions: int, config: dict[str, Any]) -> None:

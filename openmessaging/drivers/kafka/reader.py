@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from threading import Event
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -24,6 +24,8 @@ _READ_TIMEOUT = 20.0
 """How long to wait for a message or the end of a partition, in seconds."""
 _POLL_TIMEOUT = 0.1
 """The poll timeout in seconds; a read notices cancellation between polls."""
+_MARKER_PAUSE = 0.005
+"""Seconds between checks for a commit marker."""
 _MAX_CONCURRENT = 64
 """The limit of concurrent reads."""
 _IDLE = 4
@@ -117,6 +119,15 @@ class Client:
             return found.offset
         return self.consumer.get_watermark_offsets(TopicPartition(topic, partition), _READ_TIMEOUT)[1]
 
+    def wait_for_markers(self, topic: str, partition: int, starts: Container[int]) -> None:
+        """Wait while the last stable offset is one of `starts`, the first offsets of committed transactions."""
+        late = time.monotonic() + _READ_TIMEOUT
+        while self.consumer.get_watermark_offsets(TopicPartition(topic, partition), _READ_TIMEOUT)[1] in starts:
+            if time.monotonic() > late:
+                text = f"a committed transaction is still open in {topic} [{partition}]"
+                raise KafkaException(KafkaError(KafkaError._TIMED_OUT_QUEUE, text))
+            time.sleep(_MARKER_PAUSE)
+
 
 class Reader:
     """A pool with one client and thread per read, so that a waiting read or a deleted topic blocks no other."""
@@ -156,6 +167,10 @@ class Reader:
     async def find_time(self, topic: Topic, partition: int, timestamp_ms: int) -> int:
         """Find the first offset at or after a time."""
         return await self._run(lambda client: client.find_time(topic.native, partition, timestamp_ms))
+
+    async def wait_for_markers(self, topic: Topic, partition: int, starts: Container[int]) -> None:
+        """Wait until the committed transactions that begin at these offsets hold up no reader."""
+        await self._run(lambda client: client.wait_for_markers(topic.native, partition, starts))
 
     async def offsets(self, topic: Topic, partition: int, offset: int, maximum: int) -> list[int]:
         """The offsets of actual messages from `offset` on, without transaction markers and compacted offsets."""

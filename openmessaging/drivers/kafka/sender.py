@@ -54,13 +54,13 @@ class PendingBatch:
 
     __slots__ = (
         "_finished",
-        "_first",
         "_left",
         "count",
         "destination",
         "done",
         "durability",
         "failure",
+        "first_offset",
         "partition",
         "placement",
     )
@@ -75,7 +75,7 @@ class PendingBatch:
         self.placement: Placement | None = None
         self.done: Done | None = None
         self.destination = ""
-        self._first = -1
+        self.first_offset = -1
         self._left = count
         self._finished = finished
 
@@ -84,14 +84,14 @@ class PendingBatch:
         left = self._left = self._left - 1
         if failure is not None:
             self.failure = failure if self.failure is None else self.failure
-        elif self._first < 0:
-            self._first = message.offset() or 0
+        elif self.first_offset < 0:
+            self.first_offset = message.offset() or 0
         if left:
             return
         if self.failure is None:
             last = message.offset() or 0
             # Other producers may have written in between, and the individual offsets are not kept.
-            base = self._first if last - self._first == self.count - 1 else -1
+            base = self.first_offset if last - self.first_offset == self.count - 1 else -1
             self.placement = Placement(self.partition, base, message.timestamp()[1], self.durability)
         self._finished(self)
 

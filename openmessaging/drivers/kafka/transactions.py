@@ -95,6 +95,8 @@ class Transactor:
         self._producer: Producer | None = None
         self._waiting: list[_Request] = []
         self._running: asyncio.Task[None] | None = None
+        self.unmarked: dict[tuple[str, int], int] = {}
+        """The last transaction's first offset, by topic id and partition, until its commit marker is seen there."""
 
     async def obstacle(self, brokers: Brokers, has_log: bool, timeout: float) -> str | None:
         """Return the reason why transactions are unavailable, or None. `has_log`: whether the topic `LOG` exists."""
@@ -192,6 +194,7 @@ class Transactor:
                 failure = self._end(producer, settled)
             if failure is not None:
                 raise self._abort(producer, failure)
+            self.unmarked = _first_offsets(requests, pending)
             for trackers in settled.values():
                 for tracker, offsets in trackers.items():
                     version = tracker.settle(offsets)
@@ -386,3 +389,11 @@ def _placement(pending: PendingBatch) -> Placement:
     if pending.placement is None:
         raise KafkaException(KafkaError(KafkaError._TIMED_OUT, "the broker did not answer"))
     return pending.placement
+
+
+def _first_offsets(requests: Sequence[_Request], pending: list[list[PendingBatch]]) -> dict[tuple[str, int], int]:
+    found: dict[tuple[str, int], int] = {}
+    for request, batches in zip(requests, pending, strict=True):
+        for (topic, partition, _), batch in zip(request.batches, batches, strict=True):
+            found.setdefault((topic.id, partition), batch.first_offset)
+    return found

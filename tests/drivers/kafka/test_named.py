@@ -34,10 +34,7 @@ async def writer(point, queue):
 
 
 async def assert_stored(point, queue, bodies):
-    async def browse():
-        return [each.data async for each in point.resource_manager().browse(queue)]
-
-    assert await until_async(browse, lambda found: bodies[-1] in found) == bodies
+    assert [each.data async for each in point.resource_manager().browse(queue)] == bodies
 
 
 @pytest.mark.parametrize("has_written", [True, False])

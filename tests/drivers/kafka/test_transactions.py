@@ -121,6 +121,16 @@ async def test_the_results_of_a_listener_share_transactions_and_keep_their_order
     assert results[-1].offset < 2 * 299, "each transaction leaves one mark"
 
 
+async def test_a_connection_reads_what_it_has_just_committed(kafka, queue):
+    """Kafka answers a commit before it writes the markers, and takes longer for those of many partitions."""
+    async with opened(kafka, queue, 16) as point, point.create_producer() as producer:
+        driver = await point.get_driver()
+        for number in range(16):
+            async with producer.transaction() as transaction:
+                await transaction.send([producer.create_message(queue, b"x", partition=at) for at in range(16)])
+            assert await driver.read(point.full(queue), number, 2 * number, 1), "each marker takes an offset too"
+
+
 async def test_an_aborted_transaction_leaves_no_client_behind(kafka, queue, monkeypatch):
     """Each has threads and connections, and a process can have only about a thousand."""
     clients = []
