@@ -160,8 +160,9 @@ class Transactor:
                 elif aborted.passing or len(requests) == 1:
                     return [aborted.failure] * len(requests)
                 else:
-                    middle = len(requests) // 2
-                    return self._serve(requests[:middle]) + self._serve(requests[middle:])
+                    break  # out of the `except` block; see `_abort`
+        middle = len(requests) // 2
+        return self._serve(requests[:middle]) + self._serve(requests[middle:])
 
     def _transact(self, requests: Sequence[_Request]) -> list[list[Placement]]:
         """Raises _Aborted, or OMSRuntimeException if no transaction can begin or its outcome is unknown."""
@@ -257,7 +258,9 @@ class Transactor:
                 failure = cause.args[0]
         self._producer = None
         with contextlib.suppress(KafkaException):
-            producer.abort_transaction(_ABORT_TIMEOUT if failure.code() in _TIMEOUTS else _STEP_TIMEOUT)
+            until = time.monotonic() + (_ABORT_TIMEOUT if failure.code() in _TIMEOUTS else _STEP_TIMEOUT)
+            _drop_unsent(producer, until)
+            producer.abort_transaction(max(until - time.monotonic(), _PAUSE))
             if failure.code() in REJOINING:  # after refused messages its sequence numbers have gaps
                 self._producer = producer
         passing = is_passing(failure) or failure.fatal() or failure.code() == KafkaError._MSG_TIMED_OUT
@@ -383,6 +386,14 @@ def _flush(producer: Producer, pending: Sequence[PendingBatch]) -> None:
         pass
     if failure := next((each.failure for each in pending if each.failure is not None), None):
         raise KafkaException(failure)
+
+
+def _drop_unsent(producer: Producer, until: float) -> None:
+    """Purge a producer's queue until no message is in flight. An abort purges it only once, and then waits in vain for
+    a message that was in flight behind a refused one: the client queues that again, and never sends it."""
+    while len(producer) and time.monotonic() < until:
+        producer.purge(in_flight=False)
+        producer.flush(_PAUSE)
 
 
 def _placement(pending: PendingBatch) -> Placement:

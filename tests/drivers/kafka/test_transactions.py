@@ -1,6 +1,7 @@
 """Consuming, processing and producing in one Kafka transaction."""
 
 import asyncio
+import time
 import weakref
 from contextlib import closing
 
@@ -8,6 +9,7 @@ import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
 import openmessaging as oms
+from openmessaging.chaos.proxy import Proxy
 from openmessaging.model.errors import OMSRuntimeException
 from tests.drivers.kafka.conftest import native, opened, receive, send
 
@@ -142,7 +144,33 @@ async def test_an_aborted_transaction_leaves_no_client_behind(kafka, queue, monk
 
     monkeypatch.setattr("openmessaging.drivers.kafka.transactions.Producer", Watched)
     async with opened(kafka, queue, kafka={"max.message.bytes": 2_000}) as point, point.create_producer() as producer:
-        with pytest.raises(OMSRuntimeException) as refused:
-            await producer.send([producer.create_message(queue, body) for body in (b"x", b"x" * 5_000)])
-        assert refused.value.code == 1413
+        await send(point, queue, b"first")
+        lists = [[producer.create_message(queue, body) for body in (b"x", b"x" * 5_000)] for _ in range(3)]
+        refusals = await asyncio.gather(*map(producer.send, lists), return_exceptions=True)
+        assert [each.code for each in refusals] == [1413] * 3
         assert {client() for client in clients} == {None}
+
+
+async def test_a_refusal_is_reported_although_a_later_message_was_in_flight(kafka, queue, monkeypatch):
+    """The broker answers the later one after the abort has begun, and the client queues it to be sent again."""
+    latency = 0.4
+
+    class Distant(Producer):
+        def produce(self, topic, value, *others):
+            super().produce(topic, value, *others)
+            if value == b"first":
+                self.flush(30)
+                proxy.delays.append(lambda: latency)
+            elif value != b"later":
+                time.sleep(latency)
+
+    monkeypatch.setattr("openmessaging.drivers.kafka.transactions.Producer", Distant)
+    async with (
+        Proxy("127.0.0.1", *kafka.between) as proxy,
+        oms.connect(f"kafka://127.0.0.1:{proxy.port}") as point,
+        point.create_producer() as producer,
+    ):
+        await point.resource_manager().create_queue(queue, kafka={"max.message.bytes": 2_000})
+        with pytest.raises(OMSRuntimeException) as refused:
+            await producer.send([producer.create_message(queue, body) for body in (b"first", b"x" * 5_000, b"later")])
+        assert refused.value.code == 1413
