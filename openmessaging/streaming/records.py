@@ -14,14 +14,17 @@ import pyarrow.compute as pc
 
 from openmessaging.connectors.converters.base import SCHEMA, TYPES
 from openmessaging.connectors.converters.digits import Number
-from openmessaging.connectors.converters.typed_json import dumps
+from openmessaging.connectors.converters.typed_json import as_text, dumps
+from openmessaging.model.conversion import WRONG, as_key
 from openmessaging.model.errors import OMSRuntimeException, bad_format, error
 from openmessaging.model.message import Record
 from openmessaging.schemas.framing import ID_PROPERTIES
+from openmessaging.streaming.bodies import BODY
 from openmessaging.streaming.rows import MESSAGE_COLUMNS, PROPERTIES
 
 _OF_THE_OLD_BODY = (SCHEMA, TYPES, *ID_PROPERTIES)
 _PLAIN = (pa.null(), pa.bool_(), pa.string(), pa.large_string(), pa.string_view())
+_BINARY = (pa.binary(), pa.large_binary(), pa.binary_view())
 _UNWRITABLE = (ValueError, TypeError, KeyError, OverflowError)
 _MOST_TIMED = 32
 """The most columns of times that are written in bulk. With many more, `dumps` describes an object by all its values."""
@@ -51,6 +54,9 @@ def check_columns(schema: Any, key: str | None = None) -> None:
         if _is_span(field.type):
             text = f"the column {field.name} is {field.type}, which JSON cannot hold"
             raise error(1418, text, next_step="Cast it to text or to a number", field="table")
+        if _is_variant(field):
+            text = f"the column {field.name} holds a variant, in Spark's own encoding"
+            raise error(1418, text, next_step="Convert it with to_json, or cast it to a struct", field="table")
     if key is not None and key not in names:
         raise error(1418, f"key: no column is named {key!r}", next_step=f"There are: {', '.join(names)}", field="key")
     if twice := [name for name in names if names.count(name) > 1]:
@@ -65,10 +71,12 @@ def records_of(table: Any, key: str, *, decimals_as_numbers: bool = False) -> li
     names, nothing = table.schema.names, [None] * len(table)
     try:
         columns = dict(zip(names, map(_in_microseconds, table.columns), strict=True))
-        keys = [each if each is None else str(each) for each in _values(columns[key])] if key in names else nothing
+        keys = list(map(_key, _values(columns[key]))) if key in names else nothing
+        given = list(map(_named, _values(columns[PROPERTIES]))) if PROPERTIES in names else nothing
         fields = {name: column for name, column in columns.items() if name not in MESSAGE_COLUMNS}
+        if [*fields] == [BODY] and fields[BODY].type in _BINARY:
+            return list(map(Record, [each or b"" for each in _values(fields[BODY])], keys, given))
         bodies, types = _bodies(fields, len(table), decimals_as_numbers)
-        given = _values(columns[PROPERTIES]) if PROPERTIES in names else nothing
     except _UNWRITABLE as cause:
         raise not_json(cause, "Cast that column") from cause
     shared = {each: _properties(None, each) for each in set(types)}
@@ -80,10 +88,9 @@ def record_of(row: Mapping[str, Any], key: str) -> Record:
     """The record of one row. Raises as `records_of`."""
     try:
         body, types = dumps({name: value for name, value in row.items() if name not in MESSAGE_COLUMNS})
-        properties = _properties(row.get(PROPERTIES), types)
+        return Record(body, _key(row.get(key)), _properties(_named(row.get(PROPERTIES)), types))
     except _UNWRITABLE as cause:
         raise not_json(cause, "Convert that value") from cause
-    return Record(body, None if row.get(key) is None else str(row[key]), properties)
 
 
 def not_json(cause: object, next_step: str) -> OMSRuntimeException:
@@ -163,6 +170,12 @@ def _is_span(kind: Any) -> bool:
     return any(_is_span(kind.field(at).type) for at in range(kind.num_fields))
 
 
+def _is_variant(field: Any) -> bool:
+    """Whether it is, or contains, a variant, which Spark passes as a struct with a marked field."""
+    parts = map(field.type.field, range(field.type.num_fields))
+    return b"variant" in (field.metadata or ()) or any(map(_is_variant, parts))
+
+
 def _in_microseconds(column: Any) -> Any:
     """A column with its nanoseconds as microseconds. Raises ValueError for a finer time, which would be cut."""
     kind = column.type
@@ -174,6 +187,29 @@ def _values(column: Any) -> list[Any]:
     return values
 
 
-def _properties(given: Any, types: str | None) -> dict[str, Any] | None:
-    properties = {name: value for name, value in dict(given or {}).items() if name not in _OF_THE_OLD_BODY}
+def _key(value: Any) -> str | None:
+    """The key that a producer makes of a value, or else its JSON. None for a null or empty one."""
+    if value is None or type(value) is str:
+        return value or None
+    key = as_key(value)
+    return (as_text(value) if key is WRONG else key) or None
+
+
+def _named(cell: Any) -> dict[str, Any] | None:
+    """The values in a cell of `_properties` that are not null, by name. Raises ValueError.
+
+    Polars has a map as a list of structs, as Spark has Kafka's headers, and pandas as a list of pairs.
+    """
+    if not cell:
+        return None
+    try:
+        if isinstance(cell, list):
+            cell = dict((each["key"], each["value"]) if isinstance(each, dict) else each for each in cell)
+        return {name: value for name, value in cell.items() if value is not None} or None
+    except (*_UNWRITABLE, AttributeError):
+        raise ValueError(f"{PROPERTIES} is not a map") from None
+
+
+def _properties(given: dict[str, Any] | None, types: str | None) -> dict[str, Any] | None:
+    properties = {name: value for name, value in (given or {}).items() if name not in _OF_THE_OLD_BODY}
     return (properties if types is None else properties | {TYPES: types}) or None

@@ -22,7 +22,7 @@ def send(mq: AccessPoint, queue: str, table: Any, *, key: str | None = None) -> 
     """Send each row of a table as a JSON message, and return their number when all are stored.
 
     The table is not sent atomically. The columns `_key` and `_properties` become each message's key and properties, and
-    the other columns that a `Scan` adds are left out.
+    the other columns that a `Scan` adds are left out. If the only other column is a binary `body`, it is sent as it is.
 
     Args:
         mq: a connection from `openmessaging.blocking.connect`.

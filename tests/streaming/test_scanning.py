@@ -196,6 +196,8 @@ def test_registered_schemas_give_the_columns_of_all_their_versions(mq, tmp_path,
     scan = Scan(mq, "q")
     assert scan.schema.field("n").type == pa.int32()
     assert bodies_of(scan) == [rows[0] | {"note": None}, rows[1]]
+    send(mq, "copy", Scan(mq, "q", schema=bytes))
+    assert bodies_of(Scan(mq, "copy")) == bodies_of(scan)
 
 
 def test_a_table_comes_back_with_its_types(mq):
@@ -249,3 +251,37 @@ def test_times_in_utc_are_written_as_python_writes_them(mq, unit):
     assert [each.json()["at"] for each in mq.resource_manager().browse("q")] == wanted
     with pytest.raises(oms.OMSRuntimeException, match="cannot be written"):
         send(mq, "q", pa.table({"at": pa.array([1 << 60], pa.timestamp(unit, "UTC"))}))
+
+
+@pytest.mark.parametrize("value", [b"ab", b"\xff", 7, Decimal("1.50"), datetime(2026, 1, 2, tzinfo=UTC)])
+def test_a_column_gives_the_key_that_a_producer_makes_of_its_value(mq, value):
+    mq.send("q", b"x", key=value)
+    send(mq, "q", pa.table({"k": [value]}), key="k")
+    one, other = mq.resource_manager().browse("q")
+    assert one.key == other.key
+
+
+@pytest.mark.parametrize(("value", "key"), [("", None), (b"", None), ({"on": date(2026, 1, 2)}, '{"on":"2026-01-02"}')])
+def test_other_values_give_their_json_or_no_key(mq, value, key):
+    send(mq, "q", pa.table({"k": [value]}), key="k")
+    assert [each.key for each in mq.resource_manager().browse("q")] == [key]
+
+
+@pytest.mark.parametrize("cell", [{"a": "1", "b": None}, [{"key": "a", "value": "1"}], [["a", "1"]]])
+def test_properties_are_taken_in_each_engines_form_of_a_map(mq, cell):
+    send(mq, "q", pa.table({"n": [1], "_properties": [cell]}))
+    assert [dict(each.properties) for each in mq.resource_manager().browse("q")] == [{"a": "1"}]
+
+
+@pytest.mark.parametrize("cell", ["ab", 1, ["abc"], [{"name": "a", "text": "1"}]])
+def test_properties_that_are_no_map_are_refused(mq, cell):
+    with pytest.raises(oms.OMSRuntimeException, match="_properties is not a map"):
+        send(mq, "q", pa.table({"n": [1], "_properties": [cell]}))
+
+
+def test_a_binary_body_is_sent_as_it_is(mq):
+    mq.resource_manager().create_queue("copy", compact=True)
+    send(mq, "q", pa.table({"_key": ["a", "b"], "day": [date(2026, 1, 2)] * 2}))
+    send(mq, "q", pa.table({"_key": ["a"], "body": pa.array([None], pa.binary())}))
+    send(mq, "copy", Scan(mq, "q", schema=bytes))
+    assert Scan(mq, "copy").to_arrow().select(["_key", "day"]).to_pylist() == [{"_key": "b", "day": date(2026, 1, 2)}]
