@@ -67,14 +67,17 @@ class Values:
         if self.is_plain(record):
             with suppress(msgspec.DecodeError):  # the converter is slower, but also reads NaN and byte order marks
                 return connect.Record(msgspec.json.decode(record.data))
-        properties = record.properties or {}
-        if record.data[:1] in (b"\0", b"\1") or not _IDS.isdisjoint(properties):
-            found = self._from_registry(record.data, properties)
-        else:
-            schema = read_schema(properties[SCHEMA]) if SCHEMA in properties else None
-            found = connect.Record(loads(record.data, properties.get(TYPES)), schema=schema)
+        found = self._converted(record)
         found.data = with_floats(found.data)
         return found
+
+    def _converted(self, record: Record) -> connect.Record:
+        """The value of a body as the connectors read it, in which long numbers keep their digits."""
+        properties = record.properties or {}
+        if record.data[:1] in (b"\0", b"\1") or not _IDS.isdisjoint(properties):
+            return self._from_registry(record.data, properties)
+        schema = read_schema(properties[SCHEMA]) if SCHEMA in properties else None
+        return connect.Record(loads(record.data, properties.get(TYPES)), schema=schema)
 
     def _from_registry(self, body: bytes, properties: dict[str, Any]) -> connect.Record:
         if self._registry is None:

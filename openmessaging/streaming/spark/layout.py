@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from base64 import b64decode
 from collections.abc import Iterable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Any
@@ -14,6 +14,7 @@ import pyarrow as pa
 from pyspark.sql.pandas.types import from_arrow_schema, to_arrow_schema
 
 from openmessaging.connectors import record as connect
+from openmessaging.connectors.converters.digits import Number
 from openmessaging.connectors.converters.typed_json import as_text
 from openmessaging.connectors.inference import PLAIN
 from openmessaging.connectors.record import Field, FieldType, Schema
@@ -42,6 +43,7 @@ _TYPES = {
     "timestamp_ntz": FieldType.DATETIME,
 }
 """The type of a field, by Spark's `typeName`."""
+_with_digits = msgspec.json.Decoder(float_hook=Number).decode
 
 
 class Layout(msgspec.Struct, frozen=True):
@@ -74,6 +76,10 @@ class Layout(msgspec.Struct, frozen=True):
                 batch = rows.batch(chunk, refuse)
                 fields = iter(batch.columns)
                 arrays = [batch.column(name) if name in MESSAGE_COLUMNS else next(fields) for name in wanted.names]
+                for field, array in zip(wanted, arrays, strict=True):
+                    if array.null_count and not field.nullable:  # Spark trusts the schema
+                        cause = ValueError(f"{field.name} is null or missing, but declared as not null")
+                        refuse(chunk, array.is_null().index(True).as_py(), cause)
                 yield pa.RecordBatch.from_arrays(
                     [each.cast(kind) for each, kind in zip(arrays, wanted.types, strict=True)], schema=wanted
                 )
@@ -166,7 +172,14 @@ class _Declared(Values):
 
     def read(self, record: Record) -> connect.Record:
         """The value of a body, without the fields that the schema leaves out. Raises ValueError."""
-        return connect.Record(_fitted(self._schema, super().read(record).data))
+        return connect.Record(_fitted(self._schema, self._exact(record)))
+
+    def _exact(self, record: Record) -> Any:
+        """The value of a body with all digits of its numbers, which a decimal column needs."""
+        if self.is_plain(record):
+            with suppress(msgspec.DecodeError):
+                return _with_digits(record.data)
+        return self._converted(record).data
 
 
 def _fitted(schema: Schema | None, value: Any) -> Any:
@@ -182,10 +195,10 @@ def _fitted(schema: Schema | None, value: Any) -> Any:
         return {_fitted(schema.key_schema, key): _fitted(schema.value_schema, each) for key, each in value.items()}
     if kind == "array" and isinstance(value, list):
         return [_fitted(schema.value_schema, each) for each in value]
-    if kind in ("float32", "float64") and type(value) in (int, Decimal):
+    if kind in ("float32", "float64") and type(value) in (int, Decimal, Number):
         return float(value)
-    if kind == "decimal" and type(value) in (str, float):
-        return msgspec.convert(value, Decimal)
+    if kind == "decimal" and type(value) in (str, float, Number):
+        return msgspec.convert(str(value), Decimal)
     if kind == "bytes" and isinstance(value, str):
         return b64decode(value, validate=True)
     if kind == "date" and isinstance(value, str):

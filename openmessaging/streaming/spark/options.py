@@ -5,12 +5,15 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Mapping
+from contextlib import suppress
+from datetime import datetime
 from typing import Self
 
 import msgspec
 
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.runtime.environment import attributes_in, emulated_in
+from openmessaging.runtime.positions import as_text
 from openmessaging.runtime.threads.access_point import AccessPoint, connect
 
 _READING = ("url", "queue", "startingOffsets", "minPartitions", "registry")
@@ -62,11 +65,13 @@ class Options(msgspec.Struct, frozen=True):
             raise _wrong("url", "the option is missing", 'Add .option("url", "oms://host")')
         if not queue:
             raise _wrong("queue", "the option is missing", 'Add .option("queue", "orders")')
+        if (path := given.get("path")) and path != queue:
+            raise _wrong("queue", f"the option names {queue!r}, and the call {path!r}", "Leave one out")
         if connect(url).system == "memory":
             raise _wrong("url", "Spark's processes cannot share a store in memory", "Give a directory or a server")
         start = _position("startingOffsets", given.get("startingoffsets", "earliest"), queue)
         if use == "readStream" and _is_future(start):  # it would begin at the end, with messages before that time
-            step = "Give a past time in milliseconds, or start at latest and filter by _time"
+            step = "Give a past time (ts: takes milliseconds), or start at latest and filter by _time"
             raise _wrong("startingOffsets", f"{start} is in the future", step)
         return cls(
             url,
@@ -86,8 +91,14 @@ class Options(msgspec.Struct, frozen=True):
 
 
 def _position(name: str, text: str, queue: str) -> Position:
-    if not text.lstrip().startswith("{"):
-        return text.strip()
+    text = text.strip()
+    if text.lower() in ("earliest", "latest"):
+        return text.lower()
+    if "-" in text:  # or an offset of eight digits could pass for a date
+        with suppress(ValueError):
+            return as_text(datetime.fromisoformat(text))
+    if not text.startswith("{"):
+        return text
     try:
         found = msgspec.json.decode(text)
         return msgspec.convert(found.get(queue, found), dict[int, int], str_keys=True)

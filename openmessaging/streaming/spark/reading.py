@@ -84,9 +84,9 @@ class BatchReader(DataSourceReader):
             is_compacted = chunks.driver_of(mq).describe_queue(mq.full(self._options.queue)).config.get("compact")
         return ranges([*start.values()], [*end.values()], None if is_compacted else self._options.min_partitions)
 
-    def read(self, partition: Range | None) -> Iterator[Any]:
-        """The batches of a range. Spark passes None if there is no range."""
-        if partition is None:
+    def read(self, partition: InputPartition) -> Iterator[Any]:
+        """The batches of a range. If there is no range, Spark passes a partition of its own."""
+        if not isinstance(partition, Range):
             return
         with self._options.connect() as mq:
             info = chunks.driver_of(mq).describe_queue(mq.full(self._options.queue))
@@ -180,7 +180,7 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
         if not self._layout.is_inferred:
             return
         if stored.columns not in ("", self._layout.ddl):
-            text = f"the columns inferred from {info.name} are not those of the checkpoint: {self._layout.ddl}"
+            text = f"the columns inferred from {info.name} have changed since the checkpoint, to {self._layout.ddl}"
             raise error(1418, text, next_step=f"Keep the earlier ones with .schema({stored.columns!r})", field="schema")
         if len(self._layout.columns) == len(MESSAGE_COLUMNS):
             step = 'Name them, as in .schema("origin string, delay long, _time timestamp")'

@@ -8,6 +8,7 @@ repeated batch finishes the earlier attempt and drops its own parcels.
 
 from __future__ import annotations
 
+import logging
 import secrets
 import time
 from collections.abc import Iterable, Iterator
@@ -24,6 +25,8 @@ from openmessaging.runtime.positions import end_of, messages_of
 from openmessaging.runtime.threads.access_point import AccessPoint
 from openmessaging.runtime.threads.producing.producer import Producer
 from openmessaging.streaming.chunks import driver_of
+
+logger = logging.getLogger("openmessaging")
 
 _JOURNAL, _PARCELS = 0, 1
 """The partitions of a staging queue."""
@@ -98,7 +101,15 @@ class Staging:
         is_atomic = Capability.TRANSACTIONS in (capabilities if name else capabilities - self._driver.emulated)
         self.create()
         with self._mq.create_producer(name=name) as producer:
-            claim, forwarded = self._claim(producer, Claim(secrets.token_hex(8), batch, parcels))
+            own = Claim(secrets.token_hex(8), batch, parcels)
+            claim, forwarded = self._claim(producer, own)
+            if claim != own:
+                logger.warning(
+                    "batch %d for %s is repeated: the rows of its first attempt count, and these are dropped. If the "
+                    "checkpoint is a restored copy, they may be new: delete the staging queues, and restore it again",
+                    batch,
+                    queue,
+                )
             if not is_atomic and not forwarded:
                 producer.send(self._entry(producer, Progress(claim.id, 0)))
             for count, records in _steps(self._parcels(claim, forwarded)):

@@ -98,6 +98,7 @@ def test_a_data_frame_comes_back_with_its_types(spark, mq, url):
     assert [(row["n"], row["_key"]) for row in rows] == [(n, str(n)) for n in range(9)]
     assert (rows[0]["day"], rows[0]["price"], rows[0]["items"]) == (date(2001, 2, 3), Decimal("1.50"), [{"a": "é"}])
     assert {row["task"] for row in rows} == {0, 1, 2}
+    assert spark.read.load("q", "openmessaging", "n long", url=url, startingOffsets="latest").collect() == []
 
 
 def test_a_write_that_fails_stores_nothing(spark, mq, url):

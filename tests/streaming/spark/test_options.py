@@ -15,7 +15,13 @@ def test_names_count_in_any_case():
 
 @pytest.mark.parametrize(
     ("text", "position"),
-    [(" latest", "latest"), ('{"0": 23, "1": -2}', {0: 23, 1: -2}), ('{"q": {"1": 4}}', {1: 4})],
+    [
+        (" LATEST", "latest"),
+        ("2001-09-09 02:46:40+01:00", "ts:1000000000000"),
+        ("key:A-1", "key:A-1"),
+        ('{"0": 23, "1": -2}', {0: 23, 1: -2}),
+        ('{"q": {"1": 4}}', {1: 4}),
+    ],
 )
 def test_offsets_are_written_as_for_kafka(text, position):
     assert Options.parse(GIVEN | {"startingOffsets": text}, "read").start == position
@@ -31,6 +37,7 @@ def test_a_stream_may_start_at_the_present_of_a_clock_that_is_ahead():
     [
         ("read", {"url": ""}, "url: the option is missing"),
         ("read", {"path": ""}, "queue: the option is missing"),
+        ("write", {"queue": "other"}, "names 'other', and the call 'q'"),
         ("read", {"url": "memory://"}, "cannot share a store in memory"),
         ("read", {"maxOffsetsPerTrigger": "5"}, "read has no such option"),
         ("readStream", {"endingOffsets": "latest"}, "readStream has no such option"),

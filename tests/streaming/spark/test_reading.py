@@ -215,3 +215,28 @@ def test_a_value_that_does_not_fit_its_column_is_an_error_with_its_offset(mq, ur
     with pytest.raises(OMSRuntimeException, match="offset 1") as failure:
         read(url, "q", columns(n=kind))
     assert failure.value.code == 1400
+
+
+@spark
+@pytest.mark.parametrize("start", [b"", b"\xef\xbb\xbf"], ids=["plain", "byte order mark"])
+def test_a_decimal_column_gets_all_digits_of_a_number(mq, url, start):
+    digits = "1234567890123456.78"
+    mq.send("q", start + f'{{"a": {digits}, "b": {digits}, "c": {digits}}}'.encode())
+    (row,) = read(url, "q", columns(a="decimal(20,2)", b="string", c="double"))
+    assert row == {"a": Decimal(digits), "b": digits, "c": float(digits)}
+
+
+@spark
+def test_a_null_in_a_column_that_is_not_null_is_an_error_with_its_offset(mq, url):
+    send(mq, "q", [0, None])
+    with pytest.raises(OMSRuntimeException, match=r"offset 1 .* n is null"):
+        read(url, "q", columns().add("n", "long", nullable=False))
+
+
+@spark
+@pytest.mark.parametrize("kind", ["variant", {"type": "array", "elementType": "variant", "containsNull": True}])
+def test_a_variant_is_neither_read_nor_written(url, kind):
+    with pytest.raises(OMSRuntimeException, match="v is variant"):
+        source(url, "q").reader(columns(v=kind))
+    with pytest.raises(OMSRuntimeException, match="v holds a variant"):
+        source(url, "q").writer(columns(v=kind), overwrite=False)

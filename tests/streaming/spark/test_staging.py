@@ -112,3 +112,13 @@ def test_rows_that_are_gone_from_the_staging_queue_are_an_error(mq):
     with pytest.raises(OMSRuntimeException, match="are missing") as failure:
         Staging(mq, "s", patience=0.2).forward("out", 0, parcels)
     assert failure.value.code == 1501
+
+
+def test_a_repeated_batch_is_dropped_with_a_warning_until_its_staging_queue_is_deleted(mq, caplog):
+    for values in ([1], [1, 2]):
+        Staging(mq, "s").forward("out", 4, stage(mq, "s", values), "job")
+    assert numbers(mq, "out") == [1]
+    Staging(mq, "s").delete()
+    Staging(mq, "s").forward("out", 4, stage(mq, "s", [1, 2]), "job")
+    assert numbers(mq, "out") == [1, 1, 2]
+    assert caplog.text.count("batch 4 for out is repeated") == 1
