@@ -13,7 +13,7 @@ from xdist.scheduler import LoadScopeScheduling
 
 from openmessaging.testing.servers import SYSTEMS, Missing, Server
 
-LONGEST = ("rocketmq", "kafka", "rabbitmq", "chromium", "nats", "pulsar")
+LONGEST = ("rocketmq", "kafka", "rabbitmq", "mariadb", "chromium", "nats", "pulsar")
 """The systems whose tests take longest. They begin first, so that no worker is left with one at the end."""
 _UNITS = pytest.StashKey[Path]()
 
