@@ -136,7 +136,7 @@ class StateKeeper:
         self._codec = partial(encode, listener.codec), decoder(listener.codec, kind)
 
     def around(self, call: Call) -> Call:
-        """Wrap the function inside middleware and rules, so that an exception drops its change even if they hide it."""
+        """Give each call its state. An exception drops the change, even if middleware or an error rule handles it."""
 
         async def with_state(body: Any, message: ReceivedMessage, context: ListenerContext) -> Any:
             name, key = self._listener.name, message.key
@@ -158,7 +158,7 @@ class StateKeeper:
         return with_state
 
     def dropping(self, handle: Serve) -> Serve:
-        """Wrap the handler inside the rules, so that an exception of middleware drops the change too."""
+        """Drop a call's change if middleware raises, even if an error rule handles that."""
 
         async def handle_or_drop(message: ReceivedMessage, context: ListenerContext) -> Any:
             try:

@@ -63,7 +63,7 @@ class PartitionState(msgspec.Struct):
     read_to: int | None = None
     """The partition's end offset, if the last read found nothing. Offsets before it may lack a message."""
     heard_ms: int | None = None
-    """The time since which it is silent, by the job's clock."""
+    """The wall-clock time since which the job has accepted no message from the partition."""
 
 
 class Counts(msgspec.Struct):

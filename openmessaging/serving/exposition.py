@@ -13,7 +13,7 @@ import msgspec
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 OTHERS = "(others)"
-"""Label for the sum of all that is beyond the limit of series."""
+"""The label value under which series are summed once a metric has too many."""
 SECONDS = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 """Bounds for durations: from a tenth of a millisecond to ten seconds."""
 _EXACT = 1 << 53

@@ -72,7 +72,7 @@ class EventTime:
         return late
 
     def is_idle(self, partition: Activity, now: int) -> bool:
-        """Whether a partition has been silent for so long that it holds nothing back."""
+        """Whether a partition is idle, and so no longer holds back the watermark."""
         if self._idle is None or partition.heard_at is None:
             return False
         return partition.at_end and now - partition.heard_at >= self._idle

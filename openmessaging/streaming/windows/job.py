@@ -37,7 +37,7 @@ from openmessaging.streaming.windows.writer import Displaced, Writer
 
 logger = logging.getLogger("openmessaging.app")
 POLL = 0.1
-"""Seconds between looks at the queues."""
+"""Seconds between polls of the queues."""
 _WATCH, _LONGEST_PAUSE = 0.5, 30.0
 _LONGEST_STEP = 900.0
 """Seconds after which a step counts as hanging."""
@@ -63,7 +63,7 @@ class Job:
         self.caught_up_at = 0.0
         """The monotonic time at which the last step began that left no work for this process."""
         self.counts_pause = False
-        """Whether the time between runs is silence. Otherwise it may be an outage, which holds up senders too."""
+        """Whether the time between runs is idle time. Otherwise it may be an outage, which holds up senders too."""
         self._mq, self._registry, self._finish = mq, registry, finish
         self._restart = (
             f"To start again without its open windows, stop the job and delete the queue {definition.checkpoint_queue}"
@@ -111,7 +111,7 @@ class Job:
         threading.Thread(target=self._beat, name=f"{name}-heartbeat", daemon=True).start()
 
     def step(self, now: float) -> bool:
-        """Do a round of work at a monotonic time, and return whether more is waiting. Raises what fails."""
+        """Read messages, close the windows that are due, and return whether more is waiting. `now` is monotonic."""
         try:
             if self._processor is None:
                 checkpoint, self._claimed = self._claimed or self._take_over(), None
@@ -204,7 +204,7 @@ class Job:
         return min(2 * pause, _LONGEST_PAUSE)
 
     def _beat(self) -> None:
-        """Tell the other processes that this one lives, also during a long step."""
+        """Send heartbeats to the standby processes, also during a long step."""
         has_failed = False
         while not self._stopping.wait(HEARTBEAT / 2):
             with suppress(Displaced, OMSRuntimeException):  # the next commit reports it

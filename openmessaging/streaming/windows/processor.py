@@ -77,7 +77,7 @@ class Processor:
         self._refill()
 
     def step(self, now: int, *, counts_pause: bool) -> bool:
-        """Do a round of work, and return whether more is waiting.
+        """Read messages, close the windows that are due, and return whether more is waiting.
 
         Args:
             now: the monotonic time in ms.

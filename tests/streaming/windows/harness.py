@@ -34,7 +34,7 @@ def catch_up(job, now=0.0):
 
 
 def flush(job):
-    """Let so much silent time pass that all windows close."""
+    """Advance the clock, without messages, until all windows have closed."""
     for now in (0, 10, 20, 10**9):
         catch_up(job, now)
 
