@@ -434,7 +434,11 @@ class PrefetchBuffer:
     async def flush(self) -> None:
         """Wait until every settlement made so far is durable."""
         for subscription in list(self._subscriptions.values()):
-            await subscription.flush()
+            try:
+                await subscription.flush()
+            except OMSRuntimeException as failure:  # `unbind` may have flushed and closed it meanwhile
+                if failure.code != Code.BAD_PARAMETER or subscription in list(self._subscriptions.values()):
+                    raise
 
     def subscription(self, queue: str) -> Subscription | None:
         """The subscription of a queue (full name), None when it is not bound."""
@@ -489,9 +493,17 @@ class PrefetchBuffer:
     def _sources(self, at_least: int) -> list[tuple[Subscription, Callable[[float], Any]]]:
         count = max(self._prefetch, at_least, 1)
         return [
-            (subscription, partial(subscription.fetch, count, MAX_BYTES))
+            (subscription, partial(self._fetch_from, subscription, count))
             for subscription in list(self._subscriptions.values())
         ]
+
+    async def _fetch_from(self, subscription: Subscription, count: int, wait: float) -> list[Delivery]:
+        try:
+            return await subscription.fetch(count, MAX_BYTES, wait)
+        except Exception:
+            if subscription in list(self._subscriptions.values()):
+                raise
+            return []  # `unbind` has closed it: a thread's fetch cannot be cancelled first
 
     def _on_fetched(self, subscription: Subscription, deliveries: list[Delivery]) -> None:
         try:
