@@ -99,6 +99,8 @@ nav:
       - how-to/dledger.md
       - reference/storage.md
   - Other languages:
+      - how-to/kafka-clients.md
+      - reference/kafka-protocol.md
       - how-to/go.md
       - how-to/cpp.md
       - how-to/write-a-client.md
@@ -194,6 +196,7 @@ nav:
           - design/operations.md
           - design/priority.md
           - design/protocol.md
+          - design/kafka-protocol.md
           - design/clients.md
           - design/routing.md
           - design/rpc.md

@@ -9,7 +9,8 @@ from openmessaging.broker import entry, snapshot
 from openmessaging.model.settings import GroupConfig, QueueConfig
 
 ADDED = {"Throttle", "_State.throttles", "Skip.reserved", "_State.reserved"}
-"""Added since the last release. The first two raise the format; the others a release may pass over."""
+"""Added since the last release. A release may pass over the fields `reserved`; all others raise the format."""
+ADDED |= {"PutTopic", "AddPartitions", "RecordSequence", "CommitOffset", "_State.kafka"}
 
 
 def shape(kind: Any) -> Any:

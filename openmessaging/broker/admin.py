@@ -201,6 +201,7 @@ class Admin(RouteAdmin):
             compile_condition(text)  # outside the lock: it may import the parser
         self.ensure_queue(spec.destination)
         runner = self.runner
+        runner.check_unassigned(spec.destination, spec.group)
         config = msgspec.structs.replace(spec.config, broadcast=spec.broadcast, filter=text or None)
         group = runner.engine.queue(spec.destination).groups.get(spec.group)
         if group is None:
@@ -246,6 +247,7 @@ class Admin(RouteAdmin):
     def seek_group(self, queue: str, group: str, to: str | Sequence[int | None]) -> None:
         """Move a group to `earliest`, `latest`, `offset:<n>`, `ts:<ms>`, or an offset per partition (None: unchanged).
         Leases on the moved partitions end. Raises 1404, 1418."""
+        self.runner.check_unassigned(queue, group)
         offsets = self._offsets(queue, to) if isinstance(to, str) else to
         self.runner.change(lambda engine, now_ms: engine.decide_seek(now_ms, engine.group(queue, group), offsets))
 
@@ -260,6 +262,7 @@ class Admin(RouteAdmin):
         )
 
     def _throttle(self, queue: str, group: str, decide: Callable[[Engine, int], Entry | None]) -> GroupInfo:
+        self.runner.check_unassigned(queue, group)
         self.runner.flush()  # raises if the log has failed, where a `Throttle` would only be held in memory
         outdated = self.outdated_nodes()
 
@@ -275,6 +278,7 @@ class Admin(RouteAdmin):
 
     def delete_group(self, queue: str, group: str) -> None:
         """Delete a group. Raises 1404 if it is missing."""
+        self.runner.check_unassigned(queue, group)
         self.runner.change(lambda engine, now_ms: engine.decide_delete_group(now_ms, queue, group))
 
 

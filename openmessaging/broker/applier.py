@@ -40,6 +40,7 @@ class Applier:
         self.indexes = indexes
         self.contents = contents = StoredContents(storage, indexes)
         self.engine = engine = Engine(contents, chance, limits, timers)
+        contents.state = engine
         contents.compacted = partial(_compacted, engine)
         contents.place_of = partial(_place_of, engine)
         contents.repair = lambda number: rebuild_indexes(storage, indexes, engine, self.applied, [number])

@@ -6,6 +6,7 @@ import logging
 import sys
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any
 
 from openmessaging.broker.entry import Lease
@@ -16,8 +17,11 @@ from openmessaging.filters import Condition
 from openmessaging.model.batch import (
     ATTRIBUTES_AT,
     EXPIRES,
+    HEADER,
     HOLE,
+    KAFKA_FORMAT,
     SPARSE,
+    VERSION_AT,
     BatchHeader,
     Parts,
     decode,
@@ -26,6 +30,7 @@ from openmessaging.model.batch import (
     with_own,
 )
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException
+from openmessaging.model.kafka.stored import as_native, decoded_size
 from openmessaging.model.limits import MAX_BATCH_BYTES
 from openmessaging.model.message import Record
 from openmessaging.model.replay import VerifiedDelivery
@@ -37,6 +42,8 @@ from openmessaging.storage.interface import Storage
 Found = tuple[Lease, int, list[IndexEntry]]
 """A lease, its partition number, and the index entries of its batches."""
 _CACHED_BATCHES = 64
+_CACHED_BYTES = 16 << 20
+"""Of Kafka's batches in converted form. One may hold many more messages than a receive asks for."""
 _ATTRIBUTES = 9
 """Byte position of the attributes in a batch."""
 
@@ -53,10 +60,17 @@ REMOTE_BATCHES = 100
 class ByteBudget:
     """The size limit of one receive (see `Engine.decide_receive`). Caches the index entries it looks up."""
 
-    __slots__ = ("_batches", "_charged", "_entry", "_last", "_left", "_limit", "met")
+    __slots__ = ("_batches", "_charged", "_entry", "_last", "_left", "_limit", "_size", "met")
 
-    def __init__(self, entry: Callable[[int, int], IndexEntry], max_bytes: int, max_batches: int) -> None:
+    def __init__(
+        self,
+        entry: Callable[[int, int], IndexEntry],
+        max_bytes: int,
+        max_batches: int,
+        size: Callable[[int, IndexEntry], int] | None = None,
+    ) -> None:
         self._entry = entry
+        self._size = size
         self._limit = self._left = max_bytes
         self._batches = max_batches
         self._last: tuple[int, IndexEntry] | None = None
@@ -70,9 +84,10 @@ class ByteBudget:
         while at < end:
             entry = self._find(partition_id, at)
             if entry.position != self._charged:
-                if (entry.size > self._left and self._left < self._limit) or not self._batches:
+                size = entry.size if self._size is None else self._size(partition_id, entry)
+                if (size > self._left and self._left < self._limit) or not self._batches:
                     return at
-                self._left -= entry.size
+                self._left -= size
                 self._batches -= 1
                 self._charged = entry.position
             self.met[partition_id, at] = entry
@@ -105,6 +120,9 @@ class StoredContents:
         """Rebuilds a partition's damaged index from the log."""
         self._decoded: dict[int, tuple[BatchHeader, dict[str, Any], list[Record]]] = {}
         self._places: dict[int, tuple[Condition, Sequence[int]]] = {}
+        self._converted: dict[int, bytes] = {}
+        self.state = State()
+        """The state whose batches these are."""
         self._large: tuple[int, Parts] | None = None
         self.place_of: Callable[[int], str] = str
         """Names a partition in log messages."""
@@ -119,7 +137,15 @@ class StoredContents:
     def budget(self, max_bytes: int, *, remote: bool = False) -> ByteBudget:
         """A budget of `max_bytes` for all leases of one receive. It admits at least one batch, and with `remote` at
         most `REMOTE_BATCHES`."""
-        return ByteBudget(self._entry, max_bytes, REMOTE_BATCHES if remote else sys.maxsize)
+        size = self._delivered_size if self.state.topics else None
+        return ByteBudget(self.entry, max_bytes, REMOTE_BATCHES if remote else sys.maxsize, size)
+
+    def _delivered_size(self, partition_id: int, entry: IndexEntry) -> int:
+        """The approximate size of a batch for a native consumer, which gets Kafka's batches decompressed."""
+        if self.state.partitions[partition_id].queue.topic is not None:
+            with suppress(OMSRuntimeException):  # reading the batch reports it
+                return max(entry.size, decoded_size(self._storage.read(entry.position, HEADER.size)))
+        return entry.size
 
     def spans(self, lease: Lease, budget: ByteBudget | None = None) -> list[IndexEntry]:
         """Index entries of the batches that a lease covers, reusing those cached by `budget`."""
@@ -127,7 +153,7 @@ class StoredContents:
         found: list[IndexEntry] = []
         at = lease.start
         while at < lease.end:
-            entry = met.get((lease.partition_id, at)) or self._entry(lease.partition_id, at)
+            entry = met.get((lease.partition_id, at)) or self.entry(lease.partition_id, at)
             if entry.base_offset >= lease.end:
                 break
             found.append(entry)
@@ -173,12 +199,12 @@ class StoredContents:
             first, last = max(lease.start - base, 0), min(lease.end - base, entry.count)
             data = seen.get(entry.position)
             if data is None:
-                data = seen[entry.position] = self._read_verified(lease.partition_id, entry)
+                data = seen[entry.position] = self.read(lease.partition_id, entry)
             if not data:
                 if damaged is not None:
                     damaged.setdefault(lease.lease_id, []).append((base + first, base + last))
                 continue
-            if entry.size > MAX_BATCH_BYTES and last - first < entry.count:
+            if last - first < entry.count and (len(data) > MAX_BATCH_BYTES or len(data) != entry.size):
                 data = self._part(entry, data, first, last)
                 base, first, last = base + first, 0, last - first
             for start, end in runs(data, first, last) if data[_ATTRIBUTES] & SPARSE else ((first, last),):
@@ -198,12 +224,14 @@ class StoredContents:
                 )
         return found
 
-    def _read_verified(self, partition_id: int, entry: IndexEntry) -> bytes:
-        """Read and verify a batch; empty if it is damaged."""
+    def read(self, partition_id: int, entry: IndexEntry, *, convert: bool = True) -> bytes:
+        """Read and verify a batch; empty if it is damaged. With `convert`, one of Kafka's is returned in format 1."""
+        if self._converted and convert and (known := self._converted.get(entry.position)):
+            return known
         try:
             data = self._storage.read(entry.position, entry.size)
             if is_whole(data):
-                return data
+                return self._convert(entry, data) if data[VERSION_AT] == KAFKA_FORMAT and convert else data
             what = "its bytes have changed"
         except OMSRuntimeException as failure:
             if failure.code != Code.STORAGE_SERVICE_ERROR:
@@ -212,6 +240,13 @@ class StoredContents:
         self._leave_to_next_leader(entry)
         self._log_damage(partition_id, entry, what)
         return b""
+
+    def _convert(self, entry: IndexEntry, data: bytes) -> bytes:
+        sizes = [*map(len, self._converted.copy().values())]  # other threads read too
+        if len(sizes) >= _CACHED_BATCHES or sum(sizes) > _CACHED_BYTES:
+            self._converted.clear()
+        converted = self._converted[entry.position] = as_native(data)
+        return converted
 
     def _leave_to_next_leader(self, entry: IndexEntry) -> None:
         self.handing_over = self.report_damage(entry.position)
@@ -234,8 +269,8 @@ class StoredContents:
             )
 
     def _part(self, entry: IndexEntry, data: bytes, first: int, last: int) -> bytes:
-        """Slice a batch above `MAX_BATCH_BYTES`. It is cached until its last message is read, so that consecutive
-        receives decode it only once."""
+        """Slice a batch that is converted or above `MAX_BATCH_BYTES`. It is cached until its last message is read, so
+        that consecutive receives decode it only once."""
         kept = self._large
         if kept is None or kept[0] != entry.position:
             kept = self._large = entry.position, Parts(data)
@@ -249,7 +284,7 @@ class StoredContents:
         holes: list[tuple[int, int]] = []
         at = start
         while at < end and wanted > 0:
-            entry = self._entry(partition_id, at)
+            entry = self.entry(partition_id, at)
             base = entry.base_offset
             if base > at:
                 _join(holes, at, min(base, end))
@@ -273,8 +308,8 @@ class StoredContents:
 
     def raw(self, partition_id: int, offset: int) -> tuple[int, int, bytes]:
         """See `Contents.raw`."""
-        entry = self._entry(partition_id, offset)
-        data = self._read_verified(partition_id, entry)
+        entry = self.entry(partition_id, offset)
+        data = self.read(partition_id, entry)
         return entry.base_offset, entry.base_offset + entry.count, data
 
     def before(self, partition_id: int, offset: int) -> int | None:
@@ -286,7 +321,7 @@ class StoredContents:
         """Message keys of the offsets from `start` to `end` (exclusive), None for a message that is gone."""
         keys: list[str | None] = []
         while start < end:
-            entry = self._entry(partition_id, start)
+            entry = self.entry(partition_id, start)
             if entry.base_offset > start:
                 gap = min(end, entry.base_offset) - start
                 keys += [None] * gap
@@ -302,14 +337,14 @@ class StoredContents:
         self, partition: Partition, start: int, end: int, condition: Condition
     ) -> tuple[Sequence[int], int, int]:
         """See `Contents.matching`."""
-        entry = self._entry(partition.id, start)
+        entry = self.entry(partition.id, start)
         if entry.base_offset > start:
             return (), min(end, entry.base_offset), 0
         known = self._places.get(entry.position)
         if known is None or known[0] is not condition:
             if len(self._places) >= _CACHED_BATCHES:
                 self._places.clear()
-            data = self._read_verified(partition.id, entry)
+            data = self.read(partition.id, entry)
             if data:
                 known = condition, matching_offsets(data, condition, partition, entry)
             else:  # damaged: must not be settled as a mismatch; the read reports it
@@ -322,7 +357,7 @@ class StoredContents:
 
     def message(self, partition_id: int, offset: int) -> tuple[BatchHeader, dict[str, Any], Record, int]:
         """One stored message: its batch's header, the shared headers, the record, its place in the batch."""
-        entry = self._entry(partition_id, offset)
+        entry = self.entry(partition_id, offset)
         header, shared, records = self._batch(partition_id, entry)
         place = offset - entry.base_offset
         return header, shared, records[place], place
@@ -331,7 +366,7 @@ class StoredContents:
         """When the messages from `start` to `end` (exclusive) expire, ms since the epoch; 0: never."""
         found: list[int] = []
         while start < end:
-            entry = self._entry(partition_id, start)
+            entry = self.entry(partition_id, start)
             stop = min(end, entry.base_offset + entry.count)
             if self._storage.read(entry.position + ATTRIBUTES_AT, 1)[0] & EXPIRES:
                 header, shared, records = self._known(partition_id, entry)
@@ -345,18 +380,18 @@ class StoredContents:
 
     def store_ms(self, partition_id: int, offset: int) -> int:
         """When a message was stored."""
-        return self._entry(partition_id, offset).timestamp_ms
+        return self.entry(partition_id, offset).timestamp_ms
 
     def stored(self, partition_id: int, offset: int) -> bytes:
         """The batch that holds an offset, as it is stored."""
-        entry = self._entry(partition_id, offset)
+        entry = self.entry(partition_id, offset)
         return self._storage.read(entry.position, entry.size)
 
     def _batch(self, partition_id: int, entry: IndexEntry) -> tuple[BatchHeader, dict[str, Any], list[Record]]:
         found = self._decoded.get(entry.position)
         if found is None:
             try:
-                found = decode(self._storage.read(entry.position, entry.size))
+                found = decode(as_native(self._storage.read(entry.position, entry.size)))
             except OMSRuntimeException as cause:
                 if cause.code == Code.STORAGE_SERVICE_ERROR:
                     self._leave_to_next_leader(entry)
@@ -376,7 +411,8 @@ class StoredContents:
                 raise
             return unknown_header(entry.count, entry.timestamp_ms), {}, [Record(b"")] * entry.count
 
-    def _entry(self, partition_id: int, offset: int) -> IndexEntry:
+    def entry(self, partition_id: int, offset: int) -> IndexEntry:
+        """The index entry of the batch that holds an offset or, after compaction, follows it. Raises 1501."""
         try:
             entry = self._indexes.find(partition_id, offset)
         except IndexDamaged:

@@ -183,7 +183,8 @@ class Draft:
         number = self._choose(name, number)
         queue = self._state.queues.get(name)
         compact = queue is not None and queue.compact  # one order, so that the last of a key is the newest
-        if isinstance(priority, int) and priority != DEFAULT_PRIORITY and 1 <= priority <= 10 and not compact:
+        ordered = compact or (queue is not None and queue.topic is not None)  # Kafka's readers know no other partitions
+        if isinstance(priority, int) and priority != DEFAULT_PRIORITY and 1 <= priority <= 10 and not ordered:
             partition_id = self._priority_partition(name, number, priority)
         elif queue is None:
             partition_id = self._created[name].first_partition_id + number

@@ -15,13 +15,13 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping, Sequence
-from typing import Any, get_type_hints
+from typing import Any, get_args, get_type_hints
 
 import msgspec
 
 from openmessaging.broker import ranges
 from openmessaging.broker.timers.timetable import Schedule
-from openmessaging.model.batch import Batch, damaged, is_whole, parse_header
+from openmessaging.model.batch import KAFKA_FORMAT, Batch, damaged, is_whole, parse_header
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.routing import Route
 from openmessaging.model.spi import GroupConfig, OutgoingBatch, QueueConfig
@@ -33,8 +33,10 @@ PLAIN = struct.Struct(">BHIqIQqI")
 """HEAD and PLACE of an entry with one batch and no operations."""
 FORMAT = 1
 """The version of an entry that every release reads."""
-NEWEST_FORMAT = 2
+THROTTLE_FORMAT = 2
 """The version of an entry with a `Throttle`."""
+NEWEST_FORMAT = 3
+"""The version of an entry with a `TopicOperation`."""
 
 
 class Placed(msgspec.Struct, gc=False):
@@ -316,7 +318,7 @@ class Skip(Operation, tag=41, frozen=True, omit_defaults=True):
 
 
 class Throttle(Operation, tag=42, frozen=True):
-    """Replace a group's pause and rate limit. Needs `NEWEST_FORMAT`."""
+    """Replace a group's pause and rate limit. Needs `THROTTLE_FORMAT`."""
 
     group_id: int
     paused: bool = False
@@ -438,6 +440,48 @@ class Reclaim(Operation, tag=82, frozen=True):
     before_index: int
 
 
+class PutTopic(Operation, tag=90, frozen=True):
+    """Make a queue a Kafka topic, or replace the topic's settings."""
+
+    queue_id: int
+    name: str
+    settings: dict[str, str]
+    """Kafka's settings as they were given. Where the queue has an equivalent, that counts."""
+
+
+class AddPartitions(Operation, tag=91, frozen=True):
+    """Add partitions to a topic, with ids from `first_partition_id` on."""
+
+    queue_id: int
+    first_partition_id: int
+    count: int
+
+
+class RecordSequence(Operation, tag=92, frozen=True):
+    """Record the sequence numbers of an idempotent Kafka producer's batch in this entry, and its first offset."""
+
+    partition_id: int
+    producer_id: int
+    epoch: int
+    first: int
+    last: int
+    offset: int
+
+
+class CommitOffset(Operation, tag=93, frozen=True):
+    """Store a group's offset as a Kafka client gave it (-1: none), and move the group to `position`."""
+
+    group_id: int
+    partition_id: int
+    position: int
+    """The offset, limited to the partition's start and end."""
+    offset: int = -1
+    leader_epoch: int = -1
+    metadata: str = ""
+
+
+TopicOperation = PutTopic | AddPartitions | RecordSequence | CommitOffset
+"""Operations that only Kafka's clients cause."""
 ClusterOperation = SkipLeases | SetBack | Reclaim
 """Operations that only a cluster writes. They need no new `FORMAT`: a release without them refuses its segments."""
 AnyOperation = (
@@ -483,6 +527,7 @@ AnyOperation = (
     | DeleteRoute
     | PauseRoute
     | Routed
+    | TopicOperation
 )
 HELD_IN_MEMORY = (Lease, Settle, Retry, Extend, Select, Skip, Throttle)
 """Operations that are still applied, in memory only, after the log has failed."""
@@ -532,6 +577,8 @@ SETTINGS: Settings = {
 }
 """What each `dict[str, Any]` of an operation holds."""
 _OPERATIONS = Format(list[AnyOperation | ClusterOperation], SETTINGS)
+_FORMATS = {Throttle: THROTTLE_FORMAT, **dict.fromkeys(get_args(TopicOperation), NEWEST_FORMAT)}
+"""The operations that need a later format. An entry that has one ends with one."""
 
 
 def encode(entry: Entry) -> tuple[list[bytes], list[tuple[int, int]]]:
@@ -543,8 +590,7 @@ def encode(entry: Entry) -> tuple[list[bytes], list[tuple[int, int]]]:
     operations, version = b"", FORMAT
     if entry.operations:
         operations, entry.operations = _OPERATIONS.encode([*entry.operations])
-        if entry.operations[-1].__class__ is Throttle:  # it is always the last
-            version = NEWEST_FORMAT
+        version = _FORMATS.get(entry.operations[-1].__class__, FORMAT)
     parts = [HEAD.pack(version, len(entry.placed), len(operations), entry.now_ms)]
     if operations:
         parts.append(operations)
@@ -597,7 +643,7 @@ def decode(body: bytes, note: Note = log_once) -> tuple[Entry, list[tuple[int, i
             raise damaged("the entry ends inside a placement")
         partition_id, base_offset, store_ms, leader_epoch = PLACE.unpack_from(body, at)
         at += PLACE.size
-        header = parse_header(body, at)
+        header = parse_header(body, at, KAFKA_FORMAT)
         placed.append(Placed(partition_id, base_offset, header.count, store_ms, leader_epoch))
         spans.append((at, header.size))
         at += header.size

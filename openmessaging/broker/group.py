@@ -12,7 +12,7 @@ from heapq import heapify, heappop, heappush
 from typing import TYPE_CHECKING
 
 from openmessaging.broker import ranges
-from openmessaging.broker.entry import Throttle
+from openmessaging.broker.entry import CommitOffset, Throttle
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.receiving import reserved
 from openmessaging.broker.receiving.key_order import KeyOrder
@@ -147,7 +147,7 @@ class Waiting:
 class Cursor:
     """A group's position in one partition. `keys` is soft state for key order, built on first use."""
 
-    __slots__ = ("keys", "leases", "next", "partition", "waiting")
+    __slots__ = ("committed", "keys", "leases", "next", "partition", "waiting")
 
     def __init__(self, partition: Partition, start: int) -> None:
         self.partition = partition
@@ -155,6 +155,8 @@ class Cursor:
         self.waiting = Waiting()
         self.leases: dict[int, HeldLease] = {}
         self.keys: KeyOrder | None = None
+        self.committed: CommitOffset | None = None
+        """The last commit of a Kafka client, unless the group was moved since."""
 
     def floor(self) -> int:
         """The offset below which everything is settled."""
@@ -275,7 +277,7 @@ class Group:
         """Fairness between priorities; soft state."""
 
     def add_cursor(self, partition: Partition) -> None:
-        """Add a cursor at the start of a new priority partition."""
+        """Add a cursor at the start of a new partition."""
         cursor = Cursor(partition, 0)
         self.cursors.append(cursor)
         self.by_partition[partition.id] = cursor

@@ -8,6 +8,7 @@ from openmessaging.broker.entry import decode
 from openmessaging.ledger.proofs.proof import Inclusion, MessagePlace, invalid
 from openmessaging.model import batch
 from openmessaging.model.errors import error
+from openmessaging.model.kafka.stored import as_native
 from openmessaging.model.spi import Delivery
 from openmessaging.storage.inspect import DumpEntry
 from openmessaging.storage.interface import EntryKind
@@ -40,7 +41,7 @@ def _message_in(entry: DumpEntry | Inclusion, place: MessagePlace) -> Delivery |
     for placed, (start, size) in zip(decoded.placed, spans, strict=True):
         at = place.offset - placed.base_offset
         if placed.partition_id == place.queue.partition_ids[place.partition] and 0 <= at < placed.count:
-            data = entry.body[start : start + size]
+            data = as_native(entry.body[start : start + size])
             if batch.decode(data)[2][at] is not batch.HOLE:
                 name, base = place.queue.name, placed.base_offset
                 return Delivery(name, place.partition, base, placed.store_ms, data, at, at + 1)

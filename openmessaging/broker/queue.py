@@ -19,10 +19,13 @@ from openmessaging.model.limits import MAX_BATCH_BYTES
 from openmessaging.model.spi import OutgoingBatch, QueueConfig
 
 if TYPE_CHECKING:
+    from openmessaging.broker.entry import PutTopic
     from openmessaging.broker.group import Group
     from openmessaging.broker.timers.delayed_partition import DelayedPartition
 
 
+TOPIC_RETENTION_MS = 7 * 86_400_000
+"""How long a Kafka topic keeps consumed messages, which is Kafka's default: a reader without a group is unknown."""
 _MAX = float(1 << 62)
 """Largest setting, in seconds or bytes."""
 
@@ -121,7 +124,7 @@ def check_config(config: dict[str, Any]) -> None:
 class Queue:
     """A queue, named `namespace://queue`.
 
-    `partitions` lists the `count` base partitions, a fixed number, followed by the priority partitions in use.
+    `partitions` lists the `count` base partitions, followed by the priority partitions in use.
     `priority_partitions` has the latter by base number and priority.
     """
 
@@ -136,7 +139,8 @@ class Queue:
         "levels",
         "name",
         "partitions",
-        "priority_partitions"
+        "priority_partitions",
+        "topic",
     )  # fmt: skip
 
     def __init__(self, queue_id: int, name: str, config: dict[str, Any]) -> None:
@@ -151,6 +155,8 @@ class Queue:
         self.groups: dict[str, Group] = {}
         self.delayed_partitions: dict[int, DelayedPartition] = {}
         """By the number of the target partition."""
+        self.topic: PutTopic | None = None
+        """Its name and settings as a Kafka topic; None until a Kafka client uses it."""
         self._turn = 0
 
     def configure(self, config: dict[str, Any]) -> None:

@@ -97,6 +97,8 @@ class Runner:
         """By group id."""
         self.readers = Wakeups()
         """By partition id."""
+        self.assigned: set[tuple[str, str]] = set()
+        """(queue, group) of the groups whose partitions are assigned to Kafka consumers."""
         self.views = Views()
         self.backup_pins = BackupPins()
         self.reclaiming = threading.Lock()
@@ -446,6 +448,8 @@ class Runner:
         try:
             if self.receivers.notified:
                 self.receivers.fetched(group.id)
+            if self.assigned:
+                self.check_unassigned(group.queue.name, group.name)
             now_ms = self.tick_locked()
             budget = self.contents.budget(max_bytes, remote=remote)
             entry = self.engine.decide_receive(now_ms, group, max_messages, budget, remote)
@@ -470,6 +474,12 @@ class Runner:
             self._recover(cause)
             raise
         return []
+
+    def check_unassigned(self, queue: str, group: str) -> None:
+        """Raises OMSRuntimeException 1418 while a group has Kafka consumers, which keep their positions themselves."""
+        if (queue, group) in self.assigned:
+            text = f"the group {group} of {queue} has Kafka consumers"
+            raise OMSRuntimeException(1418, text, next_step="Stop them first, or use another group", field="group")
 
     def _call_receiver(self, group: Group, now_ms: int) -> None:
         """Wake the first of a group's waiting consumers, unless it would get nothing."""

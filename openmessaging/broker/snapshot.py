@@ -12,7 +12,7 @@ import msgspec
 
 from openmessaging.broker.atomic.idempotent import Named, Place
 from openmessaging.broker.atomic.prepared_partition import Prepared
-from openmessaging.broker.entry import Throttle
+from openmessaging.broker.entry import CommitOffset, PutTopic, Throttle
 from openmessaging.broker.group import Group, HeldLease
 from openmessaging.broker.queue import Partition, Queue
 from openmessaging.broker.receiving.reserved import Reserved
@@ -20,14 +20,17 @@ from openmessaging.broker.replay.copy_state import Copy
 from openmessaging.broker.routes import state as route
 from openmessaging.broker.state import State
 from openmessaging.broker.timers.timetable import Schedule
+from openmessaging.broker.topics.sequences import Producer
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.model.spi import GroupConfig
 from openmessaging.storage.readable import Format, Note, log_once
 
 FORMAT = 1
 """The version of a snapshot that every release reads."""
-NEWEST_FORMAT = 2
+THROTTLE_FORMAT = 2
 """The version of a snapshot with a paused or limited group."""
+NEWEST_FORMAT = 3
+"""The version of a snapshot with Kafka's topics or producers."""
 
 
 class _Cursor(msgspec.Struct, array_like=True, gc=False):
@@ -103,6 +106,12 @@ class _Compaction(msgspec.Struct, array_like=True, gc=False):
     first_index: int
 
 
+class _Kafka(msgspec.Struct, array_like=True, gc=False):
+    topics: list[PutTopic]
+    producers: list[Producer]
+    commits: list[CommitOffset]
+
+
 class _State(msgspec.Struct, array_like=True, gc=False):
     counters: tuple[int, int, int, int]
     namespaces: list[str]
@@ -116,6 +125,7 @@ class _State(msgspec.Struct, array_like=True, gc=False):
     reserved: list[tuple[int, Reserved]] = []
     """By partition id. Releases up to 0.2 pass over it, as they do over `Skip.reserved`."""
     throttles: list[Throttle] = []
+    kafka: _Kafka | None = None
 
 
 _STATE = Format(_State)
@@ -125,7 +135,10 @@ def dump(state: State) -> bytes:
     """The hard state of a broker as bytes; `check` them before they are stored. Raises OMSRuntimeException 1501."""
     try:
         stored = _dump(state)
-        return bytes((NEWEST_FORMAT if stored.throttles else FORMAT,)) + msgspec.msgpack.encode(stored)
+        if stored.kafka is not None:
+            return bytes((NEWEST_FORMAT,)) + msgspec.msgpack.encode(stored)
+        earlier = msgspec.structs.astuple(stored)[:-1]  # the same bytes as ever: backups hold their digests
+        return bytes((THROTTLE_FORMAT if stored.throttles else FORMAT,)) + msgspec.msgpack.encode(earlier)
     except (TypeError, ValueError, OverflowError) as cause:
         raise _unreadable(cause) from cause
 
@@ -162,7 +175,26 @@ def _dump(state: State) -> _State:
         route.dump(state.routes),
         [(each.id, each.reserved) for queue in queues for each in queue.partitions if each.reserved],
         [group.throttle for _, group in sorted(state.groups.items()) if group.throttle is not None],
+        _dump_kafka(state, queues),
     )
+
+
+def _dump_kafka(state: State, queues: list[Queue]) -> _Kafka | None:
+    if not state.topics and not state.sequences.producers:
+        return None
+    return _Kafka(
+        [queue.topic for queue in queues if queue.topic is not None],
+        list(state.sequences.producers.values()),
+        [each.committed for _, group in sorted(state.groups.items()) for each in group.cursors if each.committed],
+    )
+
+
+def _load_kafka(state: State, kafka: _Kafka) -> None:
+    for topic in kafka.topics:
+        state.put_topic(topic)
+    state.sequences.load(kafka.producers)
+    for commit in kafka.commits:
+        state.groups[commit.group_id].by_partition[commit.partition_id].committed = commit
 
 
 def _dump_time(state: State, queues: list[Queue]) -> _Time:
@@ -256,6 +288,8 @@ def _load(state: State, stored: _State) -> None:
         _load_queue(state, stored_queue)
     if stored.time is not None:
         _load_time(state, stored.time)
+    if stored.kafka is not None:
+        _load_kafka(state, stored.kafka)
     state.copies = {copy.name: copy for copy in stored.copies}
     route.load(state, stored.routes)
     for partition_id, reserved in stored.reserved:

@@ -26,6 +26,7 @@ from openmessaging.broker.routes import state as route
 from openmessaging.broker.stored import Contents as Contents
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.broker.timers.timetable import Timetable
+from openmessaging.broker.topics.sequences import Sequences
 from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.spi import GroupConfig
 
@@ -59,6 +60,9 @@ class State:
         """The log index below which followers may delete segments. Not saved: the next `Reclaim` sets it again."""
         self.prepared = PreparedMessages()
         self.once = Deduplication()
+        self.topics: dict[str, Queue] = {}
+        """The queues that Kafka's clients use, by topic name."""
+        self.sequences = Sequences()
         self.timetable = Timetable()
         self.routes = route.StoredRoutes()
         self._queues_by_id: dict[int, Queue] = {}
@@ -193,10 +197,31 @@ class State:
             return
         del self.queues[queue.name]
         self.once.forget_queue(queue.name)
+        if queue.topic is not None:
+            del self.topics[queue.topic.name]
         for partition in (*queue.partitions, *queue.delayed_partitions.values()):
             del self.partitions[partition.id]
         for group in list(queue.groups.values()):
             self._remove_group(group)
+
+    def put_topic(self, operation: ops.PutTopic, _: int = 0) -> None:
+        """Register a queue as a Kafka topic."""
+        queue = self.topics[operation.name] = self._queues_by_id[operation.queue_id]
+        queue.topic = operation
+
+    def _add_partitions(self, operation: ops.AddPartitions, _: int) -> None:
+        queue = self._queues_by_id[operation.queue_id]
+        self.next_partition_id = operation.first_partition_id + operation.count
+        for partition_id in range(operation.first_partition_id, self.next_partition_id):
+            partition = self.partitions[partition_id] = Partition(partition_id, queue.count, queue)
+            queue.partitions.append(partition)
+            queue.count += 1
+            for group in queue.groups.values():
+                group.add_cursor(partition)
+
+    def _commit_offset(self, operation: ops.CommitOffset, now_ms: int) -> None:
+        self._seek(ops.Seek(operation.group_id, operation.partition_id, operation.position), now_ms)
+        self.groups[operation.group_id].by_partition[operation.partition_id].committed = operation
 
     def _create_group(self, operation: ops.CreateGroup, _: int) -> None:
         queue = self._queues_by_id.get(operation.queue_id)
@@ -478,4 +503,8 @@ _APPLY: dict[type[ops.Operation], Any] = {
     ops.SkipLeases: State._skip_leases,
     ops.SetBack: lambda state, operation, _: state.set_back(operation.by_ms),
     ops.Reclaim: State._reclaim,
+    ops.PutTopic: State.put_topic,
+    ops.AddPartitions: State._add_partitions,
+    ops.RecordSequence: lambda state, operation, now_ms: state.sequences.record(operation, now_ms),
+    ops.CommitOffset: State._commit_offset,
 }

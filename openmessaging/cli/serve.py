@@ -27,6 +27,7 @@ would add tens of ms to a request while maintenance reads a segment."""
     help="Address for the native protocol; port 0 picks a free one.  [default: 127.0.0.1:7667]",
 )
 @click.option("--http", callback=address, metavar="[HOST:]PORT", help="Also serve HTTP and the dashboard.")
+@click.option("--kafka", callback=address, metavar="[HOST:]PORT", help="Also serve Kafka's clients.")
 @click.option("--cluster", metavar="FILE", help="Be a node of the cluster that this TOML file describes.")
 @click.option("--node", metavar="NAME", help="This node's name in the cluster file, which gives its addresses.")
 @click.option("--unix", metavar="PATH", help="Also listen on a Unix socket, for this user only.")
@@ -102,6 +103,7 @@ def configured(
     log_level: str | None = None,
     cluster: str | None = None,
     node: str | None = None,
+    kafka: tuple[str, int] | None = None,
     *,
     needs_store: bool = True,
 ) -> Config:
@@ -139,6 +141,7 @@ def configured(
         store=replace(config.store, **stored),
         listen=replace(config.listen, **listening),
         http=replace(config.http, listen=join_address(http)) if http else config.http,
+        kafka=replace(config.kafka, listen=join_address(kafka)) if kafka else config.kafka,
     )
 
 
@@ -176,8 +179,9 @@ async def _serve(config: Config, as_json: bool) -> None:
             asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, node.security.reload)
         try:
             if as_json:
-                member = {"cluster": node.cluster.file.name, "node": config.cluster.node} if node.cluster else {}
-                click.echo(json.dumps({"url": node.url, "http": node.http_url, "store": node.store_url, **member}))
+                more = {"cluster": node.cluster.file.name, "node": config.cluster.node} if node.cluster else {}
+                more |= {"kafka": node.kafka.bootstrap_servers} if node.kafka else {}
+                click.echo(json.dumps({"url": node.url, "http": node.http_url, "store": node.store_url, **more}))
             # The first line ends with the URL, as programs that start a server read it from there.
             url = node.url or (node.http_url and f"oms:{node.http_url}/local")
             at = " and ".join(filter(None, (config.listen.unix, url)))
@@ -185,6 +189,8 @@ async def _serve(config: Config, as_json: bool) -> None:
             say(f"serving {node.store_url}{role}; programs connect to {at}")
             for text in node.cluster.file.other_ports(node.config) if node.cluster else ():
                 logging.getLogger("openmessaging.server").warning("%s", text)
+            if node.kafka:
+                say(f"for Kafka's clients: bootstrap.servers={node.kafka.bootstrap_servers}")
             if node.http_url:
                 say(f"the dashboard, for a browser: {node.http_url}/ui/")
             else:

@@ -20,6 +20,7 @@ from openmessaging.cli.output import as_text, as_time, escape_controls, print_fi
 from openmessaging.model.batch import OWN_IDS
 from openmessaging.model.batch import decode as decode_batch
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.kafka.stored import as_native
 from openmessaging.storage import inspect
 from openmessaging.storage.inspect import DumpEntry
 from openmessaging.storage.interface import EntryKind
@@ -253,7 +254,7 @@ def _operation(operation: log_entry.Operation) -> dict[str, Any]:
 
 
 def _messages(placed: log_entry.Placed, data: bytes, names: dict[int, tuple[str, int]]) -> Iterator[dict[str, Any]]:
-    header, _, records = decode_batch(data)
+    header, _, records = decode_batch(as_native(data))
     queue, partition = names.get(placed.partition_id, (f"partition-id-{placed.partition_id}", 0))
     for at, record in enumerate(records):
         own = (record.headers or {}).get("messageId") if header.attributes & OWN_IDS else None

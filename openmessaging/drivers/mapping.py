@@ -1,22 +1,12 @@
-"""Lossless conversion between messages and the form most systems store: a body, a key and named text fields.
+"""Conversion between batches and the single messages that other systems store, for drivers.
 
-    oms-messageId: 0192…           a header field of the standard that is set, by its name
-    service: hello                 a property of type String, by its own name
-    price: 2.5                     another property as text, whose type is listed below
-    oms-types: price=double        types of the properties that are not strings, names percent-encoded
-    oms-p-oms-x: y                 a property whose name begins with `oms-`
-
-The body and the key are unchanged. If a system has a native field for a value (key, expiry, priority), it is also set
-there, as its driver's page in `spec/mappings/` says. A message without such fields was written by another program: its
-fields are properties of type String, or Binary if they are not UTF-8.
+`to_fields` and `from_fields` convert a message's headers and properties: see `openmessaging.model.text_fields`.
 """
 
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
-from functools import lru_cache
+from collections.abc import Iterator, Sequence
 from itertools import count
 from typing import Any
 
@@ -31,22 +21,15 @@ from openmessaging.model.batch import (
     make_id,
     with_own,
 )
-from openmessaging.model.errors import OMSMessageFormatException
-from openmessaging.model.headers import FIELDS
-from openmessaging.model.http_headers import decode as from_percent
-from openmessaging.model.http_headers import encode_value
 from openmessaging.model.message import Record
 from openmessaging.model.replay import DecodedDelivery, Delivery
 from openmessaging.model.spi import OutgoingBatch
+from openmessaging.model.text_fields import PREFIX as PREFIX
+from openmessaging.model.text_fields import TYPES as TYPES
+from openmessaging.model.text_fields import from_fields as from_fields
+from openmessaging.model.text_fields import to_fields as to_fields
+from openmessaging.model.text_fields import to_typed_fields as to_typed_fields
 from openmessaging.model.timing import NEVER, expires_ms
-from openmessaging.model.value_text import KINDS, to_text
-
-PREFIX = "oms-"
-TYPES = f"{PREFIX}types"
-_PROPERTY = f"{PREFIX}p-"
-_HEADER_NAMES = {f"{PREFIX}{name}": name for name in FIELDS}
-_NUMBERS = frozenset(name for name, field in FIELDS.items() if field.kind != "String")
-_NOT_WRITTEN = frozenset(("destination", "messageKey", "partition", "offset", "storeTimestamp", "deliveryCount"))
 
 _PROCESS = secrets.randbits(PRODUCER_BITS)
 _numbers = count()
@@ -108,112 +91,6 @@ def is_expired(record: Record, now_ms: int) -> bool:
     """Whether a self-contained record has passed its `expireTime`."""
     headers = record.headers or {}
     return "expireTime" in headers and NEVER != expires_ms(headers.get("bornTimestamp", 0), headers) <= now_ms
-
-
-def to_fields(record: Record) -> list[tuple[str, str]]:
-    """Convert the headers and properties of a self-contained record to text fields."""
-    headers = record.headers or {}
-    fields = [(PREFIX + name, str(value)) for name, value in headers.items() if name not in _NOT_WRITTEN]
-    return fields + _property_fields(record, ())
-
-
-def to_typed_fields(record: Record, native: tuple[type, ...]) -> list[tuple[str, Any]]:
-    """Like `to_fields`, for systems with typed fields: values of the `native` types are not converted."""
-    headers = record.headers or {}
-    fields: list[tuple[str, Any]] = [
-        (PREFIX + name, value) for name, value in headers.items() if name not in _NOT_WRITTEN
-    ]
-    return fields + _property_fields(record, native)
-
-
-def _property_fields(record: Record, native: tuple[type, ...]) -> list[tuple[str, Any]]:
-    fields: list[tuple[str, Any]] = []
-    if record.properties:
-        types: list[str] = []
-        for name, value in record.properties.items():
-            kind, text = ("", value) if type(value) in native else to_text(value)
-            fields.append((_PROPERTY + name if name.startswith(PREFIX) else name, text))
-            if kind:
-                types.append(_typed(name, kind))
-        if types:
-            fields.append((TYPES, ",".join(types)))
-    return fields
-
-
-def from_fields(body: bytes, key: str | None, fields: Iterable[tuple[str, Any]], typed: bool = False) -> Record:
-    """Build a record from a body, a key and fields. With `typed`, non-text values keep their types.
-
-    Never raises: an invalid `oms-` field, which another client may write, becomes a property under its full name.
-    """
-    read_field = _as_typed if typed else _as_text
-    headers: dict[str, Any] = {}
-    properties: dict[str, Any] = {}
-    types: str | bytes = ""
-    for name, value in fields:
-        text = value if type(value) is str else read_field(value)
-        if not name.startswith(PREFIX):
-            properties[name] = text
-        elif name == TYPES:
-            types = text
-        elif name.startswith(_PROPERTY):
-            properties[name[len(_PROPERTY) :]] = text
-        else:
-            _put_header(headers, properties, name, text)
-    if types and isinstance(types, str):
-        for name, read in _read_types(types):
-            given = properties.get(name)
-            if isinstance(given, str):
-                with suppress(ValueError):
-                    properties[name] = read(given)
-    return Record(body, key, properties or None, headers or None)
-
-
-def _put_header(headers: dict[str, Any], properties: dict[str, Any], name: str, text: Any) -> None:
-    standard = _HEADER_NAMES.get(name)
-    if type(text) is int and standard in _NUMBERS:
-        headers[standard] = text
-    elif standard is None or not isinstance(text, str):
-        properties[name] = text
-    elif standard not in _NUMBERS:
-        headers[standard] = text
-    else:
-        try:
-            headers[standard] = int(text)
-        except ValueError:
-            properties[name] = text
-
-
-@lru_cache(1_000)
-def _typed(name: str, kind: str) -> str:
-    return f"{encode_value(name).replace(',', '%2C').replace('=', '%3D')}={kind}"
-
-
-@lru_cache(1_000)
-def _read_types(text: str) -> list[tuple[str, Callable[[str], Any]]]:
-    """Parse `oms-types` into (name, parser) pairs. Cached, because the messages of a queue mostly share it."""
-    kinds: dict[str, Callable[[str], Any]] = {}
-    for part in text.split(","):
-        name, _, kind = part.partition("=")
-        if kind in KINDS:
-            with suppress(OMSMessageFormatException):
-                kinds[from_percent(TYPES, name)] = KINDS[kind]
-    return list(kinds.items())
-
-
-def _as_typed(value: Any) -> Any:
-    """Convert a value to a valid property type, if it is not one already."""
-    if isinstance(value, str | bytes | bool | int | float):
-        return value
-    return bytes(value) if isinstance(value, bytearray | memoryview) else str(value)
-
-
-def _as_text(value: str | bytes) -> str | bytes:
-    if isinstance(value, str):
-        return value
-    try:
-        return value.decode()
-    except UnicodeDecodeError:
-        return value
 
 
 def _identify(record: Record, where: str, now_ms: int) -> None:

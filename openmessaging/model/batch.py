@@ -34,6 +34,10 @@ _HEADER_BYTES = HEADER.size
 _AFTER_CRC = struct.Struct(">BBHIqIQIQ")
 _PREFIX = struct.Struct(">II")
 FORMAT = 1
+KAFKA_FORMAT = 2
+"""The version of a batch that holds one of Kafka's: see `openmessaging.model.kafka.stored`. Only a store has these."""
+VERSION_AT = 8
+"""Byte position of the version in the header."""
 COMPRESSION_MASK = 0b0000_0011
 KEYED = 0b0000_0100
 """Attribute bit: at least one message has a key."""
@@ -236,15 +240,15 @@ def with_own(header: BatchHeader, shared: dict[str, Any], record: Record, positi
     return Record(record.data, record.message_key, record.properties, own)
 
 
-def parse_header(data: bytes | memoryview, at: int = 0) -> BatchHeader:
+def parse_header(data: bytes | memoryview, at: int = 0, newest: int = FORMAT) -> BatchHeader:
     """Parse the fixed header at a position in a buffer, checking every length against the buffer.
 
-    Raises OMSRuntimeException: 1101 for a newer format, 1501 for bytes that are not a batch.
+    Raises OMSRuntimeException: 1101 for a format beyond `newest`, 1501 for bytes that are not a batch.
     """
     if len(data) - at < HEADER.size:
         raise damaged("it ends inside the header")
     header = BatchHeader(*HEADER.unpack_from(data, at))
-    if header.version != FORMAT:
+    if not FORMAT <= header.version <= newest:
         raise OMSRuntimeException(
             1101, f"batch format {header.version} is not known", next_step="Upgrade openmessaging"
         )

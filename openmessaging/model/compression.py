@@ -33,9 +33,9 @@ def compress(kind: int, data: bytes) -> bytes:
     Raises OMSUnsupportException 1400 for a missing package or an unknown kind.
     """
     if kind == ZSTD:
-        result: bytes = _zstandard().ZstdCompressor().compress(data)
+        result: bytes = import_zstandard().ZstdCompressor().compress(data)
     elif kind == LZ4:
-        result = _lz4().compress(data)
+        result = import_lz4().compress(data)
     else:
         raise _unknown(kind)
     return result
@@ -55,7 +55,7 @@ def decompress(kind: int, data: bytes, limit: int) -> bytes:
 
 
 def _decompress_zstd(data: bytes, limit: int) -> bytes:
-    zstandard = _zstandard()
+    zstandard = import_zstandard()
     pieces, size = [], 0
     try:
         claimed = zstandard.frame_content_size(data)
@@ -77,7 +77,7 @@ def _decompress_zstd(data: bytes, limit: int) -> bytes:
 
 
 def _decompress_lz4(data: bytes, limit: int) -> bytes:
-    decompressor = _lz4().LZ4FrameDecompressor()
+    decompressor = import_lz4().LZ4FrameDecompressor()
     pieces, size = [], 0
     try:
         while not decompressor.eof:
@@ -94,7 +94,8 @@ def _decompress_lz4(data: bytes, limit: int) -> bytes:
     return b"".join(pieces)
 
 
-def _zstandard() -> Any:
+def import_zstandard() -> Any:
+    """The library for zstd. Raises OMSUnsupportException 1400."""
     try:
         import zstandard
     except ImportError as cause:
@@ -102,12 +103,22 @@ def _zstandard() -> Any:
     return zstandard
 
 
-def _lz4() -> Any:
+def import_lz4() -> Any:
+    """The library for lz4 frames. Raises OMSUnsupportException 1400."""
     try:
         import lz4.frame
     except ImportError as cause:
         raise _missing("lz4") from cause
     return lz4.frame
+
+
+def import_cramjam() -> Any:
+    """The library for snappy, which only Kafka's batches use. Raises OMSUnsupportException 1400."""
+    try:
+        import cramjam
+    except ImportError as cause:
+        raise _missing("snappy") from cause
+    return cramjam
 
 
 def _missing(name: str) -> OMSUnsupportException:

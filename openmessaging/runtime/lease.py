@@ -124,7 +124,7 @@ class DeliveryOrigin:
         """Return a provider-set header field, or None."""
         if self._header.attributes & OWN_IDS and name in ("messageId", "bornTimestamp"):
             own = self.records[position].headers
-            if own and own.get(name):
+            if own and own.get(name) not in (None, ""):
                 return own[name]
         if name == "messageId":
             return self._header.message_id(position)

@@ -58,6 +58,16 @@ class HttpSection(HttpLimits, frozen=True, forbid_unknown_fields=True):
     listen: str = ""
 
 
+class KafkaSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Kafka's protocol, for its clients in any language."""
+
+    listen: str = ""
+    """HOST:PORT. Port 0 takes a free one. Empty: off."""
+    advertise: str = ""
+    """HOST:PORT that clients are told to connect to: the name in the certificate, or the address outside a container.
+    Empty: the listen address or, if that is a wildcard, the address at which the client arrived."""
+
+
 class CallbackKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A key that signs callbacks."""
 
@@ -132,6 +142,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     health: HealthSection = HealthSection()
     metrics: MetricsSection = MetricsSection()
     tracing: TracingSection = TracingSection()
+    kafka: KafkaSection = KafkaSection()
 
 
 def address(text: str) -> tuple[str, int]:

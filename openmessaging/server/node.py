@@ -21,6 +21,7 @@ from openmessaging.server.config import Config, address, join_address
 from openmessaging.server.disk_watch import DiskWatch
 from openmessaging.server.health import Health, LagMonitor, expiring, problems
 from openmessaging.server.http import configure as http
+from openmessaging.server.kafka import configure as kafka
 from openmessaging.server.notify import Notifier
 from openmessaging.server.tracing import TracedDriver, Tracing
 from openmessaging.serving.exposition import Family, single
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from openmessaging.ledger.proofs.signer import Signer
     from openmessaging.server.cluster.node import ClusterNode
     from openmessaging.server.http.listener import HttpListener
+    from openmessaging.server.kafka.listener import KafkaListener
 
 logger = logging.getLogger("openmessaging.server")
 Configure = Callable[[Config, Security], Callable[["Node"], Listener] | None]
@@ -46,6 +48,7 @@ Configure = Callable[[Config, Security], Callable[["Node"], Listener] | None]
 PROTOCOLS: tuple[Configure, ...] = (
     http.configure,
     native.configure,
+    kafka.configure,
 )
 """Listeners start in this order and close in the reverse one. HTTP is first since it carries native clients too."""
 
@@ -115,6 +118,11 @@ class Node:
     def http(self) -> HttpListener | None:
         """The listener of HTTP; None if it is off."""
         return cast("HttpListener | None", self.listener("http"))
+
+    @property
+    def kafka(self) -> KafkaListener | None:
+        """The listener of Kafka's protocol; None if it is off."""
+        return cast("KafkaListener | None", self.listener("kafka"))
 
     @property
     def port(self) -> int | None:

@@ -35,11 +35,15 @@ class ReadThrottle:
     def take(self, deliveries: Sequence[Delivery]) -> int:
         """Charge deliveries to the budget and return their size in bytes."""
         size = sum([len(each.data) for each in deliveries])
-        self._taken += len(deliveries) + size // BYTES_PER_BATCH
+        self.charge(len(deliveries), size)
+        return size
+
+    def charge(self, batches: int, size: int) -> None:
+        """Charge a number of batches with `size` bytes in all."""
+        self._taken += batches + size // BYTES_PER_BATCH
         if not self._ticking:
             self._ticking = True
             asyncio.get_running_loop().call_soon(self._next)
-        return size
 
     def _next(self) -> None:
         """Reset the budget and wake one waiter; a single one may use it all."""

@@ -15,7 +15,7 @@ from openmessaging.model.errors import error
 from openmessaging.storage.interface import EntryKind
 
 HISTORY = "history"
-"""The file's name in a store. A store that was never replicated has none."""
+"""The file's name in a store. A store whose segments have format 1 has none."""
 
 _index = itemgetter(0)
 

@@ -11,6 +11,7 @@ import threading
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from copy import copy
 from functools import partial
 from itertools import pairwise
 
@@ -148,7 +149,7 @@ class Log:
         self._active = self._writing = opened.segments[-1]
         self._file = opened.file
         self._activate(self._active)
-        if self._active.version == REPLICATED_FORMAT:
+        if self._active.version >= REPLICATED_FORMAT:
             # Now, rather than while the cluster waits for this node. Damage is reported to the entry's reader.
             with suppress(OMSRuntimeException):
                 self._load_points(self._active, self._position)
@@ -245,6 +246,12 @@ class Log:
                 group.positions.pop()
             del group.buffers[len(group.positions) :]
 
+    def require_format(self, version: int) -> None:
+        """Put all further entries into segments of at least this format. Raises OMSRuntimeException 1501."""
+        if self._active.version < version:
+            self.history = copy(self.history)  # so that the next flush writes its file, which format 1 lacks
+            self._make_room(ENTRY_HEADER_BYTES, version, reserved=False)
+
     def append_control(self, kind: EntryKind, term: int, body: bytes = b"") -> AppendResult:
         """Stage a control entry, see `LocalLog.append_control`."""
         index, position, size = self._next_index, self._position, ENTRY_HEADER_BYTES + len(body)
@@ -263,7 +270,8 @@ class Log:
         end = position + TAIL_AT + len(tail)
         history, version = self.history, self._active.version
         if kind != DATA or term != self.term:
-            history, version = history.with_entry(index, kind, term, body_in(tail, size)), REPLICATED_FORMAT
+            history = history.with_entry(index, kind, term, body_in(tail, size))
+            version = max(version, REPLICATED_FORMAT)
         if end > self._soft_end or version != self._active.version:
             self._make_room(size, version, reserved=True)
         head = encode_head(self._seed, size, kind, index - 1 - self._durable, tail)

@@ -9,7 +9,7 @@ from openmessaging.model.batch import OWN_IDS, encode, encode_shared
 from openmessaging.model.message import Record
 from openmessaging.storage.inspect import DumpEntry
 from openmessaging.storage.log import Log
-from openmessaging.storage.segment.format import ENTRY_HEADER_BYTES, REPLICATED_FORMAT
+from openmessaging.storage.segment.format import ENTRY_HEADER_BYTES, KAFKA_FORMAT
 from openmessaging.system import SystemDisk
 from tests.cli.conftest import Oms
 
@@ -112,7 +112,7 @@ def test_opening_a_damaged_store_loses_nothing(damaged: Oms) -> None:
 def test_a_store_of_a_newer_format(whole: Oms) -> None:
     path = segment(whole)
     content = bytearray(path.read_bytes())
-    newer = REPLICATED_FORMAT + 1
+    newer = KAFKA_FORMAT + 1
     content[8:12] = newer.to_bytes(2, "big") + (newer ^ 0xFFFF).to_bytes(2, "big")
     path.write_bytes(content)
     assert whole.error("queue", "list")["code"] == 1101

@@ -15,6 +15,7 @@ from openmessaging.broker.queue import Partition
 from openmessaging.broker.runner import Runner
 from openmessaging.model.batch import HEADER, HOLE, Batch, thin
 from openmessaging.model.batch import decode as decode_batch
+from openmessaging.model.kafka import stored as kafka
 from openmessaging.model.message import Record
 from openmessaging.model.offset_table import OffsetTable
 from openmessaging.storage.index import IndexEntry, IndexRewrite
@@ -159,7 +160,7 @@ class Pass:
             if entry is None or entry.base_offset >= self._end:
                 return
             data = runner.storage.read(entry.position, entry.size)
-            yield entry, data, decode_batch(data)[2]
+            yield entry, data, decode_batch(kafka.as_native(data))[2]
             at = entry.base_offset + entry.count
 
     def _keep(self, stored: Stored, lost_before: tuple[int, int]) -> None:
@@ -167,6 +168,7 @@ class Pass:
         entry, data, records = stored
         base = entry.base_offset
         dies = entry.timestamp_ms < lost_before[1]
+        empty = kafka.empty_values(data) if dies and kafka.is_kafka(data) else ()  # in Kafka only null is a tombstone
         kept = [
             place
             for place, record in enumerate(records)
@@ -176,14 +178,16 @@ class Pass:
                 record.message_key is None
                 or (
                     self._keys.get(record.message_key) <= base + place
-                    and (record.data or not dies or base + place >= lost_before[0])
+                    and (record.data or not dies or place in empty or base + place >= lost_before[0])
                 )
             )
         ]
         if not kept:
             return
-        whole = len(kept) == len(records)
-        batch = Batch(data[: HEADER.size], data[HEADER.size :], entry.count) if whole else thin(data, kept)
+        if len(kept) == len(records):
+            batch = Batch(data[: HEADER.size], data[HEADER.size :], entry.count)
+        else:
+            batch = kafka.thin(data, kept) if kafka.is_kafka(data) else thin(data, kept)
         first = base + kept[0]
         self._first_kept = min(self._first_kept, first)
         self._kept += len(kept)

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Callable
 
 from openmessaging.broker import ranges
-from openmessaging.broker.entry import CreateQueue, DeleteGroup, DeleteQueue, Entry, Lease, Settle
+from openmessaging.broker.entry import CommitOffset, CreateQueue, DeleteGroup, DeleteQueue, Entry, Lease, Settle
 from openmessaging.broker.group import Group
 from openmessaging.broker.state import State
 
@@ -49,6 +49,12 @@ class GroupCounters:
             elif kind is Settle:
                 assert isinstance(operation, Settle)
                 self._settled(state, entry, operation)
+            elif kind is CommitOffset:
+                assert isinstance(operation, CommitOffset)
+                group = state.groups.get(operation.group_id)
+                if group is not None:  # where a new group began to read is unknown
+                    passed = operation.position - group.by_partition[operation.partition_id].floor()
+                    self.by_group[group.id].acknowledged += max(passed, 0)
             elif kind is DeleteGroup:
                 assert isinstance(operation, DeleteGroup)
                 self._end([group] if (group := state.groups.get(operation.group_id)) else [])

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 from openmessaging.broker.entry import Entry, Generation, Placed, Reclaim, Trim, decode
 from openmessaging.broker.maintenance.gil_yield import GilYield
-from openmessaging.broker.queue import Partition
+from openmessaging.broker.queue import TOPIC_RETENTION_MS, Partition
 from openmessaging.broker.runner import Runner
 from openmessaging.broker.timers import delays
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
@@ -228,10 +228,16 @@ class Reclaimer:
         or beyond `retention_bytes`, whichever frees most."""
         visible = partition.visible
         config = partition.queue.config
+
+        def older_than(age_ms: int) -> int:
+            entry = self._runner.indexes.find_time(partition.id, now_ms - age_ms)
+            return visible if entry is None else entry.base_offset
+
+        if partition.queue.topic is not None and not partition.queue.compact:
+            limit = max(partition.start, min(limit, older_than(TOPIC_RETENTION_MS)))
         age = config.get("retention_age")
         if age is not None:
-            entry = self._runner.indexes.find_time(partition.id, now_ms - int(age * 1000))
-            limit = max(limit, visible if entry is None else entry.base_offset)
+            limit = max(limit, older_than(int(age * 1000)))
         size = config.get("retention_bytes")
         if size is not None:
             limit = max(limit, self._within(partition, int(size), visible))

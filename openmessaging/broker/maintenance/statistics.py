@@ -64,8 +64,8 @@ class StoredBytes:
 
     def __init__(self, runner: Runner) -> None:
         self._runner = runner
-        self._windows: dict[int, tuple[int, int, int]] = {}
-        """By partition: the offsets that were counted, from and to, and their bytes."""
+        self._windows: dict[int, tuple[int, int, int, int]] = {}
+        """By partition: its generation, the offsets that were counted, from and to, and their bytes."""
 
     def of(self, wanted: Callable[[str], bool]) -> int:
         """Bytes of encoded batches in the queues selected by full name, excluding consumed ones that retention may
@@ -73,15 +73,19 @@ class StoredBytes:
         runner = self._runner
         with runner.lock:
             queues = [queue for queue in runner.engine.queues.values() if wanted(queue.name)]
-            found = [(each.id, _first_needed(each), each.end) for queue in queues for each in queue.partitions]
-            found += [(each.id, each.floor, each.end) for queue in queues for each in queue.delayed_partitions.values()]
+            found = [(each, _first_needed(each), each.end) for queue in queues for each in queue.partitions]
+            found += [(each, each.floor, each.end) for queue in queues for each in queue.delayed_partitions.values()]
             self._windows = {number: of for number, of in self._windows.items() if number in runner.engine.partitions}
         return sum(self._count(*each) for each in found)
 
-    def _count(self, number: int, first: int, end: int) -> int:
-        find = self._runner.indexes.find
-        start, counted, held = self._windows.get(number, (first, first, 0))
-        if start > first:  # a group moved back
+    def of_partition(self, partition: Partition) -> int:
+        """Bytes of the batches that a partition holds."""
+        return self._count(partition, partition.start, partition.end)
+
+    def _count(self, partition: Partition, first: int, end: int) -> int:
+        find, number, generation = self._runner.indexes.find, partition.id, partition.indexed
+        before, start, counted, held = self._windows.get(number, (generation, first, first, 0))
+        if start > first or before != generation:  # a group moved back, or it was compacted
             start = counted = first
             held = 0
         while start < first:
@@ -94,15 +98,15 @@ class StoredBytes:
             else:
                 held -= entry.size
                 start = entry.base_offset + entry.count
-        while counted < end and (entry := find(number, counted)) is not None:
+        while counted < end and (entry := self._runner.indexes.next(number, counted)) is not None:
             held += entry.size
             counted = entry.base_offset + entry.count
-        self._windows[number] = start, counted, held
+        self._windows[number] = generation, start, counted, held
         return held
 
 
 def _first_needed(partition: Partition) -> int:
     queue = partition.queue
-    if queue.config.get("retention", "consumed") == "consumed" and queue.groups and not queue.compact:
+    if queue.config.get("retention", "consumed") == "consumed" and queue.groups and not (queue.compact or queue.topic):
         return max(partition.start, partition.consumed_before())
     return partition.start

@@ -49,7 +49,7 @@ def provided(
     if name == "offset":
         return base_offset + position
     if name in ("messageId", "bornTimestamp"):
-        if header.attributes & OWN_IDS and own.get(name):
+        if header.attributes & OWN_IDS and own.get(name) not in (None, ""):
             return own[name]
         return header.born_ms if name == "bornTimestamp" else header.message_id(position)
     value = facts.get(name)

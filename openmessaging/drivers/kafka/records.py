@@ -1,102 +1,19 @@
-"""Conversion between OMS records and Kafka records, as specified in `spec/mappings/kafka.md`."""
+"""Reads the messages of confluent-kafka, by the rules of `openmessaging.model.kafka.mapping`."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from functools import lru_cache
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from openmessaging.drivers.mapping import PREFIX, from_fields, to_fields
-from openmessaging.model.batch import OWN_IDS, SEQUENCE_BITS, with_own
-from openmessaging.model.keys import bytes_of_key, key_of_bytes
+from openmessaging.model.kafka.mapping import BORN, read_origin, to_record
+from openmessaging.model.keys import key_of_bytes
 from openmessaging.model.message import Record
-from openmessaging.model.spi import OutgoingBatch
+from openmessaging.model.text_fields import PREFIX
 
 if TYPE_CHECKING:
     from confluent_kafka import Message
 
-OPAQUE_KEY = "kafka-key"
-"""The Binary property that repeats another client's non-UTF-8 key. Up to 0.2 such a message had no key."""
-TOMBSTONE = "kafka_tombstone"
-"""The Boolean property of a message whose value is null."""
 _BORN_ALONE = f"{PREFIX}bornTimestamp"
-_BORN = "oms"
-"""The header that combines id, born time and host, if a message has all three."""
-_ORIGIN_HEADERS = ("messageId", "bornTimestamp", "bornHost")
-_EVENT, _EVENT_TYPE, _CONTENT_TYPE = "ce_specversion", "ce_datacontenttype", "content-type"
-_SEQUENCE_DIGITS = SEQUENCE_BITS // 4
-_LAST_SEQUENCE = (1 << SEQUENCE_BITS) - 1
-
-Headers = list[tuple[str, str | bytes | None]]
-
-
-Native = tuple[bytes | None, str | bytes | None, int, Headers]
-"""A Kafka record: value, key, timestamp in ms, headers."""
-
-
-def natives(outgoing: OutgoingBatch, compact: bool, crc32c: bool) -> Iterator[Native]:
-    """Convert a batch to Kafka records. With `compact`, an empty body becomes a tombstone.
-
-    Unless keys are placed by `crc32c`, the born time has a plus sign, which releases up to 0.2 read but never wrote.
-
-    Retention uses the record timestamp, so a copy such as a dead letter gets the time of copying. With its original
-    born time it might be deleted at once.
-    """
-    header, shared, records = outgoing.batch.decoded()
-    born_ms = header.born_ms
-    plain = not header.attributes & OWN_IDS and shared.keys() == {"bornHost"}
-    begin = header.message_id(0)[:-_SEQUENCE_DIGITS]
-    host = str(shared.get("bornHost")).replace("%", "%%")
-    sign = "" if crc32c else "+"
-    birth = f"{begin}%0{_SEQUENCE_DIGITS}x {sign}{born_ms} {host}".encode()  # bytes: the client copies them as they are
-    for place, record in enumerate(records):
-        value = None if compact and not record.data else record.data
-        if plain and not record.headers and not record.properties:
-            number = header.first_sequence + place & _LAST_SEQUENCE
-            key = record.message_key
-            yield value, key if key is None or key.isascii() else bytes_of_key(key), born_ms, [(_BORN, birth % number)]
-        else:
-            yield _marked(with_own(header, shared, record, place), value, born_ms, sign)
-
-
-def _marked(record: Record, value: bytes | None, timestamp_ms: int, sign: str) -> Native:
-    """Convert a message that has its own properties or headers."""
-    headers = record.headers or {}
-    properties = record.properties or {}
-    key = None if record.message_key is None else bytes_of_key(record.message_key)
-    if OPAQUE_KEY in properties and _is_opaque(properties[OPAQUE_KEY]):
-        if key is None:
-            key = properties[OPAQUE_KEY]
-        else:  # it came with a message that is forwarded
-            properties = _without(properties, OPAQUE_KEY)
-    if TOMBSTONE in properties:
-        if record.data and properties[TOMBSTONE] is True:
-            properties = _without(properties, TOMBSTONE)
-        elif not record.data:
-            value = None if properties[TOMBSTONE] in (True, "true") else b""
-    if sign and type(born := headers.get("bornTimestamp")) is int:
-        headers = {**headers, "bornTimestamp": f"{born:+}"}
-    birth = [headers.get(name) for name in _ORIGIN_HEADERS]
-    fields: Headers = []
-    others = headers
-    if None not in birth:
-        fields.append((_BORN, "{} {} {}".format(*birth).encode()))
-        others = {name: found for name, found in headers.items() if name not in _ORIGIN_HEADERS}
-    names = {_BORN: f"{PREFIX}p-{_BORN}"}
-    if _EVENT in properties:
-        names[_CONTENT_TYPE] = f"{PREFIX}p-{_CONTENT_TYPE}"
-        if isinstance(properties.get(_EVENT_TYPE), str):
-            names[_EVENT_TYPE] = _CONTENT_TYPE
-    # Bytes that are not UTF-8 are read as Binary without a type, so they stay as other clients wrote them.
-    if raw := {name: each for name, each in properties.items() if _is_opaque(each) and not name.startswith(PREFIX)}:
-        properties = {name: each for name, each in properties.items() if name not in raw}
-        fields += [(names.get(name, name), each) for name, each in raw.items()]
-    fields += [(names.get(name, name), _whole(text)) for name, text in to_fields(Record(b"", None, properties, others))]
-    return value, key, timestamp_ms, fields
-
-
-def _without(properties: dict[str, Any], name: str) -> dict[str, Any]:
-    return {other: value for other, value in properties.items() if other != name}
 
 
 def placement_of(message: Message) -> tuple[int, bool] | None:
@@ -104,27 +21,12 @@ def placement_of(message: Message) -> tuple[int, bool] | None:
     records."""
     found: Any = message.headers()
     headers = dict(found or ())
-    born = (headers.get(_BORN) or b"").partition(b" ")[2] or headers.get(_BORN_ALONE)
+    born = (headers.get(BORN) or b"").partition(b" ")[2] or headers.get(_BORN_ALONE)
     return (message.timestamp()[1], not born.startswith(b"+")) if born and message.key() is not None else None
 
 
-def _whole(text: str) -> str | bytes:
-    """Encode a string that contains NUL, where the client would truncate it."""
-    return text.encode() if "\0" in text else text
-
-
-def _is_opaque(value: Any) -> bool:
-    if not isinstance(value, bytes):
-        return False
-    try:
-        value.decode()
-    except UnicodeDecodeError:
-        return True
-    return False
-
-
 def to_records(messages: Iterable[Message]) -> list[Record]:
-    """Convert Kafka records like `_to_record`, with a fast path for those with only the `oms` header."""
+    """Convert Kafka records like `to_record`, with a fast path for those with only the `oms` header."""
     found: list[Record] = []
     last, origin = None, None
     for message in messages:
@@ -134,8 +36,8 @@ def to_records(messages: Iterable[Message]) -> list[Record]:
             [(name, value)] = headers
             number, _, rest = (value or b"").partition(b" ")
             if rest != last:
-                last, origin = rest, _read_origin(rest)
-            if name == _BORN and origin is not None and number.isascii():
+                last, origin = rest, read_origin(rest)
+            if name == BORN and origin is not None and number.isascii():
                 own = {
                     "offset": message.offset(),
                     "storeTimestamp": message.timestamp()[1],
@@ -145,57 +47,7 @@ def to_records(messages: Iterable[Message]) -> list[Record]:
                 }
                 found.append(Record(message.value() or b"", None if key is None else key_of_bytes(key), None, own))
                 continue
-        found.append(_to_record(message))
+        timestamp_ms = message.timestamp()[1]
+        own = {"offset": message.offset() or 0, "storeTimestamp": timestamp_ms, "bornTimestamp": timestamp_ms}
+        found.append(to_record(key, message.value(), headers or (), own))
     return found
-
-
-def _to_record(message: Message) -> Record:
-    """Convert a Kafka record to a self-contained record. Never raises."""
-    offset = message.offset() or 0
-    timestamp_ms = message.timestamp()[1]
-    own: dict[str, Any] = {"offset": offset, "storeTimestamp": timestamp_ms, "bornTimestamp": timestamp_ms}
-    found: Any = message.headers()
-    others = [
-        (name, value or b"")
-        for name, value in found or ()
-        if not (name == _BORN and value and _read_origin_header(own, value))
-    ]
-    key, body = message.key(), message.value()
-    text = None if key is None else key_of_bytes(key)
-    record = _with_fields(body or b"", text, others, own) if others else Record(body or b"", text, None, own)
-    if "messageId" not in own:  # another client's record, or a copy of one
-        if body is None:
-            record.properties = {**(record.properties or {}), TOMBSTONE: True}
-        if text is not None and not text.isascii() and _is_opaque(key):
-            record.properties = {**(record.properties or {}), OPAQUE_KEY: key}
-    return record
-
-
-def _read_origin_header(own: dict[str, Any], value: bytes) -> bool:
-    """Parse the `oms` header into id, born time and host; returns False if it is malformed."""
-    number, _, rest = value.partition(b" ")
-    found = _read_origin(rest)
-    if found is None or not number.isascii():
-        return False
-    own["messageId"] = number.decode()
-    own["bornTimestamp"], own["bornHost"] = found
-    return True
-
-
-@lru_cache(1_000)
-def _read_origin(text: bytes) -> tuple[int, str] | None:
-    """Born time and host, which messages of a batch have in common."""
-    try:
-        born, host = text.decode().split(" ", 1)
-        return int(born), host
-    except ValueError:
-        return None
-
-
-def _with_fields(body: bytes, key: str | None, fields: list[tuple[str, str | bytes]], own: dict[str, Any]) -> Record:
-    names = {name for name, _ in fields}
-    if _EVENT in names and _CONTENT_TYPE in names and _EVENT_TYPE not in names:
-        fields = [(_EVENT_TYPE if name == _CONTENT_TYPE else name, value) for name, value in fields]
-    record = from_fields(body, key, fields)
-    record.headers = {**own, **(record.headers or {})}
-    return record

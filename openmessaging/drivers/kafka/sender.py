@@ -24,9 +24,9 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 from openmessaging.drivers.kafka.contact import FAILED_CHECKS, is_cut_off, log_replaced
 from openmessaging.drivers.kafka.failures import translate_error
 from openmessaging.drivers.kafka.partitioners import CRC32C
-from openmessaging.drivers.kafka.records import Native, natives
 from openmessaging.drivers.kafka.topics import Topic
 from openmessaging.model.errors import Code
+from openmessaging.model.kafka.mapping import Native, natives
 from openmessaging.model.spi import Done, Durability, OutgoingBatch, Placement
 from openmessaging.system.threads import in_thread
 
@@ -253,7 +253,7 @@ def produce(
 ) -> tuple[KafkaError, int] | None:
     """Pass a batch to a producer. If it refuses a message, return the error and the number of unsent messages."""
     name, on_delivery, put = topic.native, pending.on_delivery, producer.produce
-    records: Iterable[Native] = natives(outgoing, topic.compact, topic.partitioner == CRC32C)
+    records: Iterable[Native] = natives(*outgoing.batch.decoded(), topic.compact, topic.partitioner == CRC32C)
     if topic.compact:  # a record without a key would make the broker refuse the client's whole batch
         records = list(records)
         if any(key is None for _, key, _, _ in records):

@@ -112,6 +112,12 @@ class Identity:
         parts = (self._grants,) if self._scope is None else (self._grants, tuple(self._scope))
         return self.everything or all(any(grant.actions & action for grant in part) for part in parts)
 
+    def receives_from(self, queue: str) -> bool:
+        """Whether it may receive from a queue in at least one group."""
+        parts = (self._grants,) if self._scope is None else (self._grants, self._scope)
+        widened = ([msgspec.structs.replace(grant, group=None) for grant in part] for part in parts)
+        return all(allowed(part, queue) & Action.RECEIVE for part in widened)
+
     def note(self, action: int, resource: str) -> bool:
         """Cache a successful check; return True if it was not cached yet."""
         passed = self.passed[action]

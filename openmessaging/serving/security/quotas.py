@@ -20,7 +20,7 @@ class Quota(msgspec.Struct, frozen=True, omit_defaults=True):
     bytes_per_s: float | None = None
     """Bytes of encoded batches."""
     connections: int | None = None
-    """Connections of the native protocol, and streams over HTTP."""
+    """Connections of the native protocol and of Kafka's, and streams over HTTP."""
     stored_bytes: int | None = None
     """Bytes of encoded batches, including delayed ones, in all queues that the user may send to. At the limit, sends
     are refused until messages are consumed."""
@@ -72,27 +72,29 @@ class Usage:
                 next_step="Consume or purge messages, or ask for a higher quota",
                 kind=ErrorKind.QUOTA_EXCEEDED,
             )
+        if wait := self.wait():
+            self.refused += 1
+            rate = f"{self.quota.messages_per_s or '∞'} messages/s, {self.quota.bytes_per_s or '∞'} bytes/s"
+            step = f"Send again in {wait:.3f} s, or ask for a higher quota"
+            raise error(
+                1502, f"{self._name} has used up its rate ({rate})", next_step=step, kind=ErrorKind.QUOTA_EXCEEDED
+            )
+
+    def wait(self) -> float:
+        """Seconds until the rates allow the next send; 0 if they do now."""
         now = self._clock()
         quota, passed = self.quota, max(0.0, now - self._at)
         self._at = now
         wait = 0.0
         if quota.messages_per_s is not None:
             self._messages = min(quota.messages_per_s, self._messages + passed * quota.messages_per_s)
-            wait = -self._messages / quota.messages_per_s if self._messages <= 0 else 0.0
+            if self._messages <= 0:
+                wait = max(0.001, -self._messages / quota.messages_per_s)
         if quota.bytes_per_s is not None:
             self._bytes = min(quota.bytes_per_s, self._bytes + passed * quota.bytes_per_s)
             if self._bytes <= 0:
-                wait = max(wait, -self._bytes / quota.bytes_per_s)
-        spent = (quota.messages_per_s is not None and self._messages <= 0) or (
-            quota.bytes_per_s is not None and self._bytes <= 0
-        )
-        if spent:
-            self.refused += 1
-            rate = f"{quota.messages_per_s or '∞'} messages/s, {quota.bytes_per_s or '∞'} bytes/s"
-            step = f"Send again in {max(wait, 0.001):.3f} s, or ask for a higher quota"
-            raise error(
-                1502, f"{self._name} has used up its rate ({rate})", next_step=step, kind=ErrorKind.QUOTA_EXCEEDED
-            )
+                wait = max(0.001, wait, -self._bytes / quota.bytes_per_s)
+        return wait
 
     def take(self, messages: int, size_bytes: int) -> None:
         """Count a send. Call `check` first."""

@@ -36,6 +36,9 @@ FORMAT = 1
 REPLICATED_FORMAT = 2
 """The format of segments from the first control entry on. The layout is the same, but a release that knows only format
 1 refuses them, instead of taking a control entry for a torn write."""
+KAFKA_FORMAT = 3
+"""The format of segments once a queue is used as a Kafka topic. It has the layout and the history file of format 2;
+earlier releases refuse it, instead of calling a store whole whose batches they cannot read."""
 SEGMENT_HEADER_BYTES = 4096
 ENTRY_HEADER_BYTES = 32
 ENTRY_MAGIC = 0x4F4D
@@ -99,8 +102,8 @@ def decode_segment_header(data: bytes, path: str) -> SegmentHeader:
     magic, version, complement, base_index, base_position, capacity, salt = _HEADER.unpack_from(data)
     if magic != _MAGIC or version ^ complement != 0xFFFF:
         raise damaged(path, "this is not a segment header")
-    if version not in (FORMAT, REPLICATED_FORMAT):
-        raise newer_format(path, version, REPLICATED_FORMAT)
+    if version not in (FORMAT, REPLICATED_FORMAT, KAFKA_FORMAT):
+        raise newer_format(path, version, KAFKA_FORMAT)
     (seed,) = _CRC.unpack_from(data, _HEADER.size)
     if seed != google_crc32c.value(data[: _HEADER.size]):
         raise damaged(path, "the CRC of the segment header does not match")

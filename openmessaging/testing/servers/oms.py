@@ -20,6 +20,7 @@ class OmsServer(Server):
     Args:
         folder: where it writes, created if needed; None: a temporary directory, deleted at the end.
         http: whether it also serves HTTP.
+        kafka: whether it also serves Kafka's clients.
         arguments: more arguments of `oms serve`. They override its own, such as `--store`.
         environment: more variables, such as `OMS_SERVE_LIMITS_BUSY_POLL`. It inherits none that begins with `OMS_`.
     """
@@ -32,6 +33,7 @@ class OmsServer(Server):
         folder: Path | None = None,
         *,
         http: bool = False,
+        kafka: bool = False,
         arguments: Sequence[str] = (),
         environment: Mapping[str, str] | None = None,
     ) -> None:
@@ -41,6 +43,7 @@ class OmsServer(Server):
         super().__init__(folder)
         self.store = self.folder / "store"
         self.http_port = free_port() if http else None
+        self.kafka_port = free_port() if kafka else None
         self.arguments = list(arguments)
         """More arguments of `oms serve`, from its next start."""
         self.environment = dict(environment or {})
@@ -52,6 +55,11 @@ class OmsServer(Server):
     def http_url(self) -> str | None:
         """Its HTTP URL; None if it does not serve HTTP."""
         return f"http://127.0.0.1:{self.http_port}" if self.http_port else None
+
+    @property
+    def bootstrap_servers(self) -> str | None:
+        """Its address for Kafka's clients; None if it does not serve them."""
+        return f"127.0.0.1:{self.kafka_port}" if self.kafka_port else None
 
     @property
     def process(self) -> subprocess.Popen[bytes]:
@@ -66,7 +74,8 @@ class OmsServer(Server):
         self.spawn(command, child_environment() | self.environment, inherit=False)
 
     def _addresses(self) -> list[str]:
-        return ["--listen", str(self.port), *(["--http", str(self.http_port)] if self.http_port else [])]
+        ports = {"--listen": self.port, "--http": self.http_port, "--kafka": self.kafka_port}
+        return [word for option, port in ports.items() if port for word in (option, str(port))]
 
     def answers(self) -> bool:
         """Whether it has printed its URL, which it does once it serves and handles signals."""

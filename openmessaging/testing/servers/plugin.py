@@ -3,6 +3,8 @@
 Load it with `pytest -p openmessaging.testing.servers.plugin`, or name it in `pytest_plugins`. A system starts on first
 use and stops with the session. `--oms-server NAME=URL` uses a running one. If a system is unavailable, its tests are
 skipped, or fail when the environment variable CI is set. The summary lists the missing systems.
+
+`oms_kafka` needs no other system: it is an `oms serve` for Kafka's clients.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from openmessaging.model.access_point import DEFAULT_PORTS
-from openmessaging.testing.servers import SETUPS, Missing, Server
+from openmessaging.testing.servers import SETUPS, Missing, OmsServer, Server
 from openmessaging.testing.servers.server import listens
 
 MISSING = "real server missing: "
@@ -116,6 +118,13 @@ def serve(request: pytest.FixtureRequest, name: str) -> Iterator[Server]:
         yield server
     finally:
         server.__exit__()
+
+
+@pytest.fixture
+def oms_kafka() -> Iterator[OmsServer]:
+    """An empty broker for one test. Kafka's clients connect to its `bootstrap_servers`."""
+    with OmsServer(kafka=True, arguments=["--flush", "never"]) as server:
+        yield server
 
 
 def _fixture(name: str) -> Any:

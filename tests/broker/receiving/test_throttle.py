@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from openmessaging.broker.entry import FORMAT, NEWEST_FORMAT
+from openmessaging.broker.entry import FORMAT, THROTTLE_FORMAT
 from openmessaging.broker.receiving import direct
 from openmessaging.broker.receiving.direct import WaitingFetch
 from openmessaging.broker.wakeups import Place
@@ -155,7 +155,7 @@ def test_only_a_store_that_uses_them_has_the_new_format(client):
     limit(client, None)
     assert formats() == ({FORMAT}, FORMAT)
     pause(client)
-    assert formats() == ({FORMAT, NEWEST_FORMAT}, NEWEST_FORMAT)
+    assert formats() == ({FORMAT, THROTTLE_FORMAT}, THROTTLE_FORMAT)
 
 
 def test_what_is_refused(client):

@@ -6,13 +6,13 @@ from confluent_kafka import TIMESTAMP_CREATE_TIME, Message
 from hypothesis import given
 from hypothesis import strategies as st
 
-from openmessaging.drivers.kafka.records import natives, placement_of, to_records
+from openmessaging.drivers.kafka.records import placement_of, to_records
 from openmessaging.model.batch import encode, encode_own, encode_shared
 from openmessaging.model.cloud_event import CloudEvent, from_cloudevent, to_cloudevent
+from openmessaging.model.kafka.mapping import natives
 from openmessaging.model.keys import key_of_bytes
 from openmessaging.model.message import Message as OurMessage
 from openmessaging.model.message import Record
-from openmessaging.model.spi import OutgoingBatch
 
 BORN = 1_533_780_827_824
 ID = "01651c761eb0a1b2c3d4e50000000001"
@@ -28,7 +28,7 @@ class Native(NamedTuple):
 def sent(*records: Record, compact: bool = False, crc32c: bool = True) -> list[Native]:
     shared = encode_shared({"bornHost": "web-1:4711"})
     batch = encode(records, shared=shared, born_ms=BORN, producer_id=0xA1B2C3D4E5, first_sequence=1)
-    return [Native(*each) for each in natives(OutgoingBatch("default://q", 0, batch), compact, crc32c)]
+    return [Native(*each) for each in natives(*batch.decoded(), compact, crc32c)]
 
 
 def read(native: Native) -> Record:
@@ -89,7 +89,7 @@ def test_what_other_programs_write_is_kept() -> None:
     odd = read(Native(b"x", None, BORN, [("oms", b"not ours"), ("oms", None)]))
     assert odd.properties == {"oms": ""}
     batch = encode_own([Record(b"x", record.message_key, record.properties, {"messageId": "m", "bornTimestamp": 5})], 9)
-    ((_, key, timestamp_ms, headers),) = natives(OutgoingBatch("default://q", 0, batch), False, True)
+    ((_, key, timestamp_ms, headers),) = natives(*batch.decoded(), False, True)
     assert (key, timestamp_ms) == (b"\xff\x00", 9)  # of the copy: retention goes by it
     assert dict(headers) == {"oms-messageId": "m", "oms-bornTimestamp": "5", "h": "v", "bin": b"\xff", "none": ""}
 

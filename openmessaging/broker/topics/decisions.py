@@ -1,0 +1,105 @@
+"""The engine's decisions for Kafka's clients. Like its others, each returns an entry and changes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from openmessaging.broker import entry as ops
+from openmessaging.broker.engine import Engine
+from openmessaging.broker.entry import AnyOperation, Entry, Placed
+from openmessaging.broker.group import Cursor
+from openmessaging.broker.queue import Partition, Queue
+from openmessaging.broker.topics.sequences import WRAP
+from openmessaging.model.batch import Batch
+from openmessaging.model.kafka.batch import Header
+from openmessaging.model.kafka.errors import Error, KafkaError
+from openmessaging.model.spi import GroupConfig
+
+
+class Committed(NamedTuple):
+    """A group's committed offset in a partition; the default says that there is none."""
+
+    offset: int = -1
+    leader_epoch: int = -1
+    metadata: str = ""
+
+
+def create_topic(
+    engine: Engine, now_ms: int, name: str, topic: str, count: int, config: dict[str, Any], settings: dict[str, str]
+) -> Entry:
+    """Create the queue `name` as a topic with `count` partitions. Raises as `Engine.decide_create_queue`."""
+    _check_count(engine, count, 1)
+    created = engine.decide_create_queue(now_ms, name, count, {**config, "retention": "keep"})
+    return Entry(now_ms, [*created.operations, ops.PutTopic(engine.next_queue_id, topic, settings)])
+
+
+def put_topic(
+    engine: Engine, now_ms: int, queue: Queue, topic: str, config: dict[str, Any], settings: dict[str, str]
+) -> Entry:
+    """Make a queue a topic, change its `config`, and replace the topic's other `settings`."""
+    check_readable(queue)
+    updated = engine.decide_update_queue(now_ms, queue.name, config).operations if config else ()
+    return Entry(now_ms, [*updated, ops.PutTopic(queue.id, topic, settings)])
+
+
+def check_readable(queue: Queue) -> None:
+    """Raises KafkaError for a queue with messages that a reader of its partitions would miss."""
+    if queue.priority_partitions:
+        reason = f"{queue.name} has priorities, which Kafka lacks. Create a topic, and route the queue to it"
+        raise KafkaError(Error.INVALID_TOPIC_EXCEPTION, reason)
+
+
+def add_partitions(engine: Engine, now_ms: int, queue: Queue, count: int) -> Entry:
+    """Raise a topic's number of partitions to `count`. Raises KafkaError."""
+    _check_count(engine, count, queue.count + 1)
+    return Entry(now_ms, [ops.AddPartitions(queue.id, engine.next_partition_id, count - queue.count)])
+
+
+def _check_count(engine: Engine, count: int, least: int) -> None:
+    if not least <= count <= engine.limits.max_partitions:
+        reason = f"the number of partitions must be from {least} to {engine.limits.max_partitions:,}, not {count}"
+        raise KafkaError(Error.INVALID_PARTITIONS, reason)
+
+
+def produce(engine: Engine, now_ms: int, partition: Partition, sent: Header, batch: Batch) -> tuple[Entry | None, int]:
+    """Append a batch; return the entry (None for a duplicate) and the batch's offset. Raises KafkaError."""
+    operations = []
+    if sent.producer_id >= 0:
+        last = (sent.sequence + sent.last_delta) % WRAP
+        numbers = ops.RecordSequence(partition.id, sent.producer_id, sent.epoch, sent.sequence, last, partition.end)
+        if (offset := engine.sequences.check(numbers)) is not None:
+            return None, offset
+        operations.append(numbers)
+    return Entry(now_ms, operations, [Placed(partition.id, partition.end, batch.count, now_ms)], [batch]), partition.end
+
+
+def commit(engine: Engine, now_ms: int, queue: Queue, name: str, offsets: Mapping[int, Committed]) -> Entry:
+    """Store a group's offsets by partition number, creating the group if needed. Raises 1418 for a route's group.
+
+    Offsets that are stored already are left out, since idle consumers repeat theirs every few seconds.
+    """
+    operations: list[AnyOperation | ops.ClusterOperation] = []
+    if (group := queue.groups.get(name)) is None:
+        group_id, starts = engine.next_group_id, [partition.start for partition in queue.partitions]
+        operations += engine.decide_create_group(now_ms, queue.name, name, GroupConfig(), starts).operations
+        offsets = {**dict.fromkeys(range(queue.count), Committed()), **offsets}
+    else:
+        engine.routes.check_free(group_id := group.id)
+        offsets = {number: each for number, each in offsets.items() if each != committed(group.cursors[number])}
+    for number, each in offsets.items():
+        partition = queue.partitions[number]
+        position = min(max(each.offset, partition.start), partition.visible)
+        operations.append(ops.CommitOffset(group_id, partition.id, position, *each))
+    return Entry(now_ms, operations)
+
+
+def committed(cursor: Cursor) -> Committed:
+    """A group's offset: the last commit or, where native consumers have moved it since, its oldest unsettled message.
+
+    Retention moves a cursor too. The commit still counts then, so that the consumer learns of the loss.
+    """
+    last, floor = cursor.committed, cursor.floor()
+    if last is None or floor != max(last.position, cursor.partition.start):
+        return Committed(floor)
+    return Committed(last.offset, last.leader_epoch, last.metadata)

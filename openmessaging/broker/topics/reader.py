@@ -1,0 +1,164 @@
+"""Reads a partition as Kafka's batches, from an offset or by time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from openmessaging.broker.queue import Partition
+from openmessaging.broker.receiving.filter_match import matching_offsets
+from openmessaging.broker.runner import Runner
+from openmessaging.filters import compile_condition
+from openmessaging.model.batch import ATTRIBUTES_AT, EXPIRES, HEADER
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException
+from openmessaging.model.kafka import batch, stored
+from openmessaging.model.kafka.batch import PREFIX, UNCOUNTED, KafkaRecord
+from openmessaging.model.kafka.errors import Error, KafkaError
+from openmessaging.storage.index import IndexEntry
+
+LEADER_EPOCH = 0
+"""A single server leads all its partitions for good."""
+_BLOCK = 4096
+"""Offsets whose latest time is remembered together."""
+_WORK = 5_000
+"""The work of one fetch, in converted messages: other clients wait meanwhile."""
+_BATCH_WORK = 3
+
+
+class Budget:
+    """What a fetch may still read, over all its partitions."""
+
+    def __init__(self, max_bytes: int) -> None:
+        self.max_bytes = max_bytes
+        self.bytes = self.batches = self.work = 0
+        self.exhausted = False
+        """Whether a limit has left messages unread."""
+
+
+class TopicReader:
+    """Reads the topics of a store. Its methods take the store's lock, and may be called from any thread."""
+
+    def __init__(self, runner: Runner) -> None:
+        self._runner = runner
+        self._latest: dict[int, tuple[int, dict[int, int]]] = {}
+        """By partition id: its generation, and the latest time in each complete block that was searched."""
+
+    def fetch(self, partition: Partition, offset: int, max_bytes: int, budget: Budget) -> list[bytes | memoryview]:
+        """The pieces of the batches from the one that holds an offset. The first of a fetch may exceed the limits.
+
+        Raises KafkaError for an offset outside the partition, and for a damaged batch: skipping it would go unnoticed.
+        """
+        # Compaction moves the start, but takes nothing that a reader needs.
+        if not (0 if partition.queue.compact else partition.start) <= offset <= partition.end:
+            raise KafkaError(Error.OFFSET_OUT_OF_RANGE)
+        if offset < partition.start == partition.visible:
+            return [batch.encode([], batch.Header(partition.start - 1))]
+        pieces: list[bytes | memoryview] = []
+        limit = min(budget.bytes + max_bytes, budget.max_bytes)
+        for entry in self._entries(partition, offset, partition.visible):
+            if budget.batches and (budget.bytes + entry.size - HEADER.size > limit or budget.work >= _WORK):
+                budget.exhausted = True
+                break
+            try:
+                if entry.base_offset > offset and not partition.queue.compact:  # deleted just now
+                    raise KafkaError(Error.OFFSET_OUT_OF_RANGE)
+                found = self._batch(partition, entry, budget)
+            except KafkaError:
+                if pieces:
+                    break
+                raise
+            pieces += (PREFIX.pack(entry.base_offset, len(found) - UNCOUNTED, LEADER_EPOCH), found[PREFIX.size :])
+            offset = entry.base_offset + entry.count
+            budget.bytes += len(found)
+            budget.batches += 1
+            budget.work += _BATCH_WORK
+        return pieces
+
+    def _batch(self, partition: Partition, entry: IndexEntry, budget: Budget) -> memoryview:
+        """A batch in Kafka's form. It keeps its last offset without any records, so that readers get past it."""
+        data = self._read(partition, entry)
+        if stored.is_kafka(data) and not partition.queue.config.get("filter"):
+            return memoryview(data)[HEADER.size :]
+        records = self._records(partition, entry, data)
+        budget.work += entry.count
+        attributes = stored.kafka_attributes(data) if records else 0
+        return memoryview(batch.encode(records, batch.Header(attributes=attributes, last_delta=entry.count - 1)))
+
+    def _records(self, partition: Partition, entry: IndexEntry, data: bytes) -> list[KafkaRecord]:
+        """A batch's records, without those that are deleted, have expired, or miss the queue's filter."""
+        runner, base, queue = self._runner, entry.base_offset, partition.queue
+        records = [each for each in stored.kafka_records(data, queue.compact) if base + each.delta >= partition.start]
+        if text := queue.config.get("filter"):
+            matches = set(matching_offsets(stored.as_native(data), compile_condition(text), partition, entry))
+            records = [each for each in records if base + each.delta in matches]
+        if data[ATTRIBUTES_AT] & EXPIRES and base >= partition.compacted:
+            with runner.lock:
+                expiries = runner.contents.expiries(partition.id, base, base + entry.count)
+            now_ms = runner.clock.now_ms()
+            records = [each for each in records if not 0 < expiries[each.delta] <= now_ms]
+        return records
+
+    def find_time(self, partition: Partition, timestamp_ms: int) -> tuple[int, int]:
+        """Offset and time of the first record whose own time is at or after the given one; -1 twice if there is none.
+
+        The index has only store times, so the first search in a partition reads the header of each batch before it.
+        """
+        for start, latest_ms in self._blocks(partition):
+            for entry in self._entries(partition, start, start + _BLOCK) if latest_ms >= timestamp_ms else ():
+                if self._latest_ms(partition, entry) >= timestamp_ms:
+                    for record in self._records(partition, entry, self._read(partition, entry)):
+                        if record.timestamp_ms >= timestamp_ms:
+                            return entry.base_offset + record.delta, record.timestamp_ms
+        return -1, -1
+
+    def find_latest(self, partition: Partition) -> tuple[int, int]:
+        """As `find_time`, for the record with the latest time."""
+        return self.find_time(partition, max((latest_ms for _, latest_ms in self._blocks(partition)), default=0))
+
+    def _blocks(self, partition: Partition) -> Iterator[tuple[int, int]]:
+        """The first offset of each block, and the latest time in the batches that overlap it."""
+        first, end = partition.start, partition.visible
+        generation, known = self._latest.get(partition.id, (-1, {}))
+        current = generation == partition.indexed
+        known = {start: latest_ms for start, latest_ms in known.copy().items() if current and start >= first}
+        self._latest[partition.id] = partition.indexed, known
+        for start in range(first - first % _BLOCK, end, _BLOCK):
+            if (latest_ms := known.get(start)) is None:
+                entries = self._entries(partition, start, start + _BLOCK)
+                latest_ms = max((self._latest_ms(partition, entry) for entry in entries), default=-1)
+                if start + _BLOCK <= end:
+                    known[start] = latest_ms
+            yield start, latest_ms
+
+    def _latest_ms(self, partition: Partition, entry: IndexEntry) -> int:
+        found = stored.latest_ms(self._read(partition, entry, stored.BOTH_HEADERS))
+        if found is None or entry.base_offset < partition.start:
+            records = self._records(partition, entry, self._read(partition, entry))
+            return max((record.timestamp_ms for record in records), default=-1)
+        return found
+
+    def _entries(self, partition: Partition, offset: int, end: int) -> Iterator[IndexEntry]:
+        runner = self._runner
+        while offset < end:
+            with runner.lock:
+                if partition.id not in runner.engine.partitions:
+                    raise KafkaError(Error.UNKNOWN_TOPIC_OR_PARTITION)
+                if (offset := max(offset, partition.start)) >= min(end, partition.visible):
+                    return
+                entry = runner.contents.entry(partition.id, offset)
+            yield entry
+            offset = entry.base_offset + entry.count
+
+    def _read(self, partition: Partition, entry: IndexEntry, head_bytes: int = 0) -> bytes:
+        """A verified batch as it is stored, or only its first bytes."""
+        try:
+            if head_bytes:
+                return self._runner.storage.read(entry.position, min(entry.size, head_bytes))
+            data = self._runner.contents.read(partition.id, entry, convert=False)
+        except OMSRuntimeException as failure:
+            if failure.kind == ErrorKind.OUT_OF_RANGE:  # its segment was reclaimed just now, and clients retry this
+                raise KafkaError(Error.NOT_LEADER_OR_FOLLOWER) from failure
+            raise
+        if not data:
+            reason = f"offset {entry.base_offset} is damaged. Go on at {entry.base_offset + entry.count}"
+            raise KafkaError(Error.CORRUPT_MESSAGE, f"{partition.queue.name}, partition {partition.number}: {reason}")
+        return data

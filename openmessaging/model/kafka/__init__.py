@@ -1,0 +1,1 @@
+"""Kafka's batches and errors, and how its records and our messages correspond."""

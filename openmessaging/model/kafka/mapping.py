@@ -1,0 +1,159 @@
+"""Conversion between OMS records and Kafka records, as specified in `spec/mappings/kafka.md`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
+from typing import Any
+
+from openmessaging.model.batch import OWN_IDS, SEQUENCE_BITS, BatchHeader, with_own
+from openmessaging.model.keys import bytes_of_key, key_of_bytes
+from openmessaging.model.message import Record
+from openmessaging.model.text_fields import PREFIX, from_fields, read_number, to_fields
+
+OPAQUE_KEY = "kafka-key"
+"""The Binary property that repeats another client's non-UTF-8 key. Up to 0.2 such a message had no key."""
+TOMBSTONE = "kafka_tombstone"
+"""The Boolean property of a message whose value is null."""
+BORN = "oms"
+"""The header that combines id, born time and host, if a message has all three."""
+_ORIGIN_HEADERS = ("messageId", "bornTimestamp", "bornHost")
+_EVENT, _EVENT_TYPE, _CONTENT_TYPE = "ce_specversion", "ce_datacontenttype", "content-type"
+_SEQUENCE_DIGITS = SEQUENCE_BITS // 4
+_LAST_SEQUENCE = (1 << SEQUENCE_BITS) - 1
+
+Headers = list[tuple[str, str | bytes | None]]
+
+
+Native = tuple[bytes | None, str | bytes | None, int, Headers]
+"""A Kafka record: value, key, timestamp in ms, headers."""
+
+
+def natives(
+    header: BatchHeader, shared: dict[str, Any], records: Sequence[Record], compact: bool, crc32c: bool
+) -> Iterator[Native]:
+    """Convert a decoded batch to Kafka records. With `compact`, an empty body becomes a tombstone.
+
+    Unless keys are placed by `crc32c`, the born time has a plus sign, which releases up to 0.2 read but never wrote.
+
+    Retention uses the record timestamp, so a copy such as a dead letter gets the time of copying. With its original
+    born time it might be deleted at once.
+    """
+    born_ms = header.born_ms
+    plain = not header.attributes & OWN_IDS and shared.keys() == {"bornHost"}
+    begin = header.message_id(0)[:-_SEQUENCE_DIGITS]
+    host = str(shared.get("bornHost")).replace("%", "%%")
+    sign = "" if crc32c else "+"
+    birth = f"{begin}%0{_SEQUENCE_DIGITS}x {sign}{born_ms} {host}".encode()  # bytes: the client copies them as they are
+    for place, record in enumerate(records):
+        value = None if compact and not record.data else record.data
+        if plain and not record.headers and not record.properties:
+            number = header.first_sequence + place & _LAST_SEQUENCE
+            key = record.message_key
+            yield value, key if key is None or key.isascii() else bytes_of_key(key), born_ms, [(BORN, birth % number)]
+        else:
+            yield _marked(with_own(header, shared, record, place), value, born_ms, sign)
+
+
+def _marked(record: Record, value: bytes | None, timestamp_ms: int, sign: str) -> Native:
+    """Convert a message that has its own properties or headers."""
+    headers = record.headers or {}
+    properties = record.properties or {}
+    key = None if record.message_key is None else bytes_of_key(record.message_key)
+    if OPAQUE_KEY in properties and _is_opaque(properties[OPAQUE_KEY]):
+        if key is None:
+            key = properties[OPAQUE_KEY]
+        else:  # it came with a message that is forwarded
+            properties = _without(properties, OPAQUE_KEY)
+    if TOMBSTONE in properties:
+        if record.data and properties[TOMBSTONE] is True:
+            properties = _without(properties, TOMBSTONE)
+        elif not record.data:
+            value = None if properties[TOMBSTONE] in (True, "true") else b""
+    if sign and type(born := headers.get("bornTimestamp")) is int:
+        headers = {**headers, "bornTimestamp": f"{born:+}"}
+    birth = [headers.get(name) for name in _ORIGIN_HEADERS]
+    fields: Headers = []
+    others = headers
+    if None not in birth:
+        fields.append((BORN, "{} {} {}".format(*birth).encode()))
+        others = {name: found for name, found in headers.items() if name not in _ORIGIN_HEADERS}
+    names = {BORN: f"{PREFIX}p-{BORN}"}
+    if _EVENT in properties:
+        names[_CONTENT_TYPE] = f"{PREFIX}p-{_CONTENT_TYPE}"
+        if isinstance(properties.get(_EVENT_TYPE), str):
+            names[_EVENT_TYPE] = _CONTENT_TYPE
+    # Bytes that are not UTF-8 are read as Binary without a type, so they stay as other clients wrote them.
+    if raw := {name: each for name, each in properties.items() if _is_opaque(each) and not name.startswith(PREFIX)}:
+        properties = {name: each for name, each in properties.items() if name not in raw}
+        fields += [(names.get(name, name), each) for name, each in raw.items()]
+    fields += [(names.get(name, name), _whole(text)) for name, text in to_fields(Record(b"", None, properties, others))]
+    return value, key, timestamp_ms, fields
+
+
+def _without(properties: dict[str, Any], name: str) -> dict[str, Any]:
+    return {other: value for other, value in properties.items() if other != name}
+
+
+def _whole(text: str) -> str | bytes:
+    """Encode a string that contains NUL, where the client would truncate it."""
+    return text.encode() if "\0" in text else text
+
+
+def _is_opaque(value: Any) -> bool:
+    if not isinstance(value, bytes):
+        return False
+    try:
+        value.decode()
+    except UnicodeDecodeError:
+        return True
+    return False
+
+
+def to_record(
+    key: bytes | None, body: bytes | None, headers: Iterable[tuple[str, bytes | None]], own: dict[str, Any]
+) -> Record:
+    """Convert a Kafka record, starting from the header fields `own`. Never raises."""
+    others: list[tuple[str, str | bytes]] = [
+        (name, value or b"")
+        for name, value in headers
+        if not (name == BORN and value and _read_origin_header(own, value))
+    ]
+    text = None if key is None else key_of_bytes(key)
+    record = _with_fields(body or b"", text, others, own) if others else Record(body or b"", text, None, own)
+    if "messageId" not in own:  # another client's record, or a copy of one
+        if body is None:
+            record.properties = {**(record.properties or {}), TOMBSTONE: True}
+        if text is not None and not text.isascii() and _is_opaque(key):
+            record.properties = {**(record.properties or {}), OPAQUE_KEY: key}
+    return record
+
+
+def _read_origin_header(own: dict[str, Any], value: bytes) -> bool:
+    """Parse the `oms` header into id, born time and host; returns False if it is malformed."""
+    number, _, rest = value.partition(b" ")
+    found = read_origin(rest)
+    if found is None or not number.isascii():
+        return False
+    own["messageId"] = number.decode()
+    own["bornTimestamp"], own["bornHost"] = found
+    return True
+
+
+@lru_cache(1_000)
+def read_origin(text: bytes) -> tuple[int, str] | None:
+    """Born time and host, which messages of a batch have in common."""
+    try:
+        born, host = text.decode().split(" ", 1)
+        return read_number(born), host
+    except ValueError:
+        return None
+
+
+def _with_fields(body: bytes, key: str | None, fields: list[tuple[str, str | bytes]], own: dict[str, Any]) -> Record:
+    names = {name for name, _ in fields}
+    if _EVENT in names and _CONTENT_TYPE in names and _EVENT_TYPE not in names:
+        fields = [(_EVENT_TYPE if name == _CONTENT_TYPE else name, value) for name, value in fields]
+    record = from_fields(body, key, fields)
+    record.headers = {**own, **(record.headers or {})}
+    return record

@@ -1,0 +1,250 @@
+"""The connection of one Kafka client.
+
+A frame is its length, then a header (request key, version, correlation id, client id), then the request. Requests are
+handled one after the other, and answered in that order. Answers to changes wait for the disk; consecutive produce
+requests share that wait. The protocol has no answer to a frame that cannot be read, so the connection is closed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import struct
+from collections import deque
+from time import monotonic
+from typing import TYPE_CHECKING, cast
+
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.server.kafka import messages
+from openmessaging.server.kafka.client import Client, Hangup
+from openmessaging.server.kafka.codec import Api, Message, Parts, Reader, encode
+from openmessaging.server.kafka.requests import api_versions, sasl
+from openmessaging.server.kafka.requests.table import BEFORE_SIGN_IN, HANDLERS
+
+if TYPE_CHECKING:
+    from openmessaging.server.kafka.listener import KafkaListener
+
+logger = logging.getLogger("openmessaging.server")
+IDLE_SECONDS = 600.0
+"""Kafka's `connections.max.idle.ms`, which clients expect."""
+_FIRST_FRAME_BYTES = 64 << 10
+"""The limit of a frame until the client has signed in."""
+_READ_AHEAD_BYTES = 4 << 20
+_FRAMES_PER_SYNC = 100
+_PRODUCE = b"\0\0"
+_HEADER = struct.Struct(">hhih")
+_ANSWER = struct.Struct(">ii")
+_APIS = {api.key: api for api in messages.APIS}
+
+
+class Connection(asyncio.Protocol):
+    """Cuts a client's bytes into requests, and writes their responses."""
+
+    client: Client
+    _transport: asyncio.Transport
+    _task: asyncio.Task[None]
+
+    def __init__(self, listener: KafkaListener) -> None:
+        self._listener = listener
+        self._node = listener.node
+        self._limits = listener.node.config.limits
+        self._chunks: deque[memoryview] = deque()
+        self._buffered = 0
+        self._wanted = 0
+        """The bytes that the task waits for."""
+        self._arrived = asyncio.Event()
+        self._writable = asyncio.Event()
+        self._answers: Parts = []
+        self._sends: list[float] = []
+        """When the unanswered produce requests arrived."""
+        self._paused = self._ended = False
+        self._opened = self._heard = monotonic()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Start serving, if there is room."""
+        self._transport = cast(asyncio.Transport, transport)
+        listener = self._listener
+        self.client = Client(listener, self._transport)
+        if listener.draining:
+            self._transport.abort()
+        elif len(listener.open) >= self._limits.max_connections or not self._node.sockets.enter():
+            self.client.warn("there is no room for another connection. Raise limits.max_connections")
+            self._transport.abort()
+        else:
+            listener.open.add(self)
+            self._writable.set()
+            self._task = asyncio.get_running_loop().create_task(self._serve())
+            self._task.add_done_callback(self._closed)
+            self._check_idle()
+
+    def data_received(self, data: bytes) -> None:
+        """Keep bytes for the task."""
+        if self._ended:
+            return
+        self._chunks.append(memoryview(data))
+        self._buffered += len(data)
+        if self._buffered >= self._wanted:
+            self._arrived.set()
+            if self._buffered > _READ_AHEAD_BYTES and not self._paused:
+                self._paused = True
+                self._transport.pause_reading()
+
+    def connection_lost(self, _: Exception | None) -> None:
+        """End the task once it has handled what has arrived: with `acks=0` a producer does not wait for that."""
+        self._end()
+
+    def pause_writing(self) -> None:
+        """Hold back further requests of a client that does not read."""
+        self._writable.clear()
+
+    def resume_writing(self) -> None:
+        """Go on with the next request."""
+        self._writable.set()
+
+    def finish(self) -> asyncio.Task[None]:
+        """Take no more requests; return the task that ends with the connection."""
+        self._end()
+        return self._task
+
+    def _end(self) -> None:
+        self._ended = True
+        self._arrived.set()
+        self._writable.set()
+        self.client.end_waits()
+
+    def _closed(self, _: object) -> None:
+        self._listener.open.discard(self)
+        self._node.sockets.leave()
+        self.client.sign_out()
+        self._ended = True
+        self._chunks.clear()
+        if self._timer is not None:
+            self._timer.cancel()
+        if not self._transport.is_closing():
+            (self._transport.abort if self._transport.get_write_buffer_size() else self._transport.close)()
+
+    def _check_idle(self) -> None:
+        left = IDLE_SECONDS
+        if self._is_stranger():
+            left = self._opened + self._limits.handshake - monotonic()
+        elif self._wanted:
+            left = self._heard + IDLE_SECONDS - monotonic()
+        if left <= 0 and self._wanted:  # otherwise the client waits for the server, as for the check of its password
+            self._transport.abort()
+        else:
+            self._timer = asyncio.get_running_loop().call_later(left if left > 0 else 1.0, self._check_idle)
+
+    def _is_stranger(self) -> bool:
+        return self._node.security.active and self.client.identity is None and not self.client.credentials.subject
+
+    async def _serve(self) -> None:
+        try:
+            try:
+                while not self.client.is_refused:
+                    await self._handle(await self._next_frame())
+            except Hangup as hangup:
+                self.client.warn(str(hangup))
+            await self._flush()
+        except (Hangup, OMSRuntimeException) as failure:  # after a failed sync, no answer would be sure
+            self.client.warn(str(failure))
+        except Exception:
+            logger.exception("a request of the Kafka client %s failed. Please report this as a bug", self.client)
+
+    async def _next_frame(self) -> bytes:
+        head = await self._read(4)
+        size = int.from_bytes(head)
+        limit = _FIRST_FRAME_BYTES if self._is_stranger() else self._limits.max_frame_bytes
+        if size > limit:
+            if head.startswith(b"\x16\x03"):
+                raise Hangup("it uses TLS, which this server has not. Change security.protocol, or set [tls]")
+            raise Hangup(f"it speaks another protocol, or sent a request of {size:,} bytes. The limit is {limit:,}")
+        frame = await self._read(size)
+        if not frame.startswith(_PRODUCE):
+            await self._flush()
+        return frame
+
+    async def _read(self, size: int) -> bytes:
+        if self._buffered < size:
+            await self._flush()
+            self._heard = monotonic()
+        while self._buffered < size:
+            if self._ended:
+                raise Hangup
+            self._wanted = size
+            self._arrived.clear()
+            if self._paused:
+                self._paused = False
+                self._transport.resume_reading()
+            await self._arrived.wait()
+        self._wanted = 0
+        self._buffered -= size
+        pieces, chunks = [], self._chunks
+        while size:
+            chunk = chunks.popleft()
+            if len(chunk) > size:
+                chunks.appendleft(chunk[size:])
+                chunk = chunk[:size]
+            pieces.append(chunk)
+            size -= len(chunk)
+        return b"".join(pieces)
+
+    async def _handle(self, frame: bytes) -> None:
+        client, arrived = self.client, monotonic()
+        if client.sends_bare_token:
+            await sasl.bare_token(client, frame)
+            self._answers.append(bytes(4))
+            return
+        if len(frame) < _HEADER.size:
+            raise Hangup("it sent a request without a header")
+        key, version, correlation_id, id_bytes = _HEADER.unpack_from(frame)
+        api = _APIS.get(key)
+        if api is None or not api.oldest <= version <= api.newest:
+            if api is None or api.request is not messages.ApiVersionsRequest:
+                name = f"the request {key}" if api is None else api.request.__name__
+                raise Hangup(f"{name} is not served in version {version}. Let it ask for the versions, or upgrade it")
+            self._answer(api, 0, correlation_id, api_versions.unsupported())
+            return
+        reader, flexible = Reader(frame, _HEADER.size), version >= api.flexible_since
+        try:
+            client.id = reader.take(max(id_bytes, 0))[:255].decode(errors="replace")
+            if flexible:
+                reader.skip_tags()
+            request = reader.message(api.request, version, flexible)
+        except ValueError as cause:
+            raise Hangup(f"its {api.request.__name__} cannot be read: {cause}") from cause
+        client.version, client.operation = version, api.request.__name__
+        if client.identity is None and api.request not in BEFORE_SIGN_IN:
+            await sasl.without_sasl(client)
+        if (response := await HANDLERS[api.request](client, request)) is not None:
+            self._answer(api, version, correlation_id, response)
+        if api.request is messages.ProduceRequest:
+            self._sends.append(arrived)
+        if not 0 < len(self._sends) < _FRAMES_PER_SYNC or client.throttle():
+            await self._flush()
+
+    def _answer(self, api: Api, version: int, correlation_id: int, response: Message) -> None:
+        flexible = version >= api.flexible_since
+        tags = b"\0" if flexible and api.request is not messages.ApiVersionsRequest else b""
+        parts = encode(response, version, flexible)
+        self._answers += (_ANSWER.pack(4 + len(tags) + sum(map(len, parts)), correlation_id), tags, *parts)
+
+    async def _flush(self) -> None:
+        """Write the answers so far, once their changes are durable."""
+        if not (self._answers or self._sends):
+            return
+        if self.client.has_written:
+            await self._listener.topics.durable()
+            self.client.has_written = False
+        elif self._buffered:
+            await asyncio.sleep(0)  # other clients' turn
+        if not self._transport.is_closing():
+            self._transport.write(b"".join(self._answers))
+        for arrived in self._sends:
+            self._node.metrics.sends.observe(monotonic() - arrived)
+        self._answers, self._sends = [], []
+        if not self._writable.is_set():
+            try:
+                await asyncio.wait_for(self._writable.wait(), self._limits.stuck)
+            except TimeoutError:
+                raise Hangup(f"it has not read its answers for {self._limits.stuck:g} seconds") from None

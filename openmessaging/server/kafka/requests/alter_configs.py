@@ -1,0 +1,79 @@
+"""AlterConfigs and IncrementalAlterConfigs: replace all settings of a topic, or change some."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+
+from openmessaging.broker.engine import Engine
+from openmessaging.broker.entry import Entry
+from openmessaging.broker.topics import decisions
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.kafka.errors import Error, KafkaError
+from openmessaging.server.kafka import messages as m
+from openmessaging.server.kafka import settings
+from openmessaging.server.kafka.client import Client
+from openmessaging.server.kafka.refusals import kafka_error
+from openmessaging.serving.security.grants import Action
+
+_SET, _DELETE, _APPEND, _SUBTRACT = range(4)
+_Edit = Callable[[dict[str, str]], Mapping[str, str | None]]
+
+
+async def replace(client: Client, request: m.AlterConfigsRequest) -> m.AlterConfigsResponse:
+    """Give topics exactly these settings."""
+    response = m.AlterConfigsResponse()
+    for each in request.resources:
+        result = m.AlterConfigsResourceResponse(0, None, each.resource_type, each.resource_name)
+        response.responses.append(result)
+        with client.reporting(result):
+            _alter(client, each.resource_type, each.resource_name, partial(_replaced, each), request.validate_only)
+    return response
+
+
+async def change(client: Client, request: m.IncrementalAlterConfigsRequest) -> m.IncrementalAlterConfigsResponse:
+    """Change the named settings."""
+    response = m.IncrementalAlterConfigsResponse()
+    for each in request.resources:
+        result = m.IncrementalAlterConfigsResourceResponse(0, None, each.resource_type, each.resource_name)
+        response.responses.append(result)
+        with client.reporting(result):
+            _alter(client, each.resource_type, each.resource_name, partial(_changed, each), request.validate_only)
+    return response
+
+
+def _replaced(resource: m.AlterConfigsResource, _: dict[str, str]) -> Mapping[str, str | None]:
+    return {each.name: each.value for each in resource.configs}
+
+
+def _changed(resource: m.IncrementalAlterConfigsResource, before: dict[str, str]) -> Mapping[str, str | None]:
+    after: dict[str, str | None] = dict(before)
+    for each in resource.configs:
+        operation = each.config_operation
+        if operation == _SET:
+            after[each.name] = each.value
+        elif operation == _DELETE:
+            after.pop(each.name, None)
+        elif operation in (_APPEND, _SUBTRACT) and settings.setting(each.name).kind == settings.LIST:
+            given = settings.items(each.value or "")
+            others = [item for item in settings.items(settings.value(before, each.name)) if item not in given]
+            after[each.name] = ",".join(others + given if operation == _APPEND else others)
+        else:
+            raise KafkaError(Error.INVALID_CONFIG, f"{each.name!r} can only be set or deleted")
+    return after
+
+
+def _alter(client: Client, kind: int, topic: str, edit: _Edit, dry: bool) -> None:
+    if kind != settings.TOPIC:
+        raise KafkaError(Error.INVALID_REQUEST, "only a topic's settings can be changed. The server's are in its file")
+    queue = client.queue(topic, Action.MANAGE)
+
+    def decide(engine: Engine, now_ms: int) -> Entry:
+        before = settings.own_settings(queue)
+        after = settings.checked(edit(before))
+        try:
+            return decisions.put_topic(engine, now_ms, queue, topic, settings.config_changes(before, after), after)
+        except OMSRuntimeException as failure:
+            raise kafka_error(failure, Error.INVALID_CONFIG) from None
+
+    client.change(queue, decide, dry=dry)

@@ -1,0 +1,32 @@
+"""CreatePartitions: adds partitions to a topic. Groups that have offsets in it read the new ones from their start."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from openmessaging.broker.topics import decisions
+from openmessaging.model.kafka.errors import Error, KafkaError
+from openmessaging.server.kafka import messages as m
+from openmessaging.server.kafka.client import NODE_ID, Client
+from openmessaging.serving.security.grants import Action
+
+
+async def handle(client: Client, request: m.CreatePartitionsRequest) -> m.CreatePartitionsResponse:
+    """Add the partitions, or only check them."""
+    response = m.CreatePartitionsResponse()
+    for topic in request.topics:
+        response.results.append(result := m.CreatePartitionsTopicResult(topic.name))
+        with client.reporting(result):
+            _add(client, topic, request.validate_only)
+    return response
+
+
+def _add(client: Client, topic: m.CreatePartitionsTopic, dry: bool) -> None:
+    queue = client.queue(topic.name, Action.MANAGE)
+    decide = partial(decisions.add_partitions, queue=queue, count=topic.count)
+    client.change(queue, decide, dry=True)
+    if topic.assignments and [x.broker_ids for x in topic.assignments] != [[NODE_ID]] * (topic.count - queue.count):
+        raise KafkaError(Error.INVALID_REPLICA_ASSIGNMENT, f"assign each new partition to the broker {NODE_ID}")
+    if not dry:
+        client.adopt(queue, topic.name)
+        client.change(queue, decide)

@@ -1,0 +1,24 @@
+"""DeleteTopics: deletes queues with their groups, by name or id. The source or target of a route is refused."""
+
+from __future__ import annotations
+
+from openmessaging.model.kafka.errors import Error, KafkaError
+from openmessaging.server.kafka import messages as m
+from openmessaging.server.kafka import names
+from openmessaging.server.kafka.client import Client
+from openmessaging.serving.security.grants import Action
+
+
+async def handle(client: Client, request: m.DeleteTopicsRequest) -> m.DeleteTopicsResponse:
+    """Delete the topics."""
+    results = [m.DeletableTopicResult(name) for name in request.topic_names]
+    results += [m.DeletableTopicResult(each.name, each.topic_id) for each in request.topics]
+    by_id = client.topics.by_id()
+    for result in results:
+        with client.reporting(result):
+            if (topic := by_id.get(result.topic_id) if result.name is None else result.name) is None:
+                raise KafkaError(Error.UNKNOWN_TOPIC_ID)
+            queue = client.queue(topic, Action.MANAGE)
+            result.name, result.topic_id = topic, names.topic_id(queue)
+            await client.node.driver.delete_queue(queue.name)
+    return m.DeleteTopicsResponse(responses=results)

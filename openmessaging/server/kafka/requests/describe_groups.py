@@ -1,0 +1,30 @@
+"""DescribeGroups: a group's state and members. One of native consumers is `Empty`, an unknown one `Dead`."""
+
+from __future__ import annotations
+
+from openmessaging.broker.assignment import Phase
+from openmessaging.server.kafka import messages as m
+from openmessaging.server.kafka.client import Client
+from openmessaging.server.kafka.coordinator import CONSUMER
+from openmessaging.serving.security.grants import Action
+
+
+async def handle(client: Client, request: m.DescribeGroupsRequest) -> m.DescribeGroupsResponse:
+    """Describe the groups."""
+    response, stored = m.DescribeGroupsResponse(), client.coordinator.stored()
+    for group_id in dict.fromkeys(request.groups):
+        response.groups.append(result := m.DescribedGroup(group_id=group_id))
+        with client.reporting(result):
+            client.need_group(Action.LOOK, group_id, client.coordinator.subscribed(group_id))
+            group = client.coordinator.group(group_id)
+            if not group.members and not any(client.may(Action.LOOK, x.queue.name) for x in stored.get(group_id, ())):
+                result.group_state = "Dead"
+                continue
+            result.group_state, result.protocol_type = group.phase, group.protocol_type or CONSUMER
+            for each in group.members.values():
+                member = m.DescribedGroupMember(each.id, each.instance_id, each.client_id, f"/{each.host}")
+                if group.phase is Phase.STABLE:
+                    result.protocol_data = group.protocol
+                    member.member_metadata, member.member_assignment = each.protocols[group.protocol], each.assignment
+                result.members.append(member)
+    return response

@@ -1,0 +1,17 @@
+"""Heartbeat: keeps a member in its group, and tells it of a rebalance."""
+
+from __future__ import annotations
+
+from openmessaging.server.kafka import messages as m
+from openmessaging.server.kafka.client import Client
+from openmessaging.serving.security.grants import Action
+
+
+async def handle(client: Client, request: m.HeartbeatRequest) -> m.HeartbeatResponse:
+    """Note that the member is alive."""
+    response, group = m.HeartbeatResponse(), client.coordinator.group(request.group_id)
+    with client.reporting(response):
+        member = group.member(request.member_id, request.group_instance_id, request.generation_id)
+        client.need_group(Action.RECEIVE, request.group_id, member.queues)
+        group.heartbeat(client.coordinator.now(), member)
+    return response

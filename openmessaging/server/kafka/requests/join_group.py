@@ -1,0 +1,89 @@
+"""JoinGroup: waits until all members have joined. The first rebalance of a group starts without a delay.
+
+A member needs `receive` for the group on every queue that any member subscribes to, since it may become the leader.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from contextlib import suppress
+
+from openmessaging.broker.assignment import Joined, Member
+from openmessaging.model.destination import DEFAULT_NAMESPACE
+from openmessaging.model.kafka.errors import Error, KafkaError
+from openmessaging.server.kafka import messages as m
+from openmessaging.server.kafka.client import Client
+from openmessaging.server.kafka.codec import Reader
+from openmessaging.server.kafka.coordinator import CONSUMER
+from openmessaging.serving.security.grants import Action
+
+MAX_SESSION_MS = 1_800_000
+_EVERY_QUEUE = frozenset((f"{DEFAULT_NAMESPACE}://*",))
+"""Stands for the queues of a member that is no consumer. Only a grant for all queues matches it."""
+
+
+async def handle(client: Client, request: m.JoinGroupRequest) -> m.JoinGroupResponse:
+    """Join, and give the generation."""
+    response = m.JoinGroupResponse(member_id=request.member_id)
+    coordinator, group_id = client.coordinator, request.group_id
+    answer: asyncio.Future[Joined | KafkaError] = asyncio.get_running_loop().create_future()
+    with client.reporting(response):
+        member = _member(client, request)
+        member.on_joined = answer.set_result
+        client.need_group(Action.RECEIVE, group_id, member.queues | coordinator.subscribed(group_id))
+        for queue in member.queues:
+            coordinator.check_no_natives(queue, group_id, Error.INCONSISTENT_GROUP_PROTOCOL)
+        with coordinator.changing(group_id) as group:
+            if not request.member_id and member.instance_id is None and client.version >= 4:
+                group.invite(coordinator.now(), member, request.protocol_type)
+                response.member_id = member.id
+                raise KafkaError(Error.MEMBER_ID_REQUIRED)
+            leader = group.leader
+            group.join(coordinator.now(), member, request.protocol_type, new=not request.member_id)
+        await client.wait(answer)
+        if isinstance(joined := answer.result(), KafkaError):
+            raise joined
+        response.member_id, response.generation_id = member.id, joined.generation
+        response.protocol_type, response.protocol_name = request.protocol_type, joined.protocol
+        if joined.assigned and client.version < 9:  # a restarted static leader must not assign again
+            response.leader = leader
+        else:
+            response.leader, response.skip_assignment = joined.leader, joined.assigned and bool(joined.members)
+            response.members = [
+                m.JoinGroupResponseMember(each.id, each.instance_id, each.protocols[joined.protocol])
+                for each in joined.members
+            ]
+    return response
+
+
+def _member(client: Client, request: m.JoinGroupRequest) -> Member:
+    if not request.group_id:
+        raise KafkaError(Error.INVALID_GROUP_ID, "group.id is empty")
+    if not 0 < request.session_timeout_ms <= MAX_SESSION_MS:
+        raise KafkaError(Error.INVALID_SESSION_TIMEOUT, f"session.timeout.ms must be from 1 to {MAX_SESSION_MS}")
+    rebalance_ms = request.rebalance_timeout_ms if request.rebalance_timeout_ms > 0 else request.session_timeout_ms
+    return Member(
+        request.member_id or f"{(request.group_instance_id or client.id)[:255]}-{uuid.uuid4()}",
+        request.group_instance_id,
+        {each.name: each.metadata for each in request.protocols},
+        request.session_timeout_ms / 1000,
+        rebalance_ms / 1000,
+        _subscribed(client, request),
+        client.id,
+        client.credentials.peer,
+    )
+
+
+def _subscribed(client: Client, request: m.JoinGroupRequest) -> frozenset[str]:
+    """The queues of a member. Every version of a consumer's subscription has its topics after the version number."""
+    if request.protocol_type != CONSUMER or not request.protocols:
+        return _EVERY_QUEUE
+    reader, queues = Reader(request.protocols[0].metadata, 2), set()
+    try:
+        for _ in reader.counted(int.from_bytes(reader.take(4))):
+            with suppress(KafkaError):  # Metadata tells the consumer of an invalid name
+                queues.add(client.topics.queue_name(reader.take(int.from_bytes(reader.take(2))).decode()))
+    except ValueError:
+        return _EVERY_QUEUE
+    return frozenset(queues)

@@ -1,0 +1,21 @@
+"""LeaveGroup: removes members at once, instead of after their session timeout."""
+
+from __future__ import annotations
+
+from openmessaging.server.kafka import messages as m
+from openmessaging.server.kafka.client import Client
+from openmessaging.serving.security.grants import Action
+
+
+async def handle(client: Client, request: m.LeaveGroupRequest) -> m.LeaveGroupResponse:
+    """Remove the members. Up to version 2 there is one."""
+    response, coordinator = m.LeaveGroupResponse(), client.coordinator
+    with client.reporting(response), coordinator.changing(request.group_id) as group:
+        client.need_group(Action.RECEIVE, request.group_id, coordinator.subscribed(request.group_id))
+        if client.version < 3:
+            group.leave(coordinator.now(), request.member_id, None)
+        for each in request.members:
+            response.members.append(result := m.MemberResponse(each.member_id, each.group_instance_id))
+            with client.reporting(result):
+                group.leave(coordinator.now(), each.member_id, each.group_instance_id)
+    return response

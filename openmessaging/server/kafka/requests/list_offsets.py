@@ -1,0 +1,39 @@
+"""ListOffsets: a partition's start or end, or the first record at or after a time. None is -1."""
+
+from __future__ import annotations
+
+from openmessaging.broker.queue import Partition
+from openmessaging.broker.topics.reader import LEADER_EPOCH
+from openmessaging.model.kafka.errors import Error, KafkaError
+from openmessaging.server.kafka import messages as m
+from openmessaging.server.kafka.client import Client
+from openmessaging.serving.security.grants import Action
+from openmessaging.system.threads import in_thread
+
+_LATEST, _EARLIEST, _LATEST_TIME = -1, -2, -3
+
+
+async def handle(client: Client, request: m.ListOffsetsRequest) -> m.ListOffsetsResponse:
+    """Look up the offsets."""
+    response = m.ListOffsetsResponse()
+    for topic in request.topics:
+        results = [m.ListOffsetsPartitionResponse(each.partition_index) for each in topic.partitions]
+        response.topics.append(m.ListOffsetsTopicResponse(topic.name, results))
+        for wanted, result in zip(topic.partitions, results, strict=True):
+            with client.reporting(result):
+                partition = client.partition(topic.name, wanted.partition_index, Action.LOOK)
+                result.offset, result.timestamp = await _find(client, partition, wanted.timestamp)
+                result.leader_epoch = LEADER_EPOCH if result.offset >= 0 else -1
+    return response
+
+
+async def _find(client: Client, partition: Partition, timestamp_ms: int) -> tuple[int, int]:
+    if timestamp_ms in (_LATEST, _EARLIEST):
+        return partition.visible if timestamp_ms == _LATEST else partition.start, -1
+    if timestamp_ms < _LATEST_TIME:
+        raise KafkaError(Error.UNSUPPORTED_VERSION, f"{timestamp_ms} is neither a time nor a known position")
+    reader = client.topics.reader
+    async with client.topics.scanning:
+        if timestamp_ms == _LATEST_TIME:
+            return await in_thread(reader.find_latest, partition)
+        return await in_thread(reader.find_time, partition, timestamp_ms)

@@ -1,0 +1,67 @@
+"""OffsetCommit: stores offsets as they are given, and moves the queue's group there. Offsets do not expire.
+
+While a group has members, only those of its current generation may commit.
+"""
+
+from __future__ import annotations
+
+from openmessaging.broker.engine import Engine
+from openmessaging.broker.entry import Entry
+from openmessaging.broker.topics import decisions
+from openmessaging.broker.topics.decisions import Committed
+from openmessaging.model.kafka.errors import Error
+from openmessaging.server.kafka import messages as m
+from openmessaging.server.kafka import names
+from openmessaging.server.kafka.client import Client
+from openmessaging.serving.security.grants import Action
+
+MAX_METADATA = 4096
+
+
+async def handle(client: Client, request: m.OffsetCommitRequest) -> m.OffsetCommitResponse:
+    """Commit the offsets, those of a topic together."""
+    response = m.OffsetCommitResponse()
+    for topic in request.topics:
+        results = [m.OffsetCommitResponsePartition(each.partition_index) for each in topic.partitions]
+        response.topics.append(m.OffsetCommitResponseTopic(topic.name, results))
+        with client.reporting(whole := m.OffsetCommitResponsePartition()):
+            _commit(client, request, topic, results)
+        if whole.error_code in (Error.KAFKA_STORAGE_ERROR, Error.NOT_LEADER_OR_FOLLOWER):  # consumers know neither here
+            whole.error_code = Error.COORDINATOR_NOT_AVAILABLE
+        for result in results:
+            result.error_code = result.error_code or whole.error_code
+    return response
+
+
+def _commit(
+    client: Client,
+    request: m.OffsetCommitRequest,
+    topic: m.OffsetCommitRequestTopic,
+    results: list[m.OffsetCommitResponsePartition],
+) -> None:
+    coordinator, group_id, name = client.coordinator, request.group_id, names.group_name(request.group_id)
+    queue = client.queue(topic.name, Action.LOOK)
+    resource = f"{queue.name}/{name}"
+    manages = not client.may(Action.RECEIVE, resource) and client.may(Action.MANAGE, resource)  # a reset of offsets
+    client.need_group(Action.MANAGE if manages else Action.RECEIVE, group_id, (queue.name,))
+    generation = request.generation_id_or_member_epoch
+    coordinator.group(group_id).check_commit(
+        coordinator.now(), request.member_id, request.group_instance_id, generation
+    )
+    offsets = {}
+    for given, result in zip(topic.partitions, results, strict=True):
+        metadata = given.committed_metadata or ""
+        if not 0 <= given.partition_index < queue.count:
+            result.error_code = Error.UNKNOWN_TOPIC_OR_PARTITION
+        elif len(metadata) > MAX_METADATA:
+            result.error_code = Error.OFFSET_METADATA_TOO_LARGE
+        else:
+            offsets[given.partition_index] = Committed(given.committed_offset, given.committed_leader_epoch, metadata)
+
+    def decide(engine: Engine, now_ms: int) -> Entry:
+        coordinator.check_no_natives(queue.name, group_id, Error.UNKNOWN_MEMBER_ID)
+        return decisions.commit(engine, now_ms, queue, name, offsets)
+
+    if offsets:
+        client.adopt(queue, topic.name)
+        client.change(queue, decide)

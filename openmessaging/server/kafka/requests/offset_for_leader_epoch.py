@@ -1,0 +1,21 @@
+"""OffsetForLeaderEpoch: where an epoch ends, by which consumers notice a truncated log. There is only one epoch."""
+
+from __future__ import annotations
+
+from openmessaging.broker.topics.reader import LEADER_EPOCH
+from openmessaging.server.kafka import messages as m
+from openmessaging.server.kafka.client import Client
+from openmessaging.serving.security.grants import Action
+
+
+async def handle(client: Client, request: m.OffsetForLeaderEpochRequest) -> m.OffsetForLeaderEpochResponse:
+    """Give each partition's end."""
+    response = m.OffsetForLeaderEpochResponse()
+    for topic in request.topics:
+        results = [m.EpochEndOffset(partition=each.partition) for each in topic.partitions]
+        response.topics.append(m.OffsetForLeaderTopicResult(topic.topic, results))
+        for result in results:
+            with client.reporting(result):
+                result.end_offset = client.partition(topic.topic, result.partition, Action.LOOK).visible
+                result.leader_epoch = LEADER_EPOCH
+    return response

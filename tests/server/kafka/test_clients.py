@@ -1,0 +1,112 @@
+"""confluent-kafka and aiokafka, with their stock settings, beside native clients."""
+
+from contextlib import closing
+
+import pytest
+from aiokafka import AIOKafkaConsumer, AIOKafkaProducer
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, ConfigResource, NewPartitions, NewTopic
+
+from openmessaging.model.kafka.batch import header_of
+from openmessaging.testing.servers.plugin import oms_kafka  # noqa: F401
+from tests.server.kafka.wire import batches_in
+from tests.waiting import PATIENCE, until
+
+
+def consumer_of(address, **more):
+    settings = {"bootstrap.servers": address, "group.id": "g", "auto.offset.reset": "earliest", "check.crcs": True}
+    return closing(Consumer(settings | {name.replace("_", "."): value for name, value in more.items()}))
+
+
+def only(futures):
+    (future,) = futures.values()
+    return future.result(PATIENCE)
+
+
+@pytest.mark.parametrize(("code", "compression"), list(enumerate(["none", "gzip", "snappy", "lz4", "zstd"])))
+def test_both_protocols_receive_what_kafkas_producer_sends(address, wire, native, code, compression):
+    sent = [(b"k%d" % n, b"%d" % n * 500, [("n", b"%d" % n)], 1_000 + n) for n in range(300)]
+    producer = Producer({"bootstrap.servers": address, "enable.idempotence": True, "compression.type": compression})
+    for key, value, headers, time in sent:
+        producer.produce("t", value, key, headers=headers, timestamp=time)
+    assert producer.flush(PATIENCE) == 0
+    assert {header_of(each).attributes for each in batches_in(wire.fetch("t").records)} == {code}
+    with consumer_of(address) as consumer:
+        consumer.subscribe(["t"])
+        assert [(x.key(), x.value(), x.headers(), x.timestamp()[1]) for x in consumer.consume(300, PATIENCE)] == sent
+        assert consumer.offsets_for_times([TopicPartition("t", 0, 1_123)], PATIENCE)[0].offset == 123
+    assert wire.committed("g", "t").committed_offset == 300
+    with native.create_pull_consumer("t", "ours", prefetch=70) as ours:
+        found = [ours.receive(PATIENCE) for _ in sent]
+    assert [
+        (x.key.encode(), x.data, [("n", x.properties["n"].encode())], x.header.born_timestamp) for x in found
+    ] == sent
+    assert len({x.message_id for x in found}) == 300
+
+
+def test_kafkas_consumer_receives_native_messages(address, native):
+    with native.create_producer() as producer:
+        message = producer.create_message("orders", b"tea", key="alice", properties={"shop": "north"})
+        result = producer.send(message)
+    with consumer_of(address) as consumer:
+        consumer.subscribe(["orders"])
+        found = consumer.poll(PATIENCE)
+    assert (found.key(), found.value(), found.timestamp()[1]) == (b"alice", b"tea", message.header.born_timestamp)
+    assert dict(found.headers())["shop"] == b"north"
+    assert dict(found.headers())["oms"].startswith(result.message_id.encode())
+
+
+@pytest.mark.parametrize("strategy", ["range", "cooperative-sticky"])
+def test_consumers_share_the_partitions_and_take_over(address, wire, strategy):
+    wire.create("four", 4)
+    settings = {"partition_assignment_strategy": strategy, "heartbeat_interval_ms": 50}
+
+    def shares(*consumers):
+        assert [each.poll(0) for each in consumers] == [None] * len(consumers)
+        return [{part.partition for part in each.assignment()} for each in consumers]
+
+    with consumer_of(address, **settings) as first:
+        first.subscribe(["four"])
+        with consumer_of(address, **settings) as second:
+            second.subscribe(["four"])
+            mine, other = until(lambda: shares(first, second), lambda found: [*map(len, found)] == [2, 2])
+            assert mine | other == {0, 1, 2, 3}
+        until(lambda: shares(first) == [{0, 1, 2, 3}])
+
+
+def test_the_admin_client_manages_a_topic(address):
+    admin = AdminClient({"bootstrap.servers": address})
+    only(admin.create_topics([NewTopic("a", 2, 3, config={"retention.ms": "60000", "segment.bytes": "2000000"})]))
+    only(admin.create_partitions([NewPartitions("a", 5)]))
+    assert len(admin.list_topics(timeout=PATIENCE).topics["a"].partitions) == 5
+    found = only(admin.describe_configs([ConfigResource("topic", "a")]))
+    own = {name: each.value for name, each in found.items() if not each.is_default}
+    assert own == {"retention.ms": "60000", "segment.bytes": "2000000"}
+    only(admin.delete_topics(["a"]))
+    assert admin.list_topics(timeout=PATIENCE).topics == {}
+
+
+def test_a_transactional_producer_is_refused_with_the_reason(address):
+    producer = Producer({"bootstrap.servers": address, "transactional.id": "one"})
+    with pytest.raises(KafkaException, match="no transactions") as refusal:
+        producer.init_transactions(PATIENCE)
+    assert refusal.value.args[0].fatal()
+
+
+async def test_aiokafka_goes_on_from_its_commit_after_a_kill(oms_kafka):  # noqa: F811
+    at = {"bootstrap_servers": oms_kafka.bootstrap_servers}
+    async with AIOKafkaProducer(**at, enable_idempotence=True, compression_type="snappy") as producer:
+        for value in (b"one" * 99, b"two" * 99):
+            await producer.send_and_wait("new", value)
+
+    async def take_one():
+        settings = {"group_id": "g", "auto_offset_reset": "earliest", "enable_auto_commit": False}
+        async with AIOKafkaConsumer("new", **at, **settings) as consumer:
+            found = await consumer.getone()
+            await consumer.commit()
+            return found.value
+
+    assert await take_one() == b"one" * 99
+    oms_kafka.kill()
+    oms_kafka.start()
+    assert await take_one() == b"two" * 99

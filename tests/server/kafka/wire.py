@@ -1,0 +1,170 @@
+"""A client that sends exactly the requests it is given, for what real clients do not do on demand."""
+
+import socket
+import struct
+from collections import deque
+
+from openmessaging.model.kafka import batch as kafka
+from openmessaging.model.kafka.batch import KafkaRecord
+from openmessaging.server.kafka import messages as m
+from openmessaging.server.kafka.codec import Reader, encode
+from tests.waiting import PATIENCE
+
+APIS = {api.request: api for api in m.APIS}
+LONG_MS = int(10 * PATIENCE * 1000)
+
+
+def record(value=b"x", key=None, time=1_700_000_000_000, headers=()):
+    return KafkaRecord(0, time, key, value, headers)
+
+
+def batch(*values, **header):
+    """A producer's batch of values or records."""
+    records = [each if isinstance(each, KafkaRecord) else record(each) for each in values]
+    for delta, each in enumerate(records):
+        each.delta = delta
+    return kafka.encode(records, kafka.Header(**{"last_delta": len(records) - 1, **header}))
+
+
+def batches_in(pieces):
+    data = b"".join(pieces)
+    while data:
+        size = kafka.header_of(data).length + kafka.UNCOUNTED
+        yield data[:size]
+        data = data[size:]
+
+
+def records_in(pieces):
+    """The records of a fetch by offset."""
+    return {kafka.header_of(data).base_offset + x.delta: x for data in batches_in(pieces) for x in kafka.records(data)}
+
+
+def frame(request, version, number=0):
+    api = APIS[type(request)]
+    flexible = version >= api.flexible_since
+    head = struct.pack(">hhih", api.key, version, number, 4) + b"test" + b"\0" * flexible
+    return sized(head + b"".join(encode(request, version, flexible)))
+
+
+def sized(data):
+    return len(data).to_bytes(4) + data
+
+
+def produce(topic, data, partition=0, acks=-1):
+    return m.ProduceRequest(
+        None, acks, LONG_MS, [m.TopicProduceData(topic, [m.PartitionProduceData(partition, [data])])]
+    )
+
+
+def fetch(topic, offset=0, partition=0, max_bytes=1 << 20, **more):
+    wanted = m.FetchPartition(partition, fetch_offset=offset, partition_max_bytes=max_bytes)
+    return m.FetchRequest(topics=[m.FetchTopic(topic, [wanted])], **more)
+
+
+def join(group, topic="t", member_id="", **more):
+    subscription = struct.pack(">hih", 0, 1, len(topic)) + topic.encode() + bytes(4)
+    fields = {"session_timeout_ms": LONG_MS, "rebalance_timeout_ms": LONG_MS, "protocol_type": "consumer", **more}
+    protocols = [m.JoinGroupRequestProtocol("range", subscription)]
+    return m.JoinGroupRequest(group, member_id=member_id, protocols=protocols, **fields)
+
+
+class Wire:
+    def __init__(self, address, tls=None):
+        host, port = address.rsplit(":", 1)
+        self.socket = socket.create_connection((host, int(port)), PATIENCE)
+        if tls is not None:
+            self.socket = tls.wrap_socket(self.socket, server_hostname=host)
+        self._file = self.socket.makefile("rb")
+        self._asked = deque()
+        self._number = 0
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self._file.close()
+        self.socket.close()
+
+    def send(self, request, version=None):
+        api = APIS[type(request)]
+        version = api.newest if version is None else version
+        self._number += 1
+        if getattr(request, "acks", 1):
+            self._asked.append((api, version, self._number))
+        self.socket.sendall(frame(request, version, self._number))
+
+    def next_frame(self):
+        """The next frame; None if the server has hung up."""
+        try:
+            head = self._file.read(4)
+        except ConnectionError:
+            return None
+        return self._file.read(int.from_bytes(head)) if head else None
+
+    def receive(self):
+        api, version, number = self._asked.popleft()
+        if (data := self.next_frame()) is None:
+            return None
+        reader, flexible = Reader(data), version >= api.flexible_since
+        assert int.from_bytes(reader.take(4)) == number
+        if flexible and api.request is not m.ApiVersionsRequest:
+            reader.skip_tags()
+        response = reader.message(api.response, version, flexible)
+        assert reader.at == len(data)
+        return response
+
+    def call(self, request, version=None):
+        self.send(request, version)
+        return self.receive()
+
+    def create(self, topic, partitions=1, settings=None, **more):
+        configs = [m.CreatableTopicConfig(*pair) for pair in (settings or {}).items()]
+        return self.call(m.CreateTopicsRequest([m.CreatableTopic(topic, partitions, 1, [], configs)], **more)).topics[0]
+
+    def topics(self):
+        return {each.name: each for each in self.call(m.MetadataRequest(None)).topics}
+
+    def produce(self, *arguments, **more):
+        return self.call(produce(*arguments, **more)).responses[0].partition_responses[0]
+
+    def fetch(self, *arguments, **more):
+        return self.call(fetch(*arguments, **more)).responses[0].partitions[0]
+
+    def values(self, *arguments, **more):
+        found = self.fetch(*arguments, **more)
+        assert found.error_code == 0
+        return {offset: each.value for offset, each in records_in(found.records).items()}
+
+    def offset_at(self, topic, time):
+        request = m.ListOffsetsRequest(-1, 0, [m.ListOffsetsTopic(topic, [m.ListOffsetsPartition(timestamp=time)])])
+        found = self.call(request).topics[0].partitions[0]
+        assert found.error_code == 0
+        return found.offset, found.timestamp
+
+    def delete_records(self, topic, offset):
+        request = m.DeleteRecordsRequest([m.DeleteRecordsTopic(topic, [m.DeleteRecordsPartition(0, offset)])])
+        return self.call(request).topics[0].partitions[0]
+
+    def commit(self, group, topic, offset, partition=0, metadata="", joined=None):
+        topics = [m.OffsetCommitRequestTopic(topic, [m.OffsetCommitRequestPartition(partition, offset, 0, metadata)])]
+        member = (joined.generation_id, joined.member_id) if joined else ()
+        return self.call(m.OffsetCommitRequest(group, *member, topics=topics)).topics[0].partitions[0].error_code
+
+    def committed(self, group, topic, partition=0):
+        request = m.OffsetFetchRequest(group, [m.OffsetFetchRequestTopic(topic, [partition])])
+        return self.call(request, 7).topics[0].partitions[0]
+
+    def join_alone(self, group, topic="t", **more):
+        joined = self.call(join(group, topic, **more), 5 if "group_instance_id" in more else 3)
+        if not joined.error_code:
+            assert self.call(m.SyncGroupRequest(group, joined.generation_id, joined.member_id)).error_code == 0
+        return joined
+
+    def settings(self, topic):
+        found = self.call(m.DescribeConfigsRequest([m.DescribeConfigsResource(2, topic, None)])).results[0]
+        return {each.name: each.value for each in found.configs}
+
+    def alter(self, topic, name, value, operation=0):
+        change = m.IncrementalAlterConfigsAlterableConfig(name, operation, value)
+        request = m.IncrementalAlterConfigsRequest([m.IncrementalAlterConfigsResource(2, topic, [change])])
+        return self.call(request).responses[0].error_code
