@@ -65,10 +65,20 @@ class Compactor:
         for partition in [partition for queue in queues for partition in queue.partitions]:
             clean = max(partition.compacted - partition.start - partition.holes, 0)
             dirty = partition.visible - max(partition.compacted, partition.start)
-            if dirty >= max(clean, self.min_dirty):
+            if dirty >= max(clean, self.min_dirty) or self._is_overdue(partition):
                 self._pass = Pass(runner, partition, self.max_keys)
                 self._steps = self._pass.steps()
                 return
+
+    def _is_overdue(self, partition: Partition) -> bool:
+        """Whether a batch other than the newest has waited for a pass longer than its Kafka topic allows."""
+        topic = partition.queue.topic
+        if topic is None or (lag_ms := topic.settings.get("max.compaction.lag.ms")) is None:
+            return False
+        oldest = self._runner.indexes.next(partition.id, max(partition.compacted, partition.start))
+        if oldest is None or oldest.base_offset + oldest.count >= partition.visible:
+            return False
+        return oldest.timestamp_ms + int(lag_ms) <= self._runner.clock.now_ms()
 
     def repair_indexes(self) -> None:
         """Rebuild indexes that a completed pass could not write, before a snapshot or the next pass needs them. Raises

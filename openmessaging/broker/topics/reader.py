@@ -13,6 +13,7 @@ from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.model.kafka import batch, stored
 from openmessaging.model.kafka.batch import PREFIX, UNCOUNTED, KafkaRecord
 from openmessaging.model.kafka.errors import Error, KafkaError
+from openmessaging.model.limits import READ_BYTES
 from openmessaging.storage.index import IndexEntry
 
 LEADER_EPOCH = 0
@@ -22,6 +23,8 @@ _BLOCK = 4096
 _WORK = 5_000
 """The work of one fetch, in converted messages: other clients wait meanwhile."""
 _BATCH_WORK = 3
+_RECORD_BYTES = 100
+"""About what a converted record has beside its value."""
 
 
 class Budget:
@@ -61,27 +64,41 @@ class TopicReader:
             try:
                 if entry.base_offset > offset and not partition.queue.compact:  # deleted just now
                     raise KafkaError(Error.OFFSET_OUT_OF_RANGE)
-                found = self._batch(partition, entry, budget)
+                found, offset = self._batch(partition, entry, offset, budget)
             except KafkaError:
                 if pieces:
                     break
                 raise
+            if budget.batches and budget.bytes + len(found) > limit:  # it has grown by its conversion
+                budget.exhausted = True
+                break
             pieces += (PREFIX.pack(entry.base_offset, len(found) - UNCOUNTED, LEADER_EPOCH), found[PREFIX.size :])
-            offset = entry.base_offset + entry.count
             budget.bytes += len(found)
             budget.batches += 1
             budget.work += _BATCH_WORK
+            if offset < entry.base_offset + entry.count:
+                budget.exhausted = True
+                break
         return pieces
 
-    def _batch(self, partition: Partition, entry: IndexEntry, budget: Budget) -> memoryview:
-        """A batch in Kafka's form. It keeps its last offset without any records, so that readers get past it."""
-        data = self._read(partition, entry)
+    def _batch(self, partition: Partition, entry: IndexEntry, offset: int, budget: Budget) -> tuple[memoryview, int]:
+        """A batch in Kafka's form, and the offset after it. It spans the records that are left out, even all, so that
+        readers get past them."""
+        data, base, count = self._read(partition, entry), entry.base_offset, entry.count
         if stored.is_kafka(data) and not partition.queue.config.get("filter"):
-            return memoryview(data)[HEADER.size :]
-        records = self._records(partition, entry, data)
-        budget.work += entry.count
+            return memoryview(data)[HEADER.size :], base + count
+        records = [each for each in self._records(partition, entry, data) if base + each.delta >= offset]
+        budget.work += count
+        size = 0
+        for at, record in enumerate(records):
+            size += len(record.value or b"") + _RECORD_BYTES
+            if at and size > READ_BYTES:  # a compressed native batch may hold more than a client accepts
+                records, count = records[:at], record.delta
+                break
         attributes = stored.kafka_attributes(data) if records else 0
-        return memoryview(batch.encode(records, batch.Header(attributes=attributes, last_delta=entry.count - 1)))
+        return memoryview(
+            batch.encode(records, batch.Header(attributes=attributes, last_delta=count - 1))
+        ), base + count
 
     def _records(self, partition: Partition, entry: IndexEntry, data: bytes) -> list[KafkaRecord]:
         """A batch's records, without those that are deleted, have expired, or miss the queue's filter."""

@@ -131,6 +131,8 @@ def _walk(data: bytes, at: int, count: int) -> tuple[list[int], int]:
             if size // 2 > MAX_BODY_BYTES:
                 raise KafkaError(Error.MESSAGE_TOO_LARGE, f"a record has more than {MAX_BODY_BYTES:,} bytes")
         start = at
+        if data[at] > 127:  # the attributes are unused, and some clients read them as a varint
+            raise ValueError("it has unknown attributes")
         if (number := data[at + 1]) < 128:
             at += 2
         else:

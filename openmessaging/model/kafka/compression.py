@@ -21,6 +21,8 @@ _XERIAL = b"\x82SNAPPY\0"
 """The start of Java's framing of snappy: two versions follow, then blocks with their lengths. Others send one block."""
 _ZSTD_INPUT_BYTES = 256
 """Its library cannot limit the output of a call, and this much expands to 8 MiB at most."""
+_INDEPENDENT_BLOCKS = 0x20
+"""A flag of an lz4 frame, without which Java's client cannot read it."""
 _PIECE_BYTES = 1 << 20
 
 
@@ -30,7 +32,7 @@ def compress(kind: int, data: bytes) -> bytes:
         return zlib.compress(data, wbits=_GZIP_WINDOW)
     if kind == SNAPPY:
         return bytes(import_cramjam().snappy.compress_raw(data))
-    if kind == LZ4:  # Java reads no linked blocks
+    if kind == LZ4:
         return bytes(import_lz4().compress(data, block_linked=False, store_size=False))
     return bytes(import_zstandard().compress(data)) if kind == ZSTD else data
 
@@ -79,6 +81,8 @@ def _blocks(data: bytes) -> Iterator[bytes]:
 
 
 def _lz4(data: bytes) -> Iterator[bytes]:
+    if not int.from_bytes(data[4:5]) & _INDEPENDENT_BLOCKS:
+        raise _unreadable("it is not an lz4 frame of independent blocks")
     reader = import_lz4().LZ4FrameDecompressor()
     try:
         while not reader.eof and (piece := reader.decompress(data, _PIECE_BYTES)):

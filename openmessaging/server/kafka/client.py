@@ -117,9 +117,9 @@ class Client:
             self.need(action, ANYWHERE, Error.GROUP_AUTHORIZATION_FAILED)
 
     def queue(self, topic: str, action: Action) -> Queue:
-        """A topic's queue, for an action. A fetch names no group, so receiving in any counts as BROWSE."""
+        """A topic's queue, for an action. BROWSE is checked as in `may_fetch`."""
         name = self.topics.queue_name(topic)
-        if action is Action.BROWSE and not self.may(action, name) and self._receives_from(name):
+        if action is Action.BROWSE and not self.may(action, name) and self.may_fetch(name):
             action = Action.USE
         self.need(action, name)
         if (queue := self.topics.engine.queues.get(name)) is None:
@@ -127,8 +127,9 @@ class Client:
         decisions.check_readable(queue)
         return queue
 
-    def _receives_from(self, queue: str) -> bool:
-        return self.identity is not None and self.identity.receives_from(queue)
+    def may_fetch(self, queue: str) -> bool:
+        """Whether it may read a queue. A fetch names no group, so receiving in any is enough."""
+        return self.may(Action.BROWSE, queue) or (self.identity is not None and self.identity.receives_from(queue))
 
     def partition(self, topic: str, number: int, action: Action) -> Partition:
         """A topic's partition, for an action. Any but LOOK makes a topic of a queue that is none yet."""

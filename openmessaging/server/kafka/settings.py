@@ -17,7 +17,7 @@ from openmessaging.model.limits import MAX_BATCH_BYTES
 
 TOPIC, BROKER = 2, 4
 """Types of resources."""
-OWN, DEFAULT = 1, 5
+OWN, STATIC, DEFAULT = 1, 4, 5
 """Sources of a value."""
 BOOLEAN, STRING, INT, LONG, DOUBLE, LIST = 1, 2, 3, 5, 6, 7
 """Types of values."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from openmessaging.model.kafka.errors import Error
+from openmessaging.server.kafka import authorized
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.client import CLUSTER_ID, NODE_ID, Client
 
@@ -14,4 +15,7 @@ async def handle(client: Client, request: m.DescribeClusterRequest) -> m.Describ
     if request.endpoint_type != _BROKERS:
         return m.DescribeClusterResponse(0, Error.MISMATCHED_ENDPOINT_TYPE, "this is a broker. Use bootstrap.servers")
     brokers = [m.DescribeClusterBroker(NODE_ID, *client.broker)]
-    return m.DescribeClusterResponse(cluster_id=CLUSTER_ID, controller_id=NODE_ID, brokers=brokers)
+    response = m.DescribeClusterResponse(cluster_id=CLUSTER_ID, controller_id=NODE_ID, brokers=brokers)
+    if request.include_cluster_authorized_operations:
+        response.cluster_authorized_operations = authorized.on_cluster(client)
+    return response

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from openmessaging.model.kafka.errors import Error, KafkaError
+from openmessaging.server.config import join_address
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka import settings
 from openmessaging.server.kafka.client import NODE_ID, Client
@@ -33,7 +34,9 @@ def _settings(client: Client, kind: int, name: str) -> list[tuple[str, str, int,
     if kind != settings.BROKER or name not in ("", str(NODE_ID)):
         raise KafkaError(Error.INVALID_REQUEST, f"only topics and the broker {NODE_ID} have settings")
     limits = client.topics.engine.limits
+    protocol = ("SASL_" if client.node.security.active else "") + ("SSL" if client.credentials.secure else "PLAINTEXT")
     values = {
+        "advertised.listeners": (f"{protocol}://{join_address(client.broker)}", settings.LIST),
         "auto.create.topics.enable": (str(limits.auto_create).lower(), settings.BOOLEAN),
         "broker.id": (NODE_ID, settings.INT),
         "default.replication.factor": (1, settings.INT),
@@ -48,4 +51,4 @@ def _settings(client: Client, kind: int, name: str) -> list[tuple[str, str, int,
         "node.id": (NODE_ID, settings.INT),
         "num.partitions": (limits.default_partitions, settings.INT),
     }
-    return [(key, str(value), settings.DEFAULT, value_type) for key, (value, value_type) in values.items() if name]
+    return [(key, str(value), settings.STATIC, value_type) for key, (value, value_type) in values.items() if name]

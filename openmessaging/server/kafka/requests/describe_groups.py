@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from openmessaging.broker.assignment import Phase
+from openmessaging.server.kafka import authorized
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.client import Client
 from openmessaging.server.kafka.coordinator import CONSUMER
@@ -17,7 +18,10 @@ async def handle(client: Client, request: m.DescribeGroupsRequest) -> m.Describe
         with client.reporting(result):
             client.need_group(Action.LOOK, group_id, client.coordinator.subscribed(group_id))
             group = client.coordinator.group(group_id)
-            if not group.members and not any(client.may(Action.LOOK, x.queue.name) for x in stored.get(group_id, ())):
+            queues = [*client.coordinator.subscribed(group_id), *(each.queue.name for each in stored.get(group_id, ()))]
+            if request.include_authorized_operations:
+                result.authorized_operations = authorized.on_group(client, group_id, queues)
+            if not group.members and not any(client.may(Action.LOOK, queue) for queue in queues):
                 result.group_state = "Dead"
                 continue
             result.group_state, result.protocol_type = group.phase, group.protocol_type or CONSUMER

@@ -5,14 +5,16 @@ A missing topic is created if both the client and `store.auto_create` allow it.
 
 from __future__ import annotations
 
+from functools import partial
+
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry
 from openmessaging.broker.queue import Queue
 from openmessaging.broker.topics import decisions
 from openmessaging.broker.topics.reader import LEADER_EPOCH
 from openmessaging.model.kafka.errors import Error, KafkaError
+from openmessaging.server.kafka import authorized, names
 from openmessaging.server.kafka import messages as m
-from openmessaging.server.kafka import names
 from openmessaging.server.kafka.client import CLUSTER_ID, NODE_ID, Client
 from openmessaging.serving.security.grants import Action
 
@@ -22,10 +24,13 @@ _HERE = [NODE_ID]
 async def handle(client: Client, request: m.MetadataRequest) -> m.MetadataResponse:
     """Describe the given topics, or all."""
     response = m.MetadataResponse(0, [m.MetadataResponseBroker(NODE_ID, *client.broker)], CLUSTER_ID, NODE_ID)
+    if request.include_cluster_authorized_operations:
+        response.cluster_authorized_operations = authorized.on_cluster(client)
+    describe = partial(_describe, client, request)
     if request.topics is None or (client.version == 0 and not request.topics):
         for topic, queue in client.topics.all().items():
             if client.may(Action.LOOK, queue.name):
-                response.topics.append(_describe(m.MetadataResponseTopic(name=topic), queue))
+                response.topics.append(describe(m.MetadataResponseTopic(name=topic), queue))
         return response
     by_id = client.topics.by_id() if any(any(each.topic_id) for each in request.topics) else {}
     for wanted in dict.fromkeys(each.topic_id if any(each.topic_id) else each.name or "" for each in request.topics):
@@ -35,12 +40,12 @@ async def handle(client: Client, request: m.MetadataRequest) -> m.MetadataRespon
                 result.topic_id = wanted
                 if wanted not in by_id:
                     raise KafkaError(Error.UNKNOWN_TOPIC_ID)
-                _describe(result, client.queue(by_id[wanted], Action.LOOK)).name = by_id[wanted]
+                describe(result, client.queue(by_id[wanted], Action.LOOK)).name = by_id[wanted]
             else:
                 result.name = wanted
                 if request.allow_auto_topic_creation:
                     _create_if_missing(client, wanted)
-                _describe(result, client.queue(wanted, Action.LOOK))
+                describe(result, client.queue(wanted, Action.LOOK))
     return response
 
 
@@ -56,7 +61,11 @@ def _create_if_missing(client: Client, topic: str) -> None:
         client.change(None, decide)
 
 
-def _describe(result: m.MetadataResponseTopic, queue: Queue) -> m.MetadataResponseTopic:
+def _describe(
+    client: Client, request: m.MetadataRequest, result: m.MetadataResponseTopic, queue: Queue
+) -> m.MetadataResponseTopic:
+    if request.include_topic_authorized_operations:
+        result.topic_authorized_operations = authorized.on_topic(client, queue.name)
     result.topic_id = names.topic_id(queue)
     result.partitions = [
         m.MetadataResponsePartition(0, number, NODE_ID, LEADER_EPOCH, _HERE, _HERE) for number in range(queue.count)

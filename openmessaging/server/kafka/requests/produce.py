@@ -14,7 +14,7 @@ from openmessaging.broker.entry import Entry
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.topics import decisions
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.model.kafka.batch import CheckedBatch, check, with_append_time
+from openmessaging.model.kafka.batch import CheckedBatch, check, records, with_append_time
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka import settings
@@ -26,8 +26,9 @@ from openmessaging.serving.security.grants import Action
 async def handle(client: Client, request: m.ProduceRequest) -> m.ProduceResponse | None:
     """Store the batches. With `acks=0` there is no answer, so a failure closes the connection."""
     response, failure = m.ProduceResponse(), 0
-    while pause := client.throttle():  # noqa: ASYNC110 - the user's other connections may be first
-        await asyncio.sleep(pause)
+    while pause := client.throttle():
+        # A client that has given up waiting will send the batch again, unless it wanted no answer.
+        await (client.wait(seconds=pause) if request.acks else asyncio.sleep(pause))
     refusal = _check_request(client, request)
     for topic in request.topic_data:
         results: list[m.PartitionProduceResponse] = []
@@ -67,6 +68,7 @@ def _store(client: Client, partition: Partition, data: bytes, result: m.Partitio
         raise KafkaError(Error.MESSAGE_TOO_LARGE, f"a batch for {queue.name} has more than {limit:,} bytes. {step}")
     batch, arrived_ms = check(data), client.node.now_ms()
     if queue.compact and batch.keyless:
+        result.record_errors = [m.BatchIndexAndErrorMessage(x.delta, "no key") for x in records(data) if x.key is None]
         raise KafkaError(Error.INVALID_RECORD, f"{queue.name} is compacted, so each record needs a key")
     if own.get("message.timestamp.type") == "LogAppendTime":
         batch, result.log_append_time_ms = with_append_time(batch, arrived_ms), arrived_ms

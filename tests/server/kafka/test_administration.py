@@ -1,0 +1,125 @@
+"""Topics, groups and their offsets."""
+
+import pytest
+
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.kafka.errors import Error
+from openmessaging.server.kafka import messages as m
+from openmessaging.server.kafka.configure import configure
+from openmessaging.serving.security import Security
+from tests.server.kafka.conftest import KAFKA
+from tests.server.kafka.wire import Wire, batch, join
+from tests.servers import config_of, memory, serving
+from tests.waiting import until
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"retention": "1"},
+        {"retention.ms": "1d"},
+        {"retention.ms": None},
+        {"max.message.bytes": "3000000000"},
+        {"cleanup.policy": "compact,delete"},
+        {"cleanup.policy": "compact", "min.compaction.lag.ms": "1"},
+    ],
+)
+def test_a_wrong_setting_is_refused_by_name(wire, settings):
+    refused = wire.create("new", settings=settings)
+    assert refused.error_code == Error.INVALID_CONFIG
+    assert [*settings][-1] in refused.error_message
+    assert "new" not in wire.topics()
+
+
+def test_a_topic_is_checked_created_and_deleted_with_its_offsets(wire):
+    assert wire.create("t").error_code == Error.TOPIC_ALREADY_EXISTS
+    assert {wire.create("new", count).error_code for count in (0, -2, 1025)} == {Error.INVALID_PARTITIONS}
+    assert wire.create("new", -1, validate_only=True).num_partitions == 1
+    (before,) = wire.topics().values()
+    wire.commit("g", "t", 5)
+    delete = m.DeleteTopicsRequest([m.DeleteTopicState(None, before.topic_id)])
+    assert wire.call(delete).responses[0].name == "t"
+    assert wire.create("t").topic_id != before.topic_id
+    assert wire.call(delete).responses[0].error_code == Error.UNKNOWN_TOPIC_ID
+    assert wire.committed("g", "t").committed_offset == -1
+
+
+@pytest.mark.parametrize(("server", "client"), [(True, True), (True, False), (False, True)])
+def test_a_topic_is_created_on_first_use_if_both_sides_allow_it(server, client):
+    with (
+        serving(memory(), {"auto_create": server, "partitions": 3}, kafka=KAFKA) as served,
+        Wire(served.node.kafka.bootstrap_servers) as wire,
+    ):
+        (found,) = wire.call(m.MetadataRequest([m.MetadataRequestTopic(name="new")], client)).topics
+        assert (found.error_code, len(found.partitions)) == ((0, 3) if server and client else (3, 0))
+
+
+def test_tools_find_the_brokers_settings_and_the_sizes(wire):
+    wire.produce("t", batch(bytes(5000)))
+    asked = m.DescribeConfigsRequest([m.DescribeConfigsResource(4, "1", ["default.replication.factor"])])
+    assert [each.value for each in wire.call(asked).results[0].configs] == ["1"]
+    assert 5000 < wire.call(m.DescribeLogDirsRequest(None)).results[0].topics[0].partitions[0].partition_size < 5200
+
+
+def test_an_offset_is_given_back_as_it_was_committed(wire):
+    wire.create("two", 2)
+    wire.produce("two", batch(b"a", b"b", b"c"))
+    for offset in (99, 1):
+        assert wire.commit("g", "two", offset, metadata="ü") == 0
+        wire.delete_records("two", 2)
+        assert wire.committed("g", "two") == m.OffsetFetchResponsePartition(0, offset, 0, "ü")
+    assert wire.committed("g", "two", 1).committed_offset == -1
+    assert wire.commit("g", "two", 0, metadata="x" * 5000) == Error.OFFSET_METADATA_TOO_LARGE
+    assert wire.commit("g", "two", 0, 2) == Error.UNKNOWN_TOPIC_OR_PARTITION
+    (everything,) = wire.call(m.OffsetFetchRequest(groups=[m.OffsetFetchRequestGroup("g", topics=None)])).groups
+    assert [(each.name, len(each.partitions)) for each in everything.topics] == [("two", 1)]
+
+
+def state(wire):
+    return wire.call(m.DescribeGroupsRequest(["g"])).groups[0].group_state
+
+
+@pytest.mark.parametrize("whole", [True, False])
+def test_a_group_or_its_offsets_are_deleted_only_without_members(wire, whole):
+    def delete():
+        if whole:
+            return wire.call(m.DeleteGroupsRequest(["g"])).results[0].error_code
+        found = wire.call(
+            m.OffsetDeleteRequest("g", [m.OffsetDeleteRequestTopic("t", [m.OffsetDeleteRequestPartition()])])
+        )
+        return found.error_code or found.topics[0].partitions[0].error_code
+
+    joined = wire.join_alone("g", group_instance_id="one")
+    assert (wire.commit("g", "t", 0), wire.commit("g", "t", 0, joined=joined)) == (Error.UNKNOWN_MEMBER_ID, 0)
+    assert (delete(), state(wire)) == (Error.NON_EMPTY_GROUP if whole else Error.GROUP_SUBSCRIBED_TO_TOPIC, "Stable")
+    wire.call(m.LeaveGroupRequest("g", members=[m.MemberIdentity("", "one")]))
+    assert (state(wire), delete(), state(wire), delete()) == ("Empty", 0, "Dead", Error.GROUP_ID_NOT_FOUND)
+
+
+@pytest.mark.parametrize("version", [5, 9])
+def test_a_static_leader_that_restarts_does_not_assign_again(wire, version):
+    first = wire.join_alone("g", group_instance_id="one")
+    second = wire.call(join("g", group_instance_id="one"), version)
+    assert second.generation_id == first.generation_id
+    assert (second.leader == second.member_id) == second.skip_assignment == (version == 9)
+
+
+def test_a_silent_member_is_removed(served, wire):
+    joined = wire.call(join("g", session_timeout_ms=20), 3)
+    until(lambda: state(wire) == "Dead")
+    assert wire.commit("g", "t", 0, joined=joined) == Error.UNKNOWN_MEMBER_ID
+    assert not served.node.driver.runner.assigned
+
+
+@pytest.mark.parametrize(
+    ("sections", "reason"),
+    [
+        ({"kafka": {"listen": "0.0.0.0:9092"}}, "no users"),
+        ({"kafka": KAFKA, "cluster": {"file": "cluster.toml"}}, "cluster"),
+        ({"kafka": {**KAFKA, "advertise": "PLAINTEXT://broker:9092"}}, "HOST:PORT"),
+        ({"kafka": {**KAFKA, "advertise": "broker"}}, "HOST:PORT"),
+    ],
+)
+def test_what_cannot_work_is_refused_at_the_start(sections, reason):
+    with pytest.raises(OMSRuntimeException, match=reason):
+        configure(config_of(memory(), **sections), Security())
