@@ -66,6 +66,24 @@ SECTIONS = (
         ],
     ),
     Section(
+        "kafka_protocol",
+        "Kafka's protocol beside Kafka",
+        "confluent-kafka drives both. `oms-kafka` is `oms serve --kafka`.",
+        [
+            Runs(
+                workloads,
+                f"--on kafka,oms-kafka --sync {sync}",
+                repeats=3,
+                time_scale=0.7,
+                pairs=[("kafka", "oms-kafka")],
+            )
+            for workloads, sync in (
+                ("produce-100b produce-1kb consume-100b consume-1kb", "later"),
+                ("one-sender produce-1kb", "always"),
+            )
+        ],
+    ),
+    Section(
         "clients",
         "This library beside native clients",
         "Both use the same server; `+api` is this library. "

@@ -50,6 +50,7 @@ SERVED = {
     "OffsetDelete": (0, 0),
     "DescribeCluster": (0, 1),
     "DescribeProducers": (0, 0),
+    "ConsumerGroupHeartbeat": (0, 1),
 }
 """The oldest and newest version of each request."""
 HEAD = '''\
@@ -90,6 +91,8 @@ def fields_of(struct: Definition, served: tuple[int, int]) -> list[Definition]:
 
 def structs(name: str, struct: Definition, served: tuple[int, int]) -> Iterator[tuple[str, list[Definition]]]:
     """The name and fields of a struct, after those of the structs in it."""
+    for common in struct.get("commonStructs", ()):
+        yield from structs(common["name"], common, served)
     fields = fields_of(struct, served)
     for field in fields:
         if "fields" in field:
@@ -130,8 +133,10 @@ def source() -> str:
     found = {key: dict(structs("".join(key), message, SERVED[key[0]])) for key, message in messages.items()}
     uses = Counter(name for each in found.values() for name in each)
     lines = [HEAD]
-    for (api, _), each in found.items():
+    for (api, side), each in found.items():
+        both = found[api, "Request"].keys() & found[api, "Response"].keys()
         names = {name: name if uses[name] == 1 else api + name.removeprefix("AlterConfigs") for name in each}
+        names |= {name: api + side + name for name in both}
         for name, fields in each.items():
             lines += [f"class {names[name]}(Message):", *(declaration(x, SERVED[api][1], names) for x in fields)]
     lines.append("APIS = (")

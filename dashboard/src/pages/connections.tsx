@@ -22,7 +22,7 @@ export function ConnectionsPage() {
     <Page title="Connections">
       {data ? (
         <div class="card">
-          <p class="muted">Clients of the native protocol. Of HTTP, {data.http} connections are open, this page's among them.</p>
+          <p class="muted">Clients of the native protocol and of Kafka's. Of HTTP, {data.http} connections are open, this page's among them.</p>
           <Table caption="Connections" columns={columns} rows={data.connections} id={(each) => `${each.address} ${each.sinceMs}`} empty="No program is connected." />
         </div>
       ) : (

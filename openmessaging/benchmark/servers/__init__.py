@@ -4,7 +4,7 @@ from openmessaging.benchmark.servers.artemis import ArtemisServer
 from openmessaging.benchmark.servers.kafka import KafkaServer
 from openmessaging.benchmark.servers.mosquitto import MosquittoServer
 from openmessaging.benchmark.servers.nats import NatsServer
-from openmessaging.benchmark.servers.oms import OmsServe
+from openmessaging.benchmark.servers.oms import OmsKafka, OmsServe
 from openmessaging.benchmark.servers.oms_cluster import OmsCluster
 from openmessaging.benchmark.servers.pulsar import PulsarServer
 from openmessaging.benchmark.servers.rabbitmq import RabbitmqServer
@@ -15,6 +15,7 @@ from openmessaging.benchmark.servers.server import BenchServer
 SERVERS: dict[str, type[BenchServer]] = {
     "oms": OmsServe,
     "oms-cluster": OmsCluster,
+    "oms-kafka": OmsKafka,
     "kafka": KafkaServer,
     "redis": RedisServer,
     "nats": NatsServer,
@@ -34,6 +35,7 @@ __all__ = [
     "MosquittoServer",
     "NatsServer",
     "OmsCluster",
+    "OmsKafka",
     "OmsServe",
     "PulsarServer",
     "RabbitmqServer",

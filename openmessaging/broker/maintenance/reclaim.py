@@ -21,6 +21,8 @@ from openmessaging.storage.interface import SegmentInfo
 
 COPY_SHARE = 0.25
 """A segment is copied forward when at most this share of its bytes is still needed."""
+EXPIRE_INTERVAL = 60.0
+"""Seconds between the checks of `expire_topics`."""
 _COPY_BATCHES = 256
 _COPY_BYTES = 1 << 20
 """Maximum bytes copied per entry, which bounds how long the lock is held."""
@@ -66,6 +68,7 @@ class Reclaimer:
         self._delayed: list[tuple[int, int, int, int]] = []
         """Delayed batches of the scanned segment: (partition id, start, end, bytes)."""
         self._windows: dict[int, tuple[int, int, int]] = {}
+        self._expire_at = 0.0
         self.blocked = False
         """Whether the oldest segment only waits for a snapshot to cover it."""
 
@@ -87,6 +90,25 @@ class Reclaimer:
             if self.blocked or not self._drop(end_index):
                 return dropped
             dropped += 1
+
+    def expire_topics(self) -> None:
+        """Trim Kafka's topics by their age limit, also where other queues keep the segment. Raises 1501."""
+        runner, starts = self._runner, {}
+        if not runner.engine.topics or runner.clock.monotonic() < self._expire_at:
+            return
+        self._expire_at = runner.clock.monotonic() + EXPIRE_INTERVAL
+        for queue in list(runner.engine.topics.values()):
+            if (age := queue.config.get("retention_age")) is None:
+                continue
+            for partition in queue.partitions:
+                start = self._stored_before(partition, runner.clock.now_ms() - int(age * 1000))
+                if start > partition.start:
+                    starts[partition.id] = start
+                self._gil_yield()
+        if starts:
+            runner.change(lambda _, now_ms: Entry(now_ms, [Trim(*each) for each in starts.items()]))
+        for each in starts.items():
+            runner.indexes.trim(*each)
 
     def _vacate(self, segment: SegmentInfo, end_index: int, covered: int) -> bool:
         """Trim or copy all batches of a segment; False if too many are live or no snapshot covers it yet."""
@@ -228,20 +250,21 @@ class Reclaimer:
         or beyond `retention_bytes`, whichever frees most."""
         visible = partition.visible
         config = partition.queue.config
-
-        def older_than(age_ms: int) -> int:
-            entry = self._runner.indexes.find_time(partition.id, now_ms - age_ms)
-            return visible if entry is None else entry.base_offset
-
         if partition.queue.topic is not None and not partition.queue.compact:
-            limit = max(partition.start, min(limit, older_than(TOPIC_RETENTION_MS)))
+            limit = max(partition.start, min(limit, self._stored_before(partition, now_ms - TOPIC_RETENTION_MS)))
         age = config.get("retention_age")
         if age is not None:
-            limit = max(limit, older_than(int(age * 1000)))
+            limit = max(limit, self._stored_before(partition, now_ms - int(age * 1000)))
         size = config.get("retention_bytes")
         if size is not None:
             limit = max(limit, self._within(partition, int(size), visible))
         return min(limit, visible)
+
+    def _stored_before(self, partition: Partition, time_ms: int) -> int:
+        """The offset below which all messages were stored before a time."""
+        visible = partition.visible
+        entry = self._runner.indexes.find_time(partition.id, time_ms)
+        return visible if entry is None else min(entry.base_offset, visible)
 
     def _within(self, partition: Partition, size_bytes: int, visible: int) -> int:
         """The offset from which the newest messages fit in `size_bytes`, computed incrementally."""

@@ -56,7 +56,8 @@ class Sequences:
                     return offset
             expected = (producer.batches[-1][1] + 1) % WRAP
         if batch.first != expected:
-            raise KafkaError(Error.OUT_OF_ORDER_SEQUENCE_NUMBER)
+            reason = "a producer's previous batch is missing: it was refused, or the store was restored without it"
+            raise KafkaError(Error.OUT_OF_ORDER_SEQUENCE_NUMBER, reason)
         return None
 
     def record(self, batch: RecordSequence, now_ms: int) -> None:

@@ -118,9 +118,9 @@ def command(
     """Run workloads on systems, and write a result file for each run and a report.
 
     WORKLOAD is a workload file or set of the OpenMessaging Benchmark, or a built-in one; the default is `simple`.
-    It starts these systems itself: embedded, oms, oms-cluster, kafka, redis, nats, rabbitmq, pulsar, rocketmq,
-    mosquitto, artemis; `all` that are installed; and null, which measures the generator. The exit code is 1 if a run
-    failed.
+    It starts these systems itself: embedded, oms, oms-cluster, oms-kafka, kafka, redis, nats, rabbitmq,
+    pulsar, rocketmq, mosquitto, artemis; `all` that are installed; and null, which measures the generator. The exit
+    code is 1 if a run failed.
     """
     from msgspec.structs import replace
 

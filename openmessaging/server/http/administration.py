@@ -60,7 +60,8 @@ async def connections(request: Request) -> Connections:
     """GET /v1/connections"""
     require(request, Action.ADMIN, "see connections")
     node = request.app.node
-    return Connections(node.http.connections if node.http else 0, node.server.clients())
+    clients = node.server.clients() + [each.info() for each in (node.kafka.open if node.kafka else ())]
+    return Connections(node.http.connections if node.http else 0, sorted(clients, key=lambda each: each.since_ms))
 
 
 async def users(request: Request) -> UserList:

@@ -55,6 +55,8 @@ class Client:
         """Of the current request, as are `id` and `operation`."""
         self.identity: Identity | None = None
         self.usage: Usage | None = None
+        self.joined: list[tuple[str, str]] = []
+        """The queues of its last join, each with the group."""
         self.mechanism = ""
         """The SASL mechanism whose token is expected."""
         self.sends_bare_token = False
@@ -106,7 +108,8 @@ class Client:
             try:
                 self._guard.need(self.operation, action, resource, audited=action is Action.MANAGE)
             except OMSRuntimeException as failure:
-                raise kafka_error(failure, refusal) from None
+                hint = ". A producer needs send instead, a consumer receive" if action is Action.LOOK else ""
+                raise KafkaError(refusal, kafka_error(failure).reason + hint) from None
 
     def need_group(self, action: Action, group_id: str, queues: Collection[str]) -> None:
         """Authorize an action on a group in each of some queues. Without any, it must be allowed somewhere."""
@@ -132,13 +135,17 @@ class Client:
         return self.may(Action.BROWSE, queue) or (self.identity is not None and self.identity.receives_from(queue))
 
     def partition(self, topic: str, number: int, action: Action) -> Partition:
-        """A topic's partition, for an action. Any but LOOK makes a topic of a queue that is none yet."""
+        """A topic's partition, for an action. Its queue becomes a topic, unless the user only looks or browses."""
         queue = self.queue(topic, action)
         if not 0 <= number < queue.count:
             raise KafkaError(Error.UNKNOWN_TOPIC_OR_PARTITION)
-        if queue.topic is None and action is not Action.LOOK:
+        if queue.topic is None and action is not Action.LOOK and not self._only_browses(queue.name):
             self.adopt(queue, topic)
         return queue.partitions[number]
+
+    def _only_browses(self, queue: str) -> bool:
+        assert self.identity is not None
+        return not (self.may(Action.SEND | Action.MANAGE, queue) or self.identity.receives_from(queue))
 
     def adopt(self, queue: Queue, topic: str) -> None:
         """Make a topic of a queue, unless it is one."""

@@ -22,6 +22,8 @@ Parts = list[bytes | memoryview]
 MAX_ITEMS = 100_000
 """Of all arrays of a request together: an item of one byte would otherwise take a hundred in memory."""
 MAX_STRING_BYTES = (1 << 15) - 1
+_ABSENT, _PRESENT = b"\xff", b"\1"
+"""The byte before a struct that may be null."""
 _FORMATS = {"bool": "?", "int8": "b", "int16": "h", "int32": "i", "int64": "q", "uuid": "16s"}
 _FIXED = {kind: struct.Struct(f">{code}") for kind, code in _FORMATS.items()}
 
@@ -136,7 +138,8 @@ def _reader(wire: Wire, version: int, flexible: bool) -> _Read:
         item = _reader(Wire(kind), version, flexible)
         return _sized_reader(wire, version, flexible, lambda reader, size: [item(reader) for _ in reader.counted(size)])
     if not isinstance(kind, str):
-        return _struct_reader(kind, version, flexible)
+        read = _struct_reader(kind, version, flexible)
+        return read if version < wire.null_since else lambda reader: None if reader.take(1) == _ABSENT else read(reader)
     if kind in _FIXED:
         return _fixed_reader(_FIXED[kind])
     if kind == "records":
@@ -206,7 +209,14 @@ def _writer(wire: Wire, version: int, flexible: bool) -> _Write:
 
         return write_array
     if not isinstance(kind, str):
-        return _struct_writer(kind, version, flexible)
+        write = _struct_writer(kind, version, flexible)
+
+        def write_nullable(parts: Parts, value: Message | None) -> None:
+            parts.append(_ABSENT if value is None else _PRESENT)
+            if value is not None:
+                write(parts, value)
+
+        return write if version < wire.null_since else write_nullable
     if kind in _FIXED:
         pack = _FIXED[kind].pack
         return lambda parts, value: parts.append(pack(value))

@@ -23,6 +23,9 @@ def configure(config: Config, security: Security) -> Callable[[Node], Listener] 
     if config.cluster.file:
         step = "Leave --kafka out, or run a single server"
         raise error(1418, "a node of a cluster cannot serve Kafka's clients", next_step=step, field="kafka.listen")
+    if "://" in config.kafka.listen:
+        step = "Write HOST:PORT. The users and [tls] decide the security protocol"
+        raise error(1418, f"kafka.listen: {config.kafka.listen} is no address", next_step=step, field="kafka.listen")
     host, port = listen_address(config, security, config.kafka.listen, "kafka.listen")
     advertised = _advertised(config.kafka.advertise) or ("" if host in _WILDCARDS else host, 0)
     tls = security.tls(config.tls)

@@ -20,6 +20,7 @@ from openmessaging.server.kafka.client import Client, Hangup
 from openmessaging.server.kafka.codec import Api, Message, Parts, Reader, encode
 from openmessaging.server.kafka.requests import api_versions, sasl
 from openmessaging.server.kafka.requests.table import BEFORE_SIGN_IN, HANDLERS
+from openmessaging.serving.native.state import ClientInfo, as_address
 
 if TYPE_CHECKING:
     from openmessaging.server.kafka.listener import KafkaListener
@@ -59,6 +60,7 @@ class Connection(asyncio.Protocol):
         """When the unanswered produce requests arrived."""
         self._paused = self._ended = False
         self._opened = self._heard = monotonic()
+        self._since_ms = self._node.now_ms()
         self._timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -101,6 +103,19 @@ class Connection(asyncio.Protocol):
     def resume_writing(self) -> None:
         """Go on with the next request."""
         self._writable.set()
+
+    def info(self) -> ClientInfo:
+        """Describe the client for administrators."""
+        client = self.client
+        return ClientInfo(
+            f"{client.id} (Kafka)".lstrip(),
+            as_address(self._transport.get_extra_info("peername")),
+            "" if client.identity is None else client.identity.name,
+            self._since_ms,
+            [each for each in client.joined if each in client.topics.runner.assigned],
+            self._buffered,
+            self._writable.is_set(),
+        )
 
     def finish(self) -> asyncio.Task[None]:
         """Take no more requests; return the task that ends with the connection."""

@@ -952,6 +952,49 @@ class DescribeProducersResponse(Message):
     topics: Annotated[list[TopicResponse], Wire(TopicResponse, array=True)] = []
 
 
+class ConsumerGroupHeartbeatRequestTopicPartitions(Message):
+    topic_id: Annotated[bytes, Wire("uuid")] = bytes(16)
+    partitions: Annotated[list[int], Wire("int32", array=True)] = []
+
+
+class ConsumerGroupHeartbeatRequest(Message):
+    group_id: Annotated[str, Wire("string")] = ""
+    member_id: Annotated[str, Wire("string")] = ""
+    member_epoch: Annotated[int, Wire("int32")] = 0
+    instance_id: Annotated[str | None, Wire("string", null_since=0)] = None
+    rack_id: Annotated[str | None, Wire("string", null_since=0)] = None
+    rebalance_timeout_ms: Annotated[int, Wire("int32")] = -1
+    subscribed_topic_names: Annotated[list[str] | None, Wire("string", array=True, null_since=0)] = None
+    subscribed_topic_regex: Annotated[str | None, Wire("string", since=1, null_since=1)] = None
+    server_assignor: Annotated[str | None, Wire("string", null_since=0)] = None
+    topic_partitions: Annotated[
+        list[ConsumerGroupHeartbeatRequestTopicPartitions] | None,
+        Wire(ConsumerGroupHeartbeatRequestTopicPartitions, array=True, null_since=0),
+    ] = None
+
+
+class ConsumerGroupHeartbeatResponseTopicPartitions(Message):
+    topic_id: Annotated[bytes, Wire("uuid")] = bytes(16)
+    partitions: Annotated[list[int], Wire("int32", array=True)] = []
+
+
+class Assignment(Message):
+    topic_partitions: Annotated[
+        list[ConsumerGroupHeartbeatResponseTopicPartitions],
+        Wire(ConsumerGroupHeartbeatResponseTopicPartitions, array=True),
+    ] = []
+
+
+class ConsumerGroupHeartbeatResponse(Message):
+    throttle_time_ms: Annotated[int, Wire("int32")] = 0
+    error_code: Annotated[int, Wire("int16")] = 0
+    error_message: Annotated[str | None, Wire("string", null_since=0)] = None
+    member_id: Annotated[str | None, Wire("string", null_since=0)] = None
+    member_epoch: Annotated[int, Wire("int32")] = 0
+    heartbeat_interval_ms: Annotated[int, Wire("int32")] = 0
+    assignment: Annotated[Assignment | None, Wire(Assignment, null_since=0)] = None
+
+
 APIS = (
     Api(0, ProduceRequest, ProduceResponse, 0, 11, 9),
     Api(1, FetchRequest, FetchResponse, 4, 12, 12),
@@ -984,4 +1027,5 @@ APIS = (
     Api(47, OffsetDeleteRequest, OffsetDeleteResponse, 0, 0, 99),
     Api(60, DescribeClusterRequest, DescribeClusterResponse, 0, 1, 0),
     Api(61, DescribeProducersRequest, DescribeProducersResponse, 0, 0, 0),
+    Api(68, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, 0, 1, 0),
 )

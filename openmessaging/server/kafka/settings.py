@@ -98,7 +98,8 @@ def checked(given: Mapping[str, str | None]) -> dict[str, str]:
         kind, default, values = setting(name)
         bits = {INT: 31, LONG: 63}.get(kind)
         if text is None or not re.fullmatch(values, text := text.strip()) or (bits and int(text).bit_length() > bits):
-            raise KafkaError(Error.INVALID_CONFIG, f"{name} cannot be {text!r}. A right value is {default!r}")
+            form = f"a whole number without a unit, of at most {bits} bits" if bits else f"a value such as {default!r}"
+            raise KafkaError(Error.INVALID_CONFIG, f"{name} cannot be {text!r}. Give {form}")
         settings[name] = text
     policies = items(value(settings, "cleanup.policy"))
     if "compact" in policies and ("delete" in policies or int(value(settings, "min.compaction.lag.ms"))):

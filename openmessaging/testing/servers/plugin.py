@@ -125,6 +125,7 @@ def oms_kafka() -> Iterator[OmsServer]:
     """An empty broker for one test. Kafka's clients connect to its `bootstrap_servers`."""
     with OmsServer(kafka=True, arguments=["--flush", "never"]) as server:
         yield server
+        print(server.log_tail())  # pytest shows it for a failed test
 
 
 def _fixture(name: str) -> Any:

@@ -1,5 +1,6 @@
 """Topics, groups and their offsets."""
 
+import httpx
 import pytest
 
 from openmessaging.model.errors import OMSRuntimeException
@@ -10,7 +11,7 @@ from openmessaging.serving.security import Security
 from tests.server.kafka.conftest import KAFKA
 from tests.server.kafka.wire import Wire, batch, join
 from tests.servers import config_of, memory, serving
-from tests.waiting import until
+from tests.waiting import PATIENCE, until
 
 
 @pytest.mark.parametrize(
@@ -104,6 +105,26 @@ def test_a_static_leader_that_restarts_does_not_assign_again(wire, version):
     assert (second.leader == second.member_id) == second.skip_assignment == (version == 9)
 
 
+def test_operators_see_the_client_and_its_group():
+    with (
+        serving(memory(), kafka=KAFKA, http={"listen": "127.0.0.1:0"}) as served,
+        Wire(served.node.kafka.bootstrap_servers) as wire,
+        httpx.Client(base_url=served.http, timeout=PATIENCE, trust_env=False) as http,
+    ):
+        wire.create("t")
+        wire.produce("t", batch(b"a", b"b", b"c"))
+        joined = wire.join_alone("g")
+        for offset in (0, 2):
+            wire.commit("g", "t", offset, joined=joined)
+        (client,) = http.get("/v1/connections").json()["connections"]
+        assert (client["client"], client["groups"]) == ("test (Kafka)", [["default://t", "g"]])
+        assert set(http.get("/metrics").text.splitlines()) > {
+            'oms_connections{protocol="kafka"} 1',
+            'oms_group_lag_messages{queue="default://t",group="g"} 1',
+            'oms_group_acknowledged_messages_total{queue="default://t",group="g"} 2',
+        }
+
+
 def test_a_silent_member_is_removed(served, wire):
     joined = wire.call(join("g", session_timeout_ms=20), 3)
     until(lambda: state(wire) == "Dead")
@@ -115,6 +136,7 @@ def test_a_silent_member_is_removed(served, wire):
     ("sections", "reason"),
     [
         ({"kafka": {"listen": "0.0.0.0:9092"}}, "no users"),
+        ({"kafka": {"listen": "PLAINTEXT://127.0.0.1:9092"}}, "HOST:PORT"),
         ({"kafka": KAFKA, "cluster": {"file": "cluster.toml"}}, "cluster"),
         ({"kafka": {**KAFKA, "advertise": "PLAINTEXT://broker:9092"}}, "HOST:PORT"),
         ({"kafka": {**KAFKA, "advertise": "broker"}}, "HOST:PORT"),

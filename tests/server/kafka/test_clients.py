@@ -91,6 +91,14 @@ def test_a_transactional_producer_is_refused_with_the_reason(address):
     with pytest.raises(KafkaException, match="no transactions") as refusal:
         producer.init_transactions(PATIENCE)
     assert refusal.value.args[0].fatal()
+    producer.close()
+
+
+def test_a_consumer_of_the_newer_group_protocol_is_refused(address, wire, caplog):
+    with consumer_of(address, group_protocol="consumer") as consumer:
+        consumer.subscribe(["t"])
+        assert "not supported" in consumer.poll(PATIENCE).error().str()
+    assert "group.protocol=classic" in caplog.text
 
 
 async def test_aiokafka_goes_on_from_its_commit_after_a_kill(oms_kafka):  # noqa: F811

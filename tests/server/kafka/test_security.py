@@ -82,6 +82,7 @@ def test_confluent_kafka_signs_in_over_tls(tmp_path, users, way):
         producer.produce("t", b"x", on_delivery=lambda error, _: errors.append(error))
         assert (producer.flush(PATIENCE), errors) == (0, [None])
         assert producer.list_topics("other", PATIENCE).topics["other"].error.code() == TOPIC
+        producer.close()
 
 
 def test_nothing_is_served_before_signing_in(secured, caplog):
@@ -164,6 +165,14 @@ def test_each_request_needs_its_right(secured, grant, allowed, scoped):
     assert set(codes.values()) <= {0, TOPIC, GROUP}
 
 
+def test_a_user_who_only_browses_leaves_a_native_queue_as_it_is(secured):
+    driver = secured.served.node.driver
+    secured.served.run(driver.create_queue("default://jobs", 1, {}))
+    for right, becomes_a_topic in (("browse", False), ("receive", True)):
+        assert secured.user(right, f"{right} default://jobs").values("jobs") == {}
+        assert ("jobs" in driver.runner.engine.topics) == becomes_a_topic
+
+
 def test_the_group_of_another_topic_is_neither_seen_nor_disturbed(secured):
     theirs, wire = secured.admin.join_alone("g", "secret"), secured.user("alice", "* default://t")
     assert wire.call(m.ListGroupsRequest()).groups == []
@@ -193,3 +202,6 @@ def test_a_rate_throttles_and_a_full_quota_refuses(secured):
     full = secured.user("bob", "send default://t", quota=Quota(stored_bytes=1000))
     assert full.produce("t", batch(b"x")).error_code == Error.POLICY_VIOLATION
     assert secured.admin.produce("t", batch(b"x")).base_offset == 1000
+    slow.__exit__()  # a client that gives up sends the batch again, so it must not be stored later
+    until(lambda: secured.served.node.kafka.connections == 2)
+    assert secured.admin.offset_at("t", -1)[0] == 1001

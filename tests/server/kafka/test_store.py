@@ -91,6 +91,17 @@ def test_consumed_messages_are_kept_for_a_week_and_for_a_group_that_needs_them(t
             assert wire.offset_at("q", -2)[0] in starts
 
 
+def test_a_topics_age_limit_holds_beside_a_topic_that_keeps_the_segment(tmp_path):
+    with opened(tmp_path) as (wire, _):
+        for topic, age_ms in (("short", "3600000"), ("long", str((1 << 63) - 1)), ("ever", "-1")):
+            wire.create(topic, settings={"retention.ms": age_ms})
+            wire.produce(topic, batch(b"old"))
+    maintain(tmp_path, 7_200_000)
+    with opened(tmp_path) as (wire, _):
+        assert [wire.offset_at(topic, -2)[0] for topic in ("short", "long", "ever")] == [1, 0, 0]
+        assert wire.values("short", wire.produce("short", batch(b"new")).base_offset) == {1: b"new"}
+
+
 def test_compaction_keeps_binary_keys_apart_and_takes_only_null_for_a_tombstone(tmp_path):
     pairs = [(bytes(50_000), b"\xff"), (b"", b"empty"), (b"1", b"gone"), (b"1", b"\xfe"), (None, b"gone")]
     with opened(tmp_path) as (wire, _):

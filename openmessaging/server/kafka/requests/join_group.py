@@ -16,6 +16,7 @@ from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.client import Client
 from openmessaging.server.kafka.codec import Reader
 from openmessaging.server.kafka.coordinator import CONSUMER
+from openmessaging.server.kafka.names import group_name
 from openmessaging.serving.security.grants import Action
 
 MAX_SESSION_MS = 1_800_000
@@ -44,6 +45,7 @@ async def handle(client: Client, request: m.JoinGroupRequest) -> m.JoinGroupResp
         await client.wait(answer)
         if isinstance(joined := answer.result(), KafkaError):
             raise joined
+        client.joined = [(queue, group_name(group_id)) for queue in sorted(member.queues)]
         response.member_id, response.generation_id = member.id, joined.generation
         response.protocol_type, response.protocol_name = request.protocol_type, joined.protocol
         if joined.assigned and client.version < 9:  # a restarted static leader must not assign again

@@ -19,7 +19,6 @@ from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka import settings
 from openmessaging.server.kafka.client import Client, Hangup
-from openmessaging.server.kafka.refusals import kafka_error
 from openmessaging.serving.security.grants import Action
 
 
@@ -55,7 +54,8 @@ def _check_request(client: Client, request: m.ProduceRequest) -> KafkaError | No
         if client.usage is not None:
             client.usage.check()
     except OMSRuntimeException as failure:
-        return kafka_error(failure)
+        step = "Delete records, shorten retention.ms, or ask for a higher quota"
+        return KafkaError(Error.POLICY_VIOLATION, f"{failure.reason}. {step}")
     return None
 
 

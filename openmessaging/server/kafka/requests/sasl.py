@@ -80,7 +80,9 @@ async def _sign_in(client: Client, account: str, key: str) -> int:
             raise KafkaError(Error.SASL_AUTHENTICATION_FAILED, "a connection cannot change its user")
         client.sign_in(identity)
     except OMSRuntimeException as failure:
-        refusal = kafka_error(failure, Error.SASL_AUTHENTICATION_FAILED)
+        refusal = kafka_error(
+            failure.located(f"the user {account!r:.80}") if account else failure, Error.SASL_AUTHENTICATION_FAILED
+        )
         # Clients give up after a failed sign-in, but a limit may pass.
         raise (refusal if failure.code == Code.UNAUTHORIZED else Hangup(refusal.reason)) from None
     return 0 if identity.expires_ms is None else max(identity.expires_ms - client.node.now_ms(), 1)

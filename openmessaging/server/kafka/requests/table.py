@@ -11,6 +11,7 @@ from openmessaging.server.kafka.codec import Message
 from openmessaging.server.kafka.requests import (
     alter_configs,
     api_versions,
+    consumer_group_heartbeat,
     create_partitions,
     create_topics,
     delete_groups,
@@ -72,5 +73,6 @@ HANDLERS: dict[type[Message], Callable[[Client, Any], Awaitable[Message | None]]
     m.OffsetDeleteRequest: offset_delete.handle,
     m.DescribeClusterRequest: describe_cluster.handle,
     m.DescribeProducersRequest: describe_producers.handle,
+    m.ConsumerGroupHeartbeatRequest: consumer_group_heartbeat.handle,
 }
 BEFORE_SIGN_IN = (m.ApiVersionsRequest, m.SaslHandshakeRequest, m.SaslAuthenticateRequest)
