@@ -1,0 +1,14 @@
+"""The server that other people's Kafka clients and suites run against."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from openmessaging.testing.servers import OmsServer
+
+
+@pytest.fixture(scope="module")
+def bootstrap() -> Iterator[str]:
+    """The address of a server on which a topic made on first use has four partitions."""
+    with OmsServer(kafka=True, environment={"OMS_SERVE_STORE_PARTITIONS": "4"}) as server:
+        yield server.bootstrap_servers
