@@ -20,6 +20,8 @@ import msgspec
 from openmessaging.model.kafka.errors import Error, KafkaError
 
 MAX_MEMBERS = 1_000
+INITIAL_DELAY = 0.2
+"""Seconds for which an empty group waits for members that start together. A later one waits for a heartbeat."""
 
 
 class Phase(StrEnum):
@@ -187,14 +189,17 @@ class AssignedGroup:
         """Have all members join, and start the next generation if they have or their time is up."""
         members = self.members
         if not members:
-            self.phase, self.protocol, self._deadline = Phase.EMPTY, "", inf
+            self.phase, self.protocol, self.leader, self._deadline = Phase.EMPTY, "", "", inf
             return
         until = now + max(each.rebalance_timeout for each in members.values())
-        if self.phase is not Phase.JOINING:
+        if self.phase is Phase.EMPTY:
+            self.phase, self._deadline = Phase.JOINING, min(until, now + INITIAL_DELAY)
+        elif self.phase is not Phase.JOINING:
             self.phase, self._deadline = Phase.JOINING, until
             self._answer_syncs(now, KafkaError(Error.REBALANCE_IN_PROGRESS))
         joined = [each for each in members.values() if each.on_joined]
-        if len(joined) < len(members) and now < self._deadline:
+        is_forming = not self.leader
+        if (is_forming or len(joined) < len(members)) and now < self._deadline:
             return
         self._deadline = until
         if joined:  # otherwise only absent static members are left

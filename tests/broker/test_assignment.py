@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from openmessaging.broker.assignment import AssignedGroup, Joined, Member, Phase
+from openmessaging.broker.assignment import INITIAL_DELAY, AssignedGroup, Joined, Member, Phase
 from openmessaging.model.kafka.errors import Error, KafkaError
 
 SESSION, REBALANCE = 10, 60
@@ -34,12 +34,21 @@ def refusal(call, *arguments, **named):
 def group():
     """Generation 2 of the leader a and the static member b, before they sync."""
     made = AssignedGroup()
-    join(made, "a")
+    join(made, "a", -1)
+    made.expire(0)
     waiting = join(made, "b", instance="B")
     assert waiting == []
     (led,) = join(made, "a")
     assert ({each.id for each in led.members}, waiting[0].members, led.generation) == ({"a", "b"}, [], 2)
     return made
+
+
+def test_members_that_start_together_share_the_first_generation():
+    group = AssignedGroup()
+    first, second = join(group, "a"), join(group, "b", INITIAL_DELAY / 2)
+    assert (first, second, group.next_deadline()) == ([], [], INITIAL_DELAY)
+    group.expire(INITIAL_DELAY)
+    assert (len(first[0].members), second[0].generation) == (2, 1)
 
 
 def test_a_member_waits_for_the_leaders_assignment(group):

@@ -19,7 +19,7 @@ class Connections(msgspec.Struct):
     http: int
     """Number of HTTP connections."""
     connections: list[ClientInfo]
-    """Native-protocol connections, oldest first."""
+    """Connections of the native protocol and of Kafka's, oldest first."""
 
 
 class TokenView(msgspec.Struct, rename="camel"):

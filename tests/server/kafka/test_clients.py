@@ -91,7 +91,7 @@ def test_a_transactional_producer_is_refused_with_the_reason(address):
     with pytest.raises(KafkaException, match="no transactions") as refusal:
         producer.init_transactions(PATIENCE)
     assert refusal.value.args[0].fatal()
-    producer.close()
+    del producer  # or it would go on connecting for as long as the traceback lives
 
 
 def test_a_consumer_of_the_newer_group_protocol_is_refused(address, wire, caplog):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from openmessaging.broker.assignment import INITIAL_DELAY
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.config import join_address
 from openmessaging.server.kafka import messages as m
@@ -41,7 +42,7 @@ def _settings(client: Client, kind: int, name: str) -> list[tuple[str, str, int,
         "broker.id": (NODE_ID, settings.INT),
         "default.replication.factor": (1, settings.INT),
         "delete.topic.enable": ("true", settings.BOOLEAN),
-        "group.initial.rebalance.delay.ms": (0, settings.INT),
+        "group.initial.rebalance.delay.ms": (round(INITIAL_DELAY * 1000), settings.INT),
         "log.cleanup.policy": (settings.value({}, "cleanup.policy"), settings.LIST),
         "log.message.timestamp.type": (settings.value({}, "message.timestamp.type"), settings.STRING),
         "log.retention.bytes": (settings.value({}, "retention.bytes"), settings.LONG),

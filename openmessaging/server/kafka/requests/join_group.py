@@ -1,4 +1,4 @@
-"""JoinGroup: waits until all members have joined. The first rebalance of a group starts without a delay.
+"""JoinGroup: waits until all members have joined.
 
 A member needs `receive` for the group on every queue that any member subscribes to, since it may become the leader.
 """
