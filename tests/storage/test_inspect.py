@@ -157,7 +157,7 @@ def assert_newer(store: SimulatedDisk, path: str, place: int, header: bytes) -> 
 
 def test_a_store_of_a_newer_release_is_not_damaged(store: SimulatedDisk) -> None:
     header = store.open(SEGMENT).read_at(0, 4096)
-    assert_newer(store, SEGMENT, 0, header[:8] + b"\0\3\xff\xfc" + header[12:])
+    assert_newer(store, SEGMENT, 0, header[:8] + b"\0\4\xff\xfb" + header[12:])
 
 
 def test_snapshots(store: SimulatedDisk) -> None:

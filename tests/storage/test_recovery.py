@@ -278,8 +278,8 @@ def test_a_last_segment_newer_than_the_clean_mark_is_damage(open_log: OpenLog, d
 def test_a_newer_format_is_refused_and_untouched(open_log: OpenLog, disk: SimulatedDisk) -> None:
     filled(open_log)
     disk.kill()
-    disk.open(paths(disk)[0]).write_at(8, [b"\0\3\xff\xfc"])
-    with pytest.raises(OMSRuntimeException, match=r"1101 .*format 3.*release that wrote it"):
+    disk.open(paths(disk)[0]).write_at(8, [b"\0\4\xff\xfb"])
+    with pytest.raises(OMSRuntimeException, match=r"1101 .*format 4.*release that wrote it"):
         open_log()
 
 

@@ -30,6 +30,7 @@ def test_both_protocols_receive_what_kafkas_producer_sends(address, wire, native
     for key, value, headers, time in sent:
         producer.produce("t", value, key, headers=headers, timestamp=time)
     assert producer.flush(PATIENCE) == 0
+    producer.close()
     assert {header_of(each).attributes for each in batches_in(wire.fetch("t").records)} == {code}
     with consumer_of(address) as consumer:
         consumer.subscribe(["t"])

@@ -31,8 +31,8 @@ def test_any_flipped_bit_of_a_segment_header_is_found() -> None:
 
 def test_a_newer_format_is_its_own_error() -> None:
     data = bytearray(fmt.encode_segment_header(0, 0, 4096, 0)[0])
-    data[8:12] = (3).to_bytes(2, "big") + (3 ^ 0xFFFF).to_bytes(2, "big")
-    with pytest.raises(OMSRuntimeException, match=r"has format 3.*reads format 2") as caught:
+    data[8:12] = (4).to_bytes(2, "big") + (4 ^ 0xFFFF).to_bytes(2, "big")
+    with pytest.raises(OMSRuntimeException, match=r"has format 4.*reads format 3") as caught:
         fmt.decode_segment_header(bytes(data), "x.seg")
     assert caught.value.code == 1101
 
