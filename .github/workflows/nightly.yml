@@ -17,7 +17,7 @@ jobs:
         with: { fetch-depth: 0 } # tests take the releases from the history
       - uses: actions/setup-python@v5
         with: { python-version: "3.11\n3.12\n3.14\n3.13" } # the last one is the default
-      - run: sudo apt-get update && sudo apt-get install --yes redis-server rabbitmq-server mosquitto postgresql mariadb-server nginx-light apache2-utils maven
+      - run: sudo apt-get update && sudo apt-get install --yes redis-server rabbitmq-server mosquitto postgresql mariadb-server nginx-light apache2-utils kcat maven
       - run: make setup && scripts/nats.sh
       - run: make nightly-${{ matrix.part }} FAULTS=leader-kill # each fault takes 40 minutes
 

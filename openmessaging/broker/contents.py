@@ -204,7 +204,8 @@ class StoredContents:
                 if damaged is not None:
                     damaged.setdefault(lease.lease_id, []).append((base + first, base + last))
                 continue
-            if last - first < entry.count and (len(data) > MAX_BATCH_BYTES or len(data) != entry.size):
+            converted = len(data) != entry.size
+            if last - first < entry.count and (converted or entry.size > MAX_BATCH_BYTES):
                 data = self._part(entry, data, first, last)
                 base, first, last = base + first, 0, last - first
             for start, end in runs(data, first, last) if data[_ATTRIBUTES] & SPARSE else ((first, last),):

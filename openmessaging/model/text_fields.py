@@ -54,7 +54,9 @@ def _property_fields(record: Record, native: tuple[type, ...]) -> list[tuple[str
     if record.properties:
         types: list[str] = []
         for name, value in record.properties.items():
-            kind, text = ("", value) if type(value) in native else to_text(value)
+            kind, text = (
+                ("", value) if type(value) in native else to_text(value if type(value) is str else _as_typed(value))
+            )
             fields.append((_PROPERTY + name if name.startswith(PREFIX) else name, text))
             if kind:
                 types.append(_typed(name, kind))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from openmessaging.model.batch import encode, encode_shared
+from openmessaging.model.batch import EXPIRES, encode, encode_shared
 from openmessaging.model.compression import ZSTD
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.kafka.errors import Error
@@ -11,6 +11,17 @@ from openmessaging.model.spi import OutgoingBatch
 from openmessaging.server.kafka import messages as m
 from tests.server.kafka.wire import LONG_MS, batch, record, records_in
 from tests.waiting import PATIENCE, until
+
+
+def store(served, records, attributes=0):
+    """Send a native batch that no producer of this library would make."""
+    made = encode(records, shared=encode_shared({}), born_ms=1, producer_id=1, first_sequence=0, attributes=attributes)
+    served.node.driver.runner.send([OutgoingBatch("default://t", 0, made)])
+
+
+def test_a_native_property_of_a_wrong_type_stops_no_reader(served, wire):
+    store(served, [Record(b"odd", properties={"list": [1], "nothing": None})])
+    assert dict(records_in(wire.fetch("t").records)[0].headers)["list"] == b"[1]"
 
 
 def test_a_native_consumer_gets_nulls_binary_keys_and_the_time_0(wire, native):
@@ -44,20 +55,17 @@ def test_no_priority_hides_a_message(wire, native, caplog):
     assert wire.topics().keys() == {"t", "read"}
 
 
-def test_delayed_messages_come_when_due_and_expired_ones_never(wire, native):
+def test_delayed_messages_come_when_due_and_expired_ones_never(served, wire, native):
     native.send("t", b"tomorrow", delay=86_400)
-    native.send("t", b"expired", ttl=0.05)
+    store(served, [Record(b"expired", headers={"expireTime": 2})], EXPIRES)
     native.send("t", b"soon", delay=0.01)
     until(lambda: wire.values("t") == {1: b"soon"})
 
 
 def test_compressed_batches_reach_the_other_protocol_in_bounded_answers(served, wire, native):
     body = bytes(3 << 20)
-    large = encode(
-        [Record(body)] * 5, shared=encode_shared({}), born_ms=1, producer_id=1, first_sequence=0, attributes=ZSTD
-    )
     for _ in range(2):
-        served.node.driver.runner.send([OutgoingBatch("default://t", 0, large)])
+        store(served, [Record(body)] * 5, ZSTD)
     assert [[*wire.values("t", offset)] for offset in (0, 2, 4, 5)] == [[0, 1], [2, 3], [4], [5, 6]]
     wire.create("back")
     for _ in range(5):
