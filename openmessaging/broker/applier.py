@@ -41,7 +41,6 @@ class Applier:
         self.contents = contents = StoredContents(storage, indexes)
         self.engine = engine = Engine(contents, chance, limits, timers)
         contents.state = engine
-        contents.compacted = partial(_compacted, engine)
         contents.place_of = partial(_place_of, engine)
         contents.repair = lambda number: rebuild_indexes(storage, indexes, engine, self.applied, [number])
         self.applied = -1
@@ -137,11 +136,6 @@ def _restore_timers(timers: TimerIndex, found: tuple[int, bytes] | None) -> bool
         step = "Check the disk and the directory's permissions"
         raise error(1501, f"cannot open the timers: {failure.strerror or failure}", next_step=step) from failure
     return True
-
-
-def _compacted(engine: Engine, partition_id: int) -> int:
-    partition = engine.partitions.get(partition_id)
-    return 0 if partition is None else partition.compacted
 
 
 def _place_of(engine: Engine, partition_id: int) -> str:

@@ -45,13 +45,13 @@ class Joined(NamedTuple):
 
 
 class Member(msgspec.Struct, eq=False):
-    """A member as it last joined."""
+    """A group member, with the settings of its last JoinGroup."""
 
     id: str
     instance_id: str | None
     """The name of a static member, which keeps its partitions through a restart within its session timeout."""
     protocols: dict[str, bytes]
-    """Its subscription for each way of assigning that it knows, the preferred one first."""
+    """Its subscription per assignment strategy, the preferred one first."""
     session_timeout: float
     rebalance_timeout: float
     queues: frozenset[str] = frozenset()
@@ -64,7 +64,7 @@ class Member(msgspec.Struct, eq=False):
     on_synced: Callable[[bytes | KafkaError], object] | None = None
 
     def expiry(self) -> float:
-        """When it counts as dead. It sends no heartbeats while it waits for an answer."""
+        """When its session times out. It sends no heartbeats while it waits for an answer."""
         return inf if self.on_joined or self.on_synced else self.heard + self.session_timeout
 
 
@@ -79,7 +79,7 @@ class AssignedGroup:
         self.invited: dict[str, float] = {}
         """Ids that were given out and have not joined yet, with their expiry."""
         self._deadline = inf
-        """When the joining or syncing goes on without the members that are late."""
+        """When the current phase of a rebalance times out."""
 
     def invite(self, now: float, member: Member, protocol_type: str) -> None:
         """Reserve an id for a new member. One that knows its id can repeat a join without becoming two."""
@@ -157,7 +157,7 @@ class AssignedGroup:
             self._rebalance(now)
 
     def member(self, member_id: str, instance_id: str | None, generation: int | None = None) -> Member:
-        """The member that a request comes from, unless it was replaced or has missed a generation."""
+        """Look up a member. Raises KafkaError if it is unknown, fenced, or of another generation."""
         found = self.members.get(member_id)
         if found is None or instance_id not in (None, found.instance_id):
             raise KafkaError(Error.FENCED_INSTANCE_ID if self._static(instance_id) else Error.UNKNOWN_MEMBER_ID)
@@ -166,11 +166,11 @@ class AssignedGroup:
         return found
 
     def next_deadline(self) -> float:
-        """When `expire` may have something to do; infinite for a group that can be forgotten."""
+        """The time of the next session or rebalance timeout; infinite for a group that can be forgotten."""
         return min([self._deadline, *self.invited.values(), *(each.expiry() for each in self.members.values())])
 
     def expire(self, now: float) -> list[Member]:
-        """Remove and return the members that are silent, or late in a rebalance."""
+        """Remove and return the members whose session or rebalance timeout has passed."""
         self.invited = {member_id: until for member_id, until in self.invited.items() if until > now}
         overdue = self._deadline <= now
         gone = [each for each in self.members.values() if each.expiry() <= now or (overdue and self._is_late(each))]
@@ -186,7 +186,7 @@ class AssignedGroup:
         return member.on_joined is None and member.instance_id is None
 
     def _rebalance(self, now: float) -> None:
-        """Have all members join, and start the next generation if they have or their time is up."""
+        """Begin a rebalance, and start the next generation once all members have joined or it has timed out."""
         members = self.members
         if not members:
             self.phase, self.protocol, self.leader, self._deadline = Phase.EMPTY, "", "", inf

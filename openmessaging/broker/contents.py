@@ -43,7 +43,7 @@ Found = tuple[Lease, int, list[IndexEntry]]
 """A lease, its partition number, and the index entries of its batches."""
 _CACHED_BATCHES = 64
 _CACHED_BYTES = 16 << 20
-"""Of Kafka's batches in converted form. One may hold many more messages than a receive asks for."""
+"""The size of the cache of converted Kafka batches. One may hold many more messages than a receive asks for."""
 _ATTRIBUTES = 9
 """Byte position of the attributes in a batch."""
 
@@ -114,15 +114,13 @@ class StoredContents:
     def __init__(self, storage: Storage, indexes: PartitionIndexes) -> None:
         self._storage = storage
         self._indexes = indexes
-        self.compacted: Callable[[int], int] = _not_compacted
-        """Returns the offset below which gaps in a partition come from compaction, not damage."""
         self.repair: Callable[[int], None] = _cannot
         """Rebuilds a partition's damaged index from the log."""
         self._decoded: dict[int, tuple[BatchHeader, dict[str, Any], list[Record]]] = {}
         self._places: dict[int, tuple[Condition, Sequence[int]]] = {}
         self._converted: dict[int, bytes] = {}
         self.state = State()
-        """The state whose batches these are."""
+        """The broker's state, which tells the topics and the compacted ranges."""
         self._large: tuple[int, Parts] | None = None
         self.place_of: Callable[[int], str] = str
         """Names a partition in log messages."""
@@ -419,7 +417,7 @@ class StoredContents:
         except IndexDamaged:
             self.repair(partition_id)
             entry = self._indexes.find(partition_id, offset)
-        if entry is None and offset < self.compacted(partition_id):
+        if entry is None and (partition := self.state.partitions.get(partition_id)) and offset < partition.compacted:
             entry = self._indexes.next(partition_id, offset)
         if entry is None:
             raise OMSRuntimeException(
@@ -446,10 +444,6 @@ def _join(found: list[tuple[int, int]], start: int, end: int) -> None:
         found[-1] = found[-1][0], end
     else:
         found.append((start, end))
-
-
-def _not_compacted(_: int) -> int:
-    return 0
 
 
 def _no_other_copy(_: int) -> bool:

@@ -446,7 +446,7 @@ class PutTopic(Operation, tag=90, frozen=True):
     queue_id: int
     name: str
     settings: dict[str, str]
-    """Kafka's settings as they were given. Where the queue has an equivalent, that counts."""
+    """The topic configs that clients have set. An equivalent setting of the queue takes precedence."""
 
 
 class AddPartitions(Operation, tag=91, frozen=True):

@@ -27,3 +27,12 @@ def call_all(loop: asyncio.AbstractEventLoop, callbacks: Sequence[Callable[[], o
             callback()
         except Exception as cause:
             loop.call_exception_handler({"message": "a sender failed", "exception": cause})
+
+
+def settle(future: asyncio.Future[Any], body: Any, failure: BaseException | None) -> None:
+    """Set a future's result or exception, unless it is already done."""
+    if not future.done():
+        if failure is not None:
+            future.set_exception(failure)
+        else:
+            future.set_result(body)

@@ -261,7 +261,7 @@ class Reclaimer:
         return min(limit, visible)
 
     def _stored_before(self, partition: Partition, time_ms: int) -> int:
-        """The offset below which all messages were stored before a time."""
+        """The first offset stored at or after a time; the partition's visible end if there is none."""
         visible = partition.visible
         entry = self._runner.indexes.find_time(partition.id, time_ms)
         return visible if entry is None else min(entry.base_offset, visible)

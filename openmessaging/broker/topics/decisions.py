@@ -37,7 +37,7 @@ def create_topic(
 def put_topic(
     engine: Engine, now_ms: int, queue: Queue, topic: str, config: dict[str, Any], settings: dict[str, str]
 ) -> Entry:
-    """Make a queue a topic, change its `config`, and replace the topic's other `settings`."""
+    """Register a queue as a topic with the topic configs `settings`, and update the queue's own `config`."""
     check_readable(queue)
     updated = engine.decide_update_queue(now_ms, queue.name, config).operations if config else ()
     return Entry(now_ms, [*updated, ops.PutTopic(queue.id, topic, settings)])

@@ -17,18 +17,18 @@ from openmessaging.model.limits import READ_BYTES
 from openmessaging.storage.index import IndexEntry
 
 LEADER_EPOCH = 0
-"""A single server leads all its partitions for good."""
+"""The leader epoch of every partition: on a single server the leader never changes."""
 _BLOCK = 4096
-"""Offsets whose latest time is remembered together."""
+"""The number of offsets per entry of the in-memory time index."""
 _WORK = 5_000
-"""The work of one fetch, in converted messages: other clients wait meanwhile."""
+"""The maximum of messages that one fetch converts: other clients wait meanwhile."""
 _BATCH_WORK = 3
 _RECORD_BYTES = 100
-"""About what a converted record has beside its value."""
+"""The estimated size of a converted record without its value."""
 
 
 class Budget:
-    """What a fetch may still read, over all its partitions."""
+    """The size limit of one fetch, and how much it has read from all its partitions."""
 
     def __init__(self, max_bytes: int) -> None:
         self.max_bytes = max_bytes
@@ -46,7 +46,7 @@ class TopicReader:
         """By partition id: its generation, and the latest time in each complete block that was searched."""
 
     def fetch(self, partition: Partition, offset: int, max_bytes: int, budget: Budget) -> list[bytes | memoryview]:
-        """The pieces of the batches from the one that holds an offset. The first of a fetch may exceed the limits.
+        """Read batches from an offset, as a list of buffers. The first batch of a fetch may exceed the limits.
 
         Raises KafkaError for an offset outside the partition, and for a damaged batch: skipping it would go unnoticed.
         """

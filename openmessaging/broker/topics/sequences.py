@@ -11,7 +11,7 @@ from openmessaging.broker.entry import RecordSequence
 from openmessaging.model.kafka.errors import Error, KafkaError
 
 WRAP = 1 << 31
-"""Sequence numbers begin at 0 again here."""
+"""The value at which sequence numbers wrap to 0."""
 IN_FLIGHT = 5
 """The most batches that a producer may have unanswered in a partition, and thus send again."""
 EXPIRY_MS = 86_400_000

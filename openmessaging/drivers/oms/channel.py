@@ -17,11 +17,11 @@ from typing import Any, Protocol
 
 import msgspec
 
-from openmessaging.drivers.oms.link import Link, settle, too_long
+from openmessaging.drivers.oms.link import Link, too_long
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, OMSSecurityException, error
 from openmessaging.model.rpc import RequestSink, RpcMessage
 from openmessaging.model.spi import Done, OutgoingBatch, Placement
-from openmessaging.system.loops import call_all
+from openmessaging.system.loops import call_all, settle
 from openmessaging.wire import Kind, ReplyFrame, RequestFrame, Result, Stored
 from openmessaging.wire.bodies import LeaseOf, send_pieces, small_send
 from openmessaging.wire.operations import OPERATIONS, operation

@@ -16,7 +16,6 @@ from typing import Any
 import msgspec
 
 from openmessaging.drivers.oms.channel import Channel, PendingSend
-from openmessaging.drivers.oms.link import settle
 from openmessaging.drivers.oms.subscription import OmsSubscription, listed
 from openmessaging.model.checking import Problem, Use
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException
@@ -31,6 +30,7 @@ from openmessaging.model.spi import (
     SubscriptionSpec,
 )
 from openmessaging.model.transaction import Settlement
+from openmessaging.system.loops import settle
 from openmessaging.wire.bodies import ClusterView, LeaseOf
 from openmessaging.wire.operations import OPERATIONS
 

@@ -13,6 +13,7 @@ import msgspec
 
 from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException, error
 from openmessaging.model.limits import MAX_ANSWER_BYTES
+from openmessaging.system.loops import settle
 from openmessaging.transport.connection import FramedConnection
 from openmessaging.wire import (
     MAGIC,
@@ -228,15 +229,6 @@ def too_long(size: int, limit: int) -> OMSRuntimeException:
     """Build the error for a send that exceeds the frame limit."""
     text = f"the list has {size:,} bytes, the limit is {limit:,} for what is stored together over a connection"
     return error(1413, text, next_step="Send several lists")
-
-
-def settle(future: asyncio.Future[Any], body: Any, failure: BaseException | None) -> None:
-    """Set a future's result or exception, unless it is already done."""
-    if not future.done():
-        if failure is not None:
-            future.set_exception(failure)
-        else:
-            future.set_result(body)
 
 
 def hello(client: str, account: str = "", key: str = "", region: str = "") -> Hello:

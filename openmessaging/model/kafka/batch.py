@@ -32,7 +32,7 @@ LOG_APPEND_TIME = 0b1000
 """Attribute bit: every record has the time `max_ms`, which the broker set."""
 MAX_RECORDS = 1 << 17
 MAX_HEADERS = 1 << 19
-"""Of all records of a batch together. These two limits bound the time that a compressed batch takes."""
+"""The maximum of headers in a batch. With `MAX_RECORDS` it bounds the time that a compressed batch takes."""
 _ONE_BYTE = [bytes((byte,)) for byte in range(128)]
 _NULL = _ONE_BYTE[1]
 

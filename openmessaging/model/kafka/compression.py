@@ -20,7 +20,7 @@ _GZIP_WINDOW = 31
 _XERIAL = b"\x82SNAPPY\0"
 """The start of Java's framing of snappy: two versions follow, then blocks with their lengths. Others send one block."""
 _ZSTD_INPUT_BYTES = 256
-"""Its library cannot limit the output of a call, and this much expands to 8 MiB at most."""
+"""The input per call to zstd, which cannot limit its output. This much expands to 8 MiB at most."""
 _INDEPENDENT_BLOCKS = 0x20
 """A flag of an lz4 frame, without which Java's client cannot read it."""
 _PIECE_BYTES = 1 << 20

@@ -89,7 +89,7 @@ def kafka_attributes(data: bytes) -> int:
 
 
 def latest_ms(head: bytes) -> int | None:
-    """The latest time of a stored batch's messages, from its first `BOTH_HEADERS` bytes; None if only they tell."""
+    """The latest time of a stored batch's messages, from its first `BOTH_HEADERS` bytes; None if it must be decoded."""
     if is_kafka(head):
         return kafka.header_of(head, HEADER.size).max_ms
     header = _header(head)

@@ -26,12 +26,12 @@ def on_topic(client: Client, queue: str) -> int:
 
 
 def on_group(client: Client, group_id: str, queues: Iterable[str]) -> int:
-    """The same for a group in all its queues."""
+    """The authorized operations on a group, in all its queues."""
     return _bits(client, _GROUP, [f"{queue}/{group_name(group_id)}" for queue in queues])
 
 
 def on_cluster(client: Client) -> int:
-    """The same for the server."""
+    """The authorized operations on the cluster."""
     return _bits(client, _CLUSTER, [""])
 
 

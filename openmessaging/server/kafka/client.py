@@ -52,7 +52,7 @@ class Client:
         """This server's address for the client."""
         self.id = self.operation = ""
         self.version = 0
-        """Of the current request, as are `id` and `operation`."""
+        """The API version of the current request, which also sets `id` and `operation`."""
         self.identity: Identity | None = None
         self.usage: Usage | None = None
         self.joined: list[tuple[str, str]] = []
@@ -90,7 +90,7 @@ class Client:
         self._guard = None if identity.everything else self.node.security.guard(self.node.driver, identity)
 
     def sign_out(self) -> None:
-        """Give the user's connection back."""
+        """Stop counting this connection towards the user's quota."""
         if self.identity is not None:
             self.node.security.leave(self.identity, self._cut_off)
 

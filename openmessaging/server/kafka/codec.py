@@ -17,10 +17,10 @@ import msgspec
 from openmessaging.model.kafka.batch import unsigned, varint
 
 Records = Sequence[bytes | memoryview]
-"""Batches in pieces, so that they are copied only once."""
+"""Record batches as a list of buffers, so that they are copied only once."""
 Parts = list[bytes | memoryview]
 MAX_ITEMS = 100_000
-"""Of all arrays of a request together: an item of one byte would otherwise take a hundred in memory."""
+"""The maximum of array items in a request: an item of one byte would otherwise take a hundred in memory."""
 MAX_STRING_BYTES = (1 << 15) - 1
 _ABSENT, _PRESENT = b"\xff", b"\1"
 """The byte before a struct that may be null."""

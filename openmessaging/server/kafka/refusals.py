@@ -10,7 +10,7 @@ from openmessaging.model.kafka.errors import Error, KafkaError
 
 logger = logging.getLogger("openmessaging.server")
 MAX_REASON = 500
-"""Characters of a reason, which may quote what a client sent."""
+"""The maximum length of an error message, which may quote what a client sent."""
 _LINES_PER_MINUTE = 60
 _BY_KIND: dict[str, Error] = {
     ErrorKind.NOT_FOUND: Error.UNKNOWN_TOPIC_OR_PARTITION,

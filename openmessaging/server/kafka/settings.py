@@ -109,7 +109,7 @@ def checked(given: Mapping[str, str | None]) -> dict[str, str]:
 
 
 def _config(settings: Mapping[str, str]) -> dict[str, Any]:
-    """The queue's settings that Kafka's stand for."""
+    """Translate topic configs to queue settings."""
     policies = items(value(settings, "cleanup.policy"))
     age_ms, size = int(value(settings, "retention.ms")), int(value(settings, "retention.bytes"))
     return {
@@ -121,14 +121,14 @@ def _config(settings: Mapping[str, str]) -> dict[str, Any]:
 
 
 def config_changes(before: Mapping[str, str], after: Mapping[str, str]) -> dict[str, Any]:
-    """The changes of a queue's settings that a change of its topic's settings means."""
+    """Translate a change of topic configs to a change of queue settings."""
     old = _config(before)
     changes = {name: new for name, new in _config(after).items() if new != old[name]}
     return changes | ({"retention": "keep"} if after.get("retention.ms") != before.get("retention.ms") else {})
 
 
 def own_settings(queue: Queue) -> dict[str, str]:
-    """The settings that a topic has for itself: those given by Kafka's clients, unless the queue's differ."""
+    """A topic's config overrides. Where the queue's settings differ from what clients have set, they win."""
     settings = dict(queue.topic.settings) if queue.topic else {}
     actual = _config({}) | queue.config
     if actual["compact"]:

@@ -22,6 +22,7 @@ from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka import names
 from openmessaging.storage.log import Log
 from openmessaging.storage.segment.format import KAFKA_FORMAT
+from openmessaging.system.loops import settle
 
 
 class Topics:
@@ -95,9 +96,4 @@ class Topics:
 
 def _release(waiting: list[asyncio.Future[None]], failure: OMSRuntimeException | None) -> None:
     for future in waiting:
-        if future.done():
-            continue
-        if failure is None:
-            future.set_result(None)
-        else:
-            future.set_exception(failure)
+        settle(future, None, failure)

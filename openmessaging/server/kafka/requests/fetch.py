@@ -17,6 +17,7 @@ from openmessaging.model.limits import READ_BYTES
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.client import Client
 from openmessaging.serving.security.grants import Action
+from openmessaging.system.loops import settle
 
 _GATHER = 0.05
 """Seconds before a fetch that found too little reads again, instead of at each new message."""
@@ -64,7 +65,7 @@ def _read(client: Client, request: m.FetchRequest, budget: Budget) -> tuple[m.Fe
 async def _wait_for_more(client: Client, ends: dict[Partition, int], seconds: float) -> None:
     runner, loop = client.topics.runner, asyncio.get_running_loop()
     grown: asyncio.Future[None] = loop.create_future()
-    wake = partial(call_in, loop, _set, grown)
+    wake = partial(call_in, loop, settle, grown, None, None)
     with runner.lock:
         if any(partition.visible != end for partition, end in ends.items()):
             return
@@ -76,8 +77,3 @@ async def _wait_for_more(client: Client, ends: dict[Partition, int], seconds: fl
         with runner.lock:
             for partition in ends:
                 runner.readers.forget(partition.id, wake)
-
-
-def _set(grown: asyncio.Future[None]) -> None:
-    if not grown.done():
-        grown.set_result(None)
