@@ -39,6 +39,10 @@ SERVED = {
     "DeleteRecords": (0, 2),
     "InitProducerId": (0, 4),
     "OffsetForLeaderEpoch": (2, 4),
+    "AddPartitionsToTxn": (0, 3),
+    "AddOffsetsToTxn": (0, 3),
+    "EndTxn": (0, 3),
+    "TxnOffsetCommit": (0, 3),
     "DescribeAcls": (1, 3),
     "DescribeConfigs": (1, 4),
     "AlterConfigs": (0, 2),
@@ -50,6 +54,8 @@ SERVED = {
     "OffsetDelete": (0, 0),
     "DescribeCluster": (0, 1),
     "DescribeProducers": (0, 0),
+    "DescribeTransactions": (0, 0),
+    "ListTransactions": (0, 1),
     "ConsumerGroupHeartbeat": (0, 1),
 }
 """The oldest and newest version of each request."""
@@ -89,21 +95,21 @@ def fields_of(struct: Definition, served: tuple[int, int]) -> list[Definition]:
     return [field for field, first, last in spans if first <= served[1] and last >= served[0]]
 
 
-def structs(name: str, struct: Definition, served: tuple[int, int]) -> Iterator[tuple[str, list[Definition]]]:
+def structs(
+    name: str, struct: Definition, served: tuple[int, int], common: dict[str, Definition]
+) -> Iterator[tuple[str, list[Definition]]]:
     """The name and fields of a struct, after those of the structs in it."""
-    for common in struct.get("commonStructs", ()):
-        yield from structs(common["name"], common, served)
     fields = fields_of(struct, served)
     for field in fields:
-        if "fields" in field:
-            yield from structs(field["type"].removeprefix("[]"), field, served)
+        if (kind := field["type"].removeprefix("[]")) not in TYPES:
+            yield from structs(kind, common.get(kind, field), served, common)
     yield name, fields
 
 
 def declaration(field: Definition, newest: int, names: dict[str, str]) -> str:
     """A field as a line of its class."""
     kind = field["type"].removeprefix("[]")
-    hint, default = TYPES.get(kind) or (names[kind], "")
+    hint, default = TYPES.get(kind) or (names[kind], f"field(default_factory={names[kind]})")
     wire = [repr(kind) if kind in TYPES else hint]
     if kind != field["type"]:
         hint, default = f"list[{hint}]", "[]"
@@ -117,7 +123,7 @@ def declaration(field: Definition, newest: int, names: dict[str, str]) -> str:
         default = "None" if hint == "str" else default
         hint += " | None"
         wire.append(f"null_since={nullable}")
-    name = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", field["name"]).lower()
+    name = re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", field["name"]).lower()
     return f"    {name}: Annotated[{hint}, Wire({', '.join(wire)})] = {default}"
 
 
@@ -130,7 +136,12 @@ def source() -> str:
             for side in ("Request", "Response")
         }
     messages = {key: json.loads(re.sub(r"(?m)^\s*//.*", "", text)) for key, text in texts.items()}
-    found = {key: dict(structs("".join(key), message, SERVED[key[0]])) for key, message in messages.items()}
+    found = {
+        key: dict(
+            structs("".join(key), message, SERVED[key[0]], {x["name"]: x for x in message.get("commonStructs", ())})
+        )
+        for key, message in messages.items()
+    }
     uses = Counter(name for each in found.values() for name in each)
     lines = [HEAD]
     for (api, side), each in found.items():

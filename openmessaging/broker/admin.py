@@ -321,6 +321,15 @@ def _gone(cursor: Cursor, contents: Contents) -> int:
     return found
 
 
+def _hidden(cursor: Cursor, contents: Contents) -> int:
+    """Count the markers and aborted messages before a cursor's next message, so that a finished group has no lag."""
+    partition = cursor.partition
+    start = max(cursor.next, partition.compacted)
+    if start >= partition.transactions.end:
+        return 0
+    return sum(last - first for first, last in contents.live(partition.id, start, partition.visible, 1)[1])
+
+
 def describe_group(group: Group, contents: Contents) -> GroupInfo:
     """Describe a group, including the store time of its oldest unsettled message."""
     floors = [cursor.floor() for cursor in group.cursors]
@@ -330,7 +339,7 @@ def describe_group(group: Group, contents: Contents) -> GroupInfo:
         if floor < cursor.partition.visible
     ]
     oldest = min((contents.store_ms(partition_id, floor) for partition_id, floor in behind), default=None)
-    lag = group.lag() - sum(_gone(cursor, contents) for cursor in group.cursors)
+    lag = group.lag() - sum(_gone(cursor, contents) + _hidden(cursor, contents) for cursor in group.cursors)
     throttle = group.throttle or Throttle(group.id)
     return GroupInfo(
         group.name,

@@ -30,7 +30,7 @@ from openmessaging.model.batch import (
     with_own,
 )
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException
-from openmessaging.model.kafka.stored import as_native, decoded_size
+from openmessaging.model.kafka.stored import BOTH_HEADERS, as_native, decoded_size
 from openmessaging.model.limits import MAX_BATCH_BYTES
 from openmessaging.model.message import Record
 from openmessaging.model.replay import VerifiedDelivery
@@ -44,6 +44,8 @@ Found = tuple[Lease, int, list[IndexEntry]]
 _CACHED_BATCHES = 64
 _CACHED_BYTES = 16 << 20
 """The size of the cache of converted Kafka batches. One may hold many more messages than a receive asks for."""
+_HIDDEN_BATCHES = 200
+"""The maximum of markers and aborted batches that one scan passes over, since it holds the lock."""
 _ATTRIBUTES = 9
 """Byte position of the attributes in a batch."""
 
@@ -230,7 +232,9 @@ class StoredContents:
         try:
             data = self._storage.read(entry.position, entry.size)
             if is_whole(data):
-                return self._convert(entry, data) if data[VERSION_AT] == KAFKA_FORMAT and convert else data
+                return (
+                    self._convert(partition_id, entry, data) if data[VERSION_AT] == KAFKA_FORMAT and convert else data
+                )
             what = "its bytes have changed"
         except OMSRuntimeException as failure:
             if failure.code != Code.STORAGE_SERVICE_ERROR:
@@ -240,11 +244,13 @@ class StoredContents:
         self._log_damage(partition_id, entry, what)
         return b""
 
-    def _convert(self, entry: IndexEntry, data: bytes) -> bytes:
+    def _convert(self, partition_id: int, entry: IndexEntry, data: bytes) -> bytes:
         sizes = [*map(len, self._converted.copy().values())]  # other threads read too
         if len(sizes) >= _CACHED_BATCHES or sum(sizes) > _CACHED_BYTES:
             self._converted.clear()
-        converted = self._converted[entry.position] = as_native(data)
+        partition = self.state.partitions.get(partition_id)
+        hidden = partition is None or partition.hides(data, entry.base_offset + entry.count - 1)
+        converted = self._converted[entry.position] = as_native(data, hidden=hidden)
         return converted
 
     def _leave_to_next_leader(self, entry: IndexEntry) -> None:
@@ -281,19 +287,21 @@ class StoredContents:
     def live(self, partition_id: int, start: int, end: int, wanted: int) -> tuple[int, list[tuple[int, int]]]:
         """See `Contents.live`."""
         holes: list[tuple[int, int]] = []
-        at = start
-        while at < end and wanted > 0:
+        partition, at, hidden = self.state.partitions[partition_id], start, 0
+        while at < end and wanted > 0 and hidden < _HIDDEN_BATCHES:
             entry = self.entry(partition_id, at)
             base = entry.base_offset
             if base > at:
                 _join(holes, at, min(base, end))
                 at = base
                 continue
-            header, _, records = self._known(partition_id, entry)
             first, last = at - base, min(end - base, entry.count)
-            if header.attributes & SPARSE:
+            if partition.compacted <= base < partition.transactions.end and self._is_hidden(partition, entry):
+                _join(holes, at, base + last)
+                at, hidden = base + last, hidden + 1
+            elif base < partition.compacted and (known := self._known(partition_id, entry))[0].attributes & SPARSE:
                 while first < last and wanted > 0:
-                    if records[first] is HOLE:
+                    if known[2][first] is HOLE:
                         _join(holes, base + first, base + first + 1)
                     else:
                         wanted -= 1
@@ -304,6 +312,14 @@ class StoredContents:
                 wanted -= taken
                 at += taken
         return min(at, end), holes
+
+    def _is_hidden(self, partition: Partition, entry: IndexEntry) -> bool:
+        """Whether a batch is a marker or was aborted. An unreadable one is neither, so that its delivery reports it."""
+        try:
+            head = self._storage.read(entry.position, min(entry.size, BOTH_HEADERS))
+        except OMSRuntimeException:
+            return False
+        return partition.hides(head, entry.base_offset + entry.count - 1)
 
     def raw(self, partition_id: int, offset: int) -> tuple[int, int, bytes]:
         """See `Contents.raw`."""
@@ -390,7 +406,8 @@ class StoredContents:
         found = self._decoded.get(entry.position)
         if found is None:
             try:
-                found = decode(as_native(self._storage.read(entry.position, entry.size)))
+                data = self._converted.get(entry.position) or self._storage.read(entry.position, entry.size)
+                found = decode(self._convert(partition_id, entry, data) if data[VERSION_AT] == KAFKA_FORMAT else data)
             except OMSRuntimeException as cause:
                 if cause.code == Code.STORAGE_SERVICE_ERROR:
                     self._leave_to_next_leader(entry)

@@ -34,6 +34,7 @@ from openmessaging.broker.receiving.key_order import InFlight, KeyOrder
 from openmessaging.broker.state import Contents, State, merged
 from openmessaging.broker.timers import delays, expiry, schedules
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
+from openmessaging.broker.topics.transactions import time_out
 from openmessaging.filters import compile_condition
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.model.limits import MAX_BATCH_BYTES
@@ -383,7 +384,7 @@ class Engine(State):
         for lease in expired.values():  # until the entry is applied they are held
             heappush(self._deadlines, (lease.deadline_ms, lease.id))
         draft.operations.extend(self.prepared.overdue(now_ms))
-        return draft.entry() if draft.operations else None
+        return draft.entry() if draft.operations else time_out(self, now_ms)
 
     def prune(self, now_ms: int) -> None:
         """Discard past wake-ups and the deadlines of finished work, on a follower. On a leader, decisions do."""
@@ -411,9 +412,10 @@ class Engine(State):
         """When `tick` has something to do, in ms; may be in the past."""
         expiry = self._next_expiry()
         wake = self._wakes[0][0] if self._wakes else None
-        if self.prepared.waiting:
+        if self.prepared.waiting or self.transactions.open:
             rollback = self.prepared.next_end()
-            return min([time for time in (expiry, wake, rollback) if time is not None], default=None)
+            abort = self.transactions.next_timeout()[0] if self.transactions.open else None
+            return min([time for time in (expiry, wake, rollback, abort) if time is not None], default=None)
         if expiry is None or wake is None:
             return wake if expiry is None else expiry
         return min(expiry, wake)
@@ -707,7 +709,7 @@ class FetchPlan:
         deadline_ms = self.now_ms + self._lifetime_ms
         while self.open and start < end:
             holes: list[tuple[int, int]] = []
-            if start < cursor.partition.compacted:
+            if cursor.partition.may_have_holes(start):
                 stop, holes = self._contents.live(partition_id, start, end, self.messages)
             else:
                 stop = min(end, start + self.messages)
@@ -734,7 +736,7 @@ class FetchPlan:
                 self._lease_id, self.group.id, partition_id, start, stop, deliveries + 1, deadline_ms, self.remote
             )
             self.operations.append(operation)
-            if holes:  # offsets removed by compaction are settled at once
+            if holes:  # offsets without a message are settled at once
                 holes = [(first, min(last, stop)) for first, last in holes if first < stop]
                 self.operations.append(Settle(self._lease_id, holes))
                 self.messages += sum(last - first for first, last in holes)
@@ -799,7 +801,7 @@ def place(queue: Queue, to: str | Sequence[int]) -> list[int]:
     if to == "earliest":
         return [partition.start for partition in partitions]
     if to == "latest":
-        return [partition.end for partition in partitions]
+        return [partition.stable_end for partition in partitions]
     if isinstance(to, str):
         kind, _, number = to.partition(":")
         if kind != "offset" or not number.isascii() or not number.isdigit():
@@ -809,7 +811,7 @@ def place(queue: Queue, to: str | Sequence[int]) -> list[int]:
     if not queue.count <= len(to) <= len(partitions):
         raise error(1418, f"{len(to)} offsets for {len(partitions)} partitions", field="start")
     given = [*to, *(each.start for each in partitions[len(to) :])]  # priority partitions created since the lookup
-    return [min(max(offset, each.start), each.end) for offset, each in zip(given, partitions, strict=True)]
+    return [min(max(offset, each.start), each.stable_end) for offset, each in zip(given, partitions, strict=True)]
 
 
 def check_config(config: GroupConfig) -> None:

@@ -466,6 +466,7 @@ class RecordSequence(Operation, tag=92, frozen=True):
     first: int
     last: int
     offset: int
+    transactional: bool = False
 
 
 class CommitOffset(Operation, tag=93, frozen=True):
@@ -480,7 +481,59 @@ class CommitOffset(Operation, tag=93, frozen=True):
     metadata: str = ""
 
 
-TopicOperation = PutTopic | AddPartitions | RecordSequence | CommitOffset
+class InitTransactions(Operation, tag=94, frozen=True):
+    """Give a Kafka transactional id to a producer, and fence the earlier ones."""
+
+    transactional_id: str
+    producer_id: int
+    epoch: int
+    timeout_ms: int
+    user: str
+    previous: tuple[int, int] | None
+    """The producer id and epoch that it had; None if it has just started."""
+
+
+class AddToTransaction(Operation, tag=95, frozen=True):
+    """Begin a Kafka transaction unless it is open, and add partitions to write to and offsets to commit."""
+
+    transactional_id: str
+    partition_ids: list[int]
+    offsets: list[CommitOffset]
+
+
+class EndTransaction(Operation, tag=96, frozen=True):
+    """Commit or abort a Kafka transaction. This entry has its offsets, and a marker for each of its partitions."""
+
+    transactional_id: str
+    committed: bool
+    timed_out: bool
+
+
+class CountHoles(Operation, tag=97, frozen=True):
+    """Set the number of offsets without a message in a compacted partition that this entry trims."""
+
+    partition_id: int
+    holes: int
+
+
+class PutMembers(Operation, tag=98, frozen=True):
+    """Store the changed records of a Kafka group (see `broker/membership/`); None deletes one."""
+
+    group_id: str
+    records: dict[str, bytes | None]
+
+
+TopicOperation = (
+    PutTopic
+    | AddPartitions
+    | RecordSequence
+    | CommitOffset
+    | InitTransactions
+    | AddToTransaction
+    | EndTransaction
+    | CountHoles
+    | PutMembers
+)
 """Operations that only Kafka's clients cause."""
 ClusterOperation = SkipLeases | SetBack | Reclaim
 """Operations that only a cluster writes. They need no new `FORMAT`: a release without them refuses its segments."""

@@ -66,6 +66,8 @@ class FastPath:
                 queue = engine.queues.get(outgoing.destination)
                 if queue is None or size > JOIN_BYTES or position >= log.fast_end or position - start > JOIN_BYTES:
                     return None
+                if queue.topic is not None and engine.transactions.open:  # it may not become visible
+                    return None
                 sync = runner.durable
                 if runner.closed or (sync and log._unsynced) or (started := committer.idle_now(blocking)) is None:
                     return None

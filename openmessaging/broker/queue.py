@@ -11,10 +11,13 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from openmessaging.broker.receiving import reserved
+from openmessaging.broker.topics.transaction_index import TransactionIndex
 from openmessaging.filters import compile_condition
 from openmessaging.model.destination import DEFAULT_NAMESPACE, full_name
 from openmessaging.model.errors import error
 from openmessaging.model.headers import DEFAULT_PRIORITY
+from openmessaging.model.kafka.batch import CONTROL
+from openmessaging.model.kafka.stored import transactional_header
 from openmessaging.model.limits import MAX_BATCH_BYTES
 from openmessaging.model.spi import OutgoingBatch, QueueConfig
 
@@ -31,9 +34,10 @@ _MAX = float(1 << 62)
 
 
 class Partition:
-    """A partition with the messages `[start, end)`; those below `visible` are durable and may be delivered.
+    """A partition with the messages `[start, end)`; those below `visible` may be delivered.
 
-    `base` is the number of a priority partition's base partition, otherwise its own number.
+    They are durable, and precede every open Kafka transaction: `visible` is Kafka's last stable offset. `base` is the
+    number of a priority partition's base partition, otherwise its own number.
     """
 
     __slots__ = (
@@ -51,6 +55,8 @@ class Partition:
         "queue",
         "reserved",
         "start",
+        "transactions",
+        "unstable_end",
         "visible",
     )
 
@@ -77,6 +83,9 @@ class Partition:
         self.start = start
         self.end = end
         self.visible = end
+        self.unstable_end = 0
+        """The end of the last durable batch that was stored while a transaction was open."""
+        self.transactions = TransactionIndex()
         self.generation = 0
         """How often it was compacted."""
         self.compacted = 0
@@ -88,6 +97,31 @@ class Partition:
         self.indexed = 0
         """The generation that the index shows: behind `generation` only while that index could not be written."""
 
+    @property
+    def high_watermark(self) -> int:
+        """The offset below which all is durable, open transactions included."""
+        return max(self.visible, self.unstable_end)
+
+    @property
+    def stable_end(self) -> int:
+        """What `visible` will be once the log is synced."""
+        return next(iter(self.transactions.open.values()), self.end)
+
+    def may_have_holes(self, start: int) -> bool:
+        """Whether offsets from `start` on may lack a message, because of compaction or a transaction."""
+        return start < self.compacted or start < self.transactions.end
+
+    def hides(self, head: bytes, last: int) -> bool:
+        """Whether the stored batch whose last offset is given is a marker, or was aborted. Needs no lock."""
+        if (header := transactional_header(head)) is None:
+            return False
+        aborted = self.transactions.aborted_from(header.producer_id, last) is not None
+        return aborted or bool(header.attributes & CONTROL) or last < self.start  # a trim forgets what was aborted
+
+    def clamp(self, offset: int) -> int:
+        """The nearest offset at which a group can stand."""
+        return min(max(offset, self.start), self.visible)
+
     def consumed_before(self) -> int:
         """The offset below which every group has settled everything; `start` when there is no group."""
         groups = self.queue.groups.values()
@@ -97,6 +131,7 @@ class Partition:
         """Delete the messages below an offset."""
         self.start = start
         reserved.trim(self.reserved, start)
+        self.transactions.forget_before(start)
         if start >= self.compacted:
             self.holes = 0
 
@@ -169,6 +204,17 @@ class Queue:
     def namespace(self) -> str:
         """The queue's namespace."""
         return self.name.partition("://")[0]
+
+    def retention(self) -> tuple[int | None, int | None]:
+        """The age in ms and the bytes per partition beyond which messages are deleted; None: no limit."""
+        if not self.compact:
+            age, size = self.config.get("retention_age"), self.config.get("retention_bytes")
+            return None if age is None else int(age * 1000), None if size is None else int(size)
+        settings = self.topic.settings if self.topic else {}
+        if not all(policy in settings.get("cleanup.policy", "") for policy in ("compact", "delete")):
+            return None, None
+        age, size = int(settings.get("retention.ms", -1)), int(settings.get("retention.bytes", -1))
+        return None if age < 0 else age, None if size < 0 else size
 
     def plain_partition(self, outgoing: OutgoingBatch) -> Partition | None:
         """The partition for a batch that is stored as it is; None if the engine has to decide."""

@@ -21,6 +21,8 @@ from openmessaging.broker.routes import state as route
 from openmessaging.broker.state import State
 from openmessaging.broker.timers.timetable import Schedule
 from openmessaging.broker.topics.sequences import Producer
+from openmessaging.broker.topics.transaction_index import TransactionIndex
+from openmessaging.broker.topics.transactional_ids import Transaction
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.model.spi import GroupConfig
 from openmessaging.storage.readable import Format, Note, log_once
@@ -30,7 +32,7 @@ FORMAT = 1
 THROTTLE_FORMAT = 2
 """The version of a snapshot with a paused or limited group."""
 NEWEST_FORMAT = 3
-"""The version of a snapshot with Kafka's topics or producers."""
+"""The version of a snapshot of a store that Kafka's clients have used."""
 
 
 class _Cursor(msgspec.Struct, array_like=True, gc=False):
@@ -110,6 +112,11 @@ class _Kafka(msgspec.Struct, array_like=True, gc=False):
     topics: list[PutTopic]
     producers: list[Producer]
     commits: list[CommitOffset]
+    has_had_topics: bool
+    transactions: list[Transaction]
+    indexes: dict[int, TransactionIndex]
+    """By partition id."""
+    memberships: dict[str, dict[str, bytes]]
 
 
 class _State(msgspec.Struct, array_like=True, gc=False):
@@ -180,13 +187,17 @@ def _dump(state: State) -> _State:
 
 
 def _dump_kafka(state: State, queues: list[Queue]) -> _Kafka | None:
-    if not state.topics and not state.sequences.producers:
-        return None
-    return _Kafka(
+    indexes = {each.id: each.transactions for queue in queues for each in queue.partitions}
+    kafka = _Kafka(
         [queue.topic for queue in queues if queue.topic is not None],
         list(state.sequences.producers.values()),
         [each.committed for _, group in sorted(state.groups.items()) for each in group.cursors if each.committed],
+        state.has_had_topics,
+        state.transactions.all(),
+        {partition_id: index for partition_id, index in indexes.items() if index.open or index.end},
+        state.memberships,
     )
+    return kafka if any(msgspec.structs.astuple(kafka)) else None
 
 
 def _load_kafka(state: State, kafka: _Kafka) -> None:
@@ -195,6 +206,12 @@ def _load_kafka(state: State, kafka: _Kafka) -> None:
     state.sequences.load(kafka.producers)
     for commit in kafka.commits:
         state.groups[commit.group_id].by_partition[commit.partition_id].committed = commit
+    state.has_had_topics, state.memberships = kafka.has_had_topics, kafka.memberships
+    state.transactions.load(kafka.transactions)
+    for partition_id, index in kafka.indexes.items():
+        partition = state.partitions[partition_id]
+        partition.transactions, partition.unstable_end = index, partition.end
+        partition.visible = partition.stable_end
 
 
 def _dump_time(state: State, queues: list[Queue]) -> _Time:

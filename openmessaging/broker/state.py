@@ -27,6 +27,7 @@ from openmessaging.broker.stored import Contents as Contents
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.broker.timers.timetable import Timetable
 from openmessaging.broker.topics.sequences import Sequences
+from openmessaging.broker.topics.transactional_ids import TransactionalIds
 from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.spi import GroupConfig
 
@@ -62,11 +63,17 @@ class State:
         self.once = Deduplication()
         self.topics: dict[str, Queue] = {}
         """The queues that Kafka's clients use, by topic name."""
+        self.has_had_topics = False
+        """Whether the log may hold Kafka's batches, which outlive their topics."""
         self.sequences = Sequences()
+        self.transactions = TransactionalIds()
+        self.memberships: dict[str, dict[str, bytes]] = {}
+        """The records of the Kafka groups that have members, by group id."""
         self.timetable = Timetable()
         self.routes = route.StoredRoutes()
         self._queues_by_id: dict[int, Queue] = {}
-        self._pending: deque[tuple[int, Partition, int]] = deque()  # (index, partition, end) not durable yet
+        self._pending: deque[tuple[int, Partition, int]] = deque()  # (index, partition, stable end) not durable yet
+        self._unstable: deque[tuple[int, Partition, int]] = deque()  # the same with the end, in open transactions
         self._seen_later: int | None = None  # index of the entry being applied, when its messages are not visible yet
         self._following: deque[tuple[int, HeldLease, KeyOrder, list[tuple[int, int]]]] = deque()  # (index, …, settled)
         self._deadlines: list[tuple[int, int]] = []  # (ms, lease id), including stale ones
@@ -92,15 +99,24 @@ class State:
 
     def apply_send(self, partition: Partition, count: int, index: int) -> None:
         """Append `count` messages: the fast path of `apply` for a plain send."""
-        partition.end += count
+        partition.end = stable = partition.end + count
+        if partition.transactions.open:
+            stable = partition.stable_end
+            if index <= self.durable:
+                partition.unstable_end = partition.end
+            else:
+                self._unstable.append((index, partition, partition.end))
         if index <= self.durable:
-            partition.visible = partition.end
+            partition.visible = stable
         else:
-            self._pending.append((index, partition, partition.end))
+            self._pending.append((index, partition, stable))
 
     def set_durable(self, index: int) -> None:
         """Make the messages of entries up to an index deliverable. Before a replay, pass the log's last index."""
         self.durable = index
+        while self._unstable and self._unstable[0][0] <= index:
+            _, partition, end = self._unstable.popleft()
+            partition.unstable_end = end
         pending = self._pending
         while pending and pending[0][0] <= index:
             _, partition, end = pending.popleft()
@@ -208,6 +224,23 @@ class State:
         """Register a queue as a Kafka topic."""
         queue = self.topics[operation.name] = self._queues_by_id[operation.queue_id]
         queue.topic = operation
+        self.has_had_topics = True
+
+    def _record_sequence(self, operation: ops.RecordSequence, now_ms: int) -> None:
+        self.sequences.record(operation, now_ms)
+        if operation.transactional:
+            self.partitions[operation.partition_id].transactions.open.setdefault(
+                operation.producer_id, operation.offset
+            )
+
+    def _count_holes(self, operation: ops.CountHoles, _: int) -> None:
+        if (partition := self.partitions.get(operation.partition_id)) is not None:
+            partition.holes = operation.holes
+
+    def _put_members(self, operation: ops.PutMembers, _: int) -> None:
+        records = {**self.memberships.pop(operation.group_id, {}), **operation.records}
+        if left := {key: record for key, record in records.items() if record is not None}:
+            self.memberships[operation.group_id] = left
 
     def _add_partitions(self, operation: ops.AddPartitions, _: int) -> None:
         queue = self._queues_by_id[operation.queue_id]
@@ -340,6 +373,7 @@ class State:
         heapify(self._deadlines)
         self._wakes = [(due_ms - by_ms, group_id) for due_ms, group_id in self._wakes]
         self._turns.clear()
+        self.transactions.set_back(by_ms)
         for group in self.groups.values():
             if group.throttle is not None:
                 next_ms = max(group.throttle.next_ms - by_ms, 0.0)
@@ -448,6 +482,7 @@ class State:
 
     def _compact(self, operation: ops.Compact, _: int) -> None:
         if (partition := self.partitions.get(operation.partition_id)) is not None:
+            partition.transactions.forget_before(partition.compacted)  # a pass late: readers may hold the old index
             partition.generation, partition.compacted = operation.number, operation.end
             partition.holes, partition.first_index = operation.holes, operation.first_index
 
@@ -505,6 +540,11 @@ _APPLY: dict[type[ops.Operation], Any] = {
     ops.Reclaim: State._reclaim,
     ops.PutTopic: State.put_topic,
     ops.AddPartitions: State._add_partitions,
-    ops.RecordSequence: lambda state, operation, now_ms: state.sequences.record(operation, now_ms),
+    ops.RecordSequence: State._record_sequence,
     ops.CommitOffset: State._commit_offset,
+    ops.InitTransactions: lambda state, operation, now_ms: state.transactions.init(operation, now_ms),
+    ops.AddToTransaction: lambda state, operation, now_ms: state.transactions.add(operation, now_ms, state.partitions),
+    ops.EndTransaction: lambda state, operation, _: state.transactions.end(operation, state.partitions),
+    ops.CountHoles: State._count_holes,
+    ops.PutMembers: State._put_members,
 }

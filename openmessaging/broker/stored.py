@@ -38,8 +38,8 @@ class Contents(Protocol):
         ...
 
     def live(self, partition_id: int, start: int, end: int, wanted: int) -> tuple[int, list[tuple[int, int]]]:
-        """Scan `[start, end)` of a compacted partition for up to `wanted` messages. Returns the offset after them and
-        the empty ranges before it."""
+        """Scan `[start, end)` for up to `wanted` messages. Returns the offset where it stopped, which is early among
+        many aborted batches, and the ranges before it that have no message."""
         ...
 
     def expiries(self, partition_id: int, start: int, end: int) -> list[int]:

@@ -17,7 +17,7 @@ from openmessaging.cli.failure import FAILED
 from openmessaging.cli.line import body_of
 from openmessaging.cli.options import json_option
 from openmessaging.cli.output import as_text, as_time, escape_controls, print_fields, print_json, print_table
-from openmessaging.model.batch import OWN_IDS
+from openmessaging.model.batch import HOLE, OWN_IDS
 from openmessaging.model.batch import decode as decode_batch
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.kafka.stored import as_native
@@ -257,6 +257,8 @@ def _messages(placed: log_entry.Placed, data: bytes, names: dict[int, tuple[str,
     header, _, records = decode_batch(as_native(data))
     queue, partition = names.get(placed.partition_id, (f"partition-id-{placed.partition_id}", 0))
     for at, record in enumerate(records):
+        if record is HOLE:
+            continue
         own = (record.headers or {}).get("messageId") if header.attributes & OWN_IDS else None
         yield {
             "queue": queue,

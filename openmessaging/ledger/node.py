@@ -30,6 +30,8 @@ from openmessaging.system.clock import Flag, SystemClock
 from openmessaging.system.disk import Disk, SystemDisk
 from openmessaging.system.heap import keep_buffers_on_heap
 
+_FORWARDED = 5
+"""The channel for the messages of the log's user."""
 _TICK = 0.02
 _HAND_OVER_TIMEOUT = 2.0
 
@@ -75,6 +77,8 @@ class Node:
         """The wall clock that link checks compare."""
         self.note = ""
         """What a peer's link check is told about this node."""
+        self.on_forwarded: Callable[[str, bytes], object] = lambda *_: None
+        """Gets the sender and the message of a peer's `forward`, on the thread of its connection."""
         self._announced: dict[str, str] = {}
         self._outgoing: dict[tuple[str, int], Outgoing] = {}
         self._dialling = threading.Lock()
@@ -134,6 +138,10 @@ class Node:
     def check_link(self, peer: str, address: str) -> check.Check:
         """Begin a check of the link to a peer. The caller closes it."""
         return check.Check(self._identity, peer, address, self.clock)
+
+    def forward(self, peer: str, message: bytes) -> None:
+        """Send a peer a message that is not about the log. Never blocks; the message may be lost."""
+        self._send(peer, _FORWARDED, [message])
 
     def move_peers(self, peers: Mapping[str, str]) -> None:
         """Dial these addresses from now on, in place of `config.peers`."""
@@ -197,6 +205,9 @@ class Node:
             self._replies.serve(incoming.socket, sender, incoming.ended)
             return
         reader, receive = FrameReader(), incoming.socket.recv
+        while hello.channel == _FORWARDED:
+            for payload in reader.feed(receive(reader.read_size())):
+                self.on_forwarded(sender, bytes(payload))
         try:
             while True:
                 for payload in reader.feed(receive(reader.read_size())):

@@ -144,7 +144,7 @@ class DirectRequests:
         number = request.partition
         if number is None:
             number = request.partition = queue.next_partition() if queue.count > 1 else 0
-        if not self._plain[1] or not 0 <= number < queue.count:
+        if not self._plain[1] or queue.topic is not None or not 0 <= number < queue.count:
             return False
         cursor = group.cursors[number]
         return cursor.next == cursor.partition.end and not len(cursor.waiting)

@@ -54,6 +54,11 @@ class Compactor:
         """Entries of the log from this index on belong to the pass; None without one."""
         return None if self._pass is None else self._pass.first_index
 
+    @property
+    def partition(self) -> Partition | None:
+        """The partition of the pass."""
+        return None if self._pass is None else self._pass.partition
+
     def begin(self) -> None:
         """Start a pass on a partition with as many new messages as the last pass kept. Raises as `repair_indexes`."""
         if self._pass is not None:
@@ -64,8 +69,8 @@ class Compactor:
             queues = [queue for queue in runner.engine.queues.values() if queue.compact]
         for partition in [partition for queue in queues for partition in queue.partitions]:
             clean = max(partition.compacted - partition.start - partition.holes, 0)
-            dirty = partition.visible - max(partition.compacted, partition.start)
-            if dirty >= max(clean, self.min_dirty) or self._is_overdue(partition):
+            dirty = _cleanable_end(runner, partition) - max(partition.compacted, partition.start)
+            if dirty >= max(clean, self.min_dirty) or (dirty > 0 and self._is_overdue(partition)):
                 self._pass = Pass(runner, partition, self.max_keys)
                 self._steps = self._pass.steps()
                 return
@@ -109,12 +114,21 @@ class Compactor:
             raise
 
 
+def _cleanable_end(runner: Runner, partition: Partition) -> int:
+    """The offset from which messages are younger than a Kafka topic's minimum compaction lag."""
+    topic, end = partition.queue.topic, partition.visible
+    if topic is None or not (lag_ms := int(topic.settings.get("min.compaction.lag.ms", 0))):
+        return end
+    young = runner.indexes.find_time(partition.id, runner.clock.now_ms() - lag_ms)
+    return end if young is None else min(max(young.base_offset, partition.compacted), end)
+
+
 class Pass:
     """One compaction of one partition."""
 
     def __init__(self, runner: Runner, partition: Partition, max_keys: int) -> None:
         self._runner = runner
-        self._partition = partition
+        self.partition = partition
         self.new: IndexRewrite = runner.indexes.rewrite(partition.id)
         self.first_index = runner.storage.max_index() + 1
         self._number = partition.generation + 1
@@ -129,7 +143,7 @@ class Pass:
 
     def steps(self) -> Iterator[int]:
         """Run the pass, yielding the messages read per step, or 0 to be resumed later. Raises 1501."""
-        for entry, _, records in self._batches(max(self._partition.compacted, self._start)):
+        for entry, _, records in self._batches(max(self.partition.compacted, self._start)):
             for offset, record in enumerate(records, entry.base_offset):
                 if record.message_key is not None:
                     self._keys.put(record.message_key, offset)
@@ -146,23 +160,24 @@ class Pass:
 
     def _limit(self) -> int:
         """The end offset of the pass: before the newest batch, which always stays, and not past any open view."""
-        runner, partition = self._runner, self._partition
+        runner, partition = self._runner, self.partition
         with runner.lock:
             seen = runner.views.earliest_end(partition.id, runner.clock.monotonic())
-            limit = partition.visible - 1 if seen is None else min(partition.visible - 1, seen)
+            limit = min(partition.visible - 1, _cleanable_end(runner, partition))
+            limit = limit if seen is None else min(limit, seen)
             return max(runner.contents.before(partition.id, limit + 1) or 0, self._start)
 
     def _tombstones_before(self) -> tuple[int, int]:
         """The offset and store time before which tombstones may be removed."""
-        runner, queue = self._runner, self._partition.queue
+        runner, queue = self._runner, self.partition.queue
         with runner.lock:
-            settled = self._partition.consumed_before() if queue.groups else self._end
+            settled = self.partition.consumed_before() if queue.groups else self._end
             age_ms = int(float(queue.config.get("tombstone_age", 86_400)) * 1000)
             return settled, runner.clock.now_ms() - age_ms
 
     def _batches(self, start: int) -> Iterator[Stored]:
         """The batches from an offset to the end of the pass. Damage ends the pass: nothing may be lost by it."""
-        runner, number = self._runner, self._partition.id
+        runner, number = self._runner, self.partition.id
         at = start
         while at < self._end:
             with runner.lock:
@@ -170,8 +185,8 @@ class Pass:
             if entry is None or entry.base_offset >= self._end:
                 return
             data = runner.storage.read(entry.position, entry.size)
-            yield entry, data, decode_batch(kafka.as_native(data))[2]
             at = entry.base_offset + entry.count
+            yield entry, data, decode_batch(kafka.as_native(data, hidden=self.partition.hides(data, at - 1)))[2]
 
     def _keep(self, stored: Stored, lost_before: tuple[int, int]) -> None:
         """Buffer a batch's surviving messages for writing."""
@@ -201,7 +216,7 @@ class Pass:
         first = base + kept[0]
         self._first_kept = min(self._first_kept, first)
         self._kept += len(kept)
-        placed = Placed(self._partition.id, first, batch.count, entry.timestamp_ms)
+        placed = Placed(self.partition.id, first, batch.count, entry.timestamp_ms)
         if self._group and (len(self._group) == _GROUP_BATCHES or self._group_bytes + batch.size > _GROUP_BYTES):
             self._write()
         self._group.append((placed, batch))
@@ -213,7 +228,7 @@ class Pass:
         if not group:
             return
         runner = self._runner
-        operations = [Generation(self._partition.id, self._number)]
+        operations = [Generation(self.partition.id, self._number)]
         with runner.lock:
             entry = Entry(runner.clock.now_ms(), operations, [x for x, _ in group], [batch for _, batch in group])
             index = runner.stage_locked(entry, reserved=False)
@@ -226,7 +241,7 @@ class Pass:
     def _commit(self) -> bool:
         """Switch to the new batches; False while a view needs the old ones. Skips a partition that was purged or
         deleted meanwhile."""
-        runner, partition = self._runner, self._partition
+        runner, partition = self._runner, self.partition
         with runner.lock:
             runner.tick_locked()
             if runner.engine.partitions.get(partition.id) is not partition or partition.start != self._start:
@@ -236,7 +251,9 @@ class Pass:
             if seen is not None and seen < self._end:
                 return False
             start = max(min(self._first_kept, partition.consumed_before()), self._start)
-            if not partition.queue.groups:
+            if partition.queue.topic is not None:  # Kafka's readers take a later start for a loss
+                start = self._start
+            elif not partition.queue.groups:
                 start = self._first_kept
             holes = self._end - start - self._kept
             operations: list[AnyOperation] = [

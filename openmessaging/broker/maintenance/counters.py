@@ -38,16 +38,19 @@ class GroupCounters:
 
     def applying(self, state: State, entry: Entry) -> None:
         """Count an entry before it is applied."""
+        leased: Lease | None = None
         for operation in entry.operations:
             kind = type(operation)
             if kind is Lease:
                 assert isinstance(operation, Lease)
-                count = self.by_group[operation.group_id]
+                count, leased = self.by_group[operation.group_id], operation
                 count.received += operation.end - operation.start
                 if operation.attempt > 1:
                     count.redelivered += operation.end - operation.start
             elif kind is Settle:
                 assert isinstance(operation, Settle)
+                if leased is not None and leased.lease_id == operation.lease_id:  # its offsets without a message
+                    self.by_group[leased.group_id].received -= sum(end - start for start, end in operation.ranges or ())
                 self._settled(state, entry, operation)
             elif kind is CommitOffset:
                 assert isinstance(operation, CommitOffset)

@@ -232,7 +232,7 @@ class Maintenance:
             if self._reclaimer.blocked:  # reclaiming needs a second snapshot
                 self.snapshot(again=True)
                 self._reclaimer.run(self.snapshots.covered_index(), keep_from)
-            self._reclaimer.expire_topics()
+            self._reclaimer.expire_topics(self.compactor.partition)
             self.compactor.begin()
         self.compactor.step()
 

@@ -16,6 +16,7 @@ from openmessaging.broker.queue import TOPIC_RETENTION_MS, Partition
 from openmessaging.broker.runner import Runner
 from openmessaging.broker.timers import delays
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
+from openmessaging.broker.topics import trimming
 from openmessaging.model.batch import HEADER, Batch
 from openmessaging.storage.interface import SegmentInfo
 
@@ -67,7 +68,7 @@ class Reclaimer:
         self._scanned: tuple[int, dict[int, SegmentBatches]] | None = None
         self._delayed: list[tuple[int, int, int, int]] = []
         """Delayed batches of the scanned segment: (partition id, start, end, bytes)."""
-        self._windows: dict[int, tuple[int, int, int]] = {}
+        self._windows: dict[int, tuple[int, int, int, int]] = {}
         self._expire_at = 0.0
         self.blocked = False
         """Whether the oldest segment only waits for a snapshot to cover it."""
@@ -91,24 +92,23 @@ class Reclaimer:
                 return dropped
             dropped += 1
 
-    def expire_topics(self) -> None:
-        """Trim Kafka's topics by their age limit, also where other queues keep the segment. Raises 1501."""
+    def expire_topics(self, compacting: Partition | None) -> None:
+        """Trim Kafka's topics by their limits, also where other queues keep the segment. Raises 1501.
+
+        The partition that is being compacted is left for the next time, since its pass would have to begin again.
+        """
         runner, starts = self._runner, {}
         if not runner.engine.topics or runner.clock.monotonic() < self._expire_at:
             return
         self._expire_at = runner.clock.monotonic() + EXPIRE_INTERVAL
         for queue in list(runner.engine.topics.values()):
-            if (age := queue.config.get("retention_age")) is None:
-                continue
             for partition in queue.partitions:
-                start = self._stored_before(partition, runner.clock.now_ms() - int(age * 1000))
-                if start > partition.start:
-                    starts[partition.id] = start
+                start = self._expired_before(partition, runner.clock.now_ms())
+                if start > partition.start and partition is not compacting:
+                    starts[partition] = start
                 self._gil_yield()
         if starts:
-            runner.change(lambda _, now_ms: Entry(now_ms, [Trim(*each) for each in starts.items()]))
-        for each in starts.items():
-            runner.indexes.trim(*each)
+            trimming.trim(runner, starts)
 
     def _vacate(self, segment: SegmentInfo, end_index: int, covered: int) -> bool:
         """Trim or copy all batches of a segment; False if too many are live or no snapshot covers it yet."""
@@ -248,17 +248,17 @@ class Reclaimer:
     def _limit(self, partition: Partition, limit: int, now_ms: int) -> int:
         """The offset below which retention allows deletion: consumed by all groups, older than `retention_age` seconds,
         or beyond `retention_bytes`, whichever frees most."""
-        visible = partition.visible
-        config = partition.queue.config
-        if partition.queue.topic is not None and not partition.queue.compact:
+        if partition.queue.compact:  # `expire_topics` trims those that have limits
+            return min(limit, partition.visible)
+        if partition.queue.topic is not None:
             limit = max(partition.start, min(limit, self._stored_before(partition, now_ms - TOPIC_RETENTION_MS)))
-        age = config.get("retention_age")
-        if age is not None:
-            limit = max(limit, self._stored_before(partition, now_ms - int(age * 1000)))
-        size = config.get("retention_bytes")
-        if size is not None:
-            limit = max(limit, self._within(partition, int(size), visible))
-        return min(limit, visible)
+        return min(max(limit, self._expired_before(partition, now_ms)), partition.visible)
+
+    def _expired_before(self, partition: Partition, now_ms: int) -> int:
+        """The offset below which messages are beyond their queue's limit of age or size."""
+        age_ms, size = partition.queue.retention()
+        by_age = 0 if age_ms is None else self._stored_before(partition, now_ms - age_ms)
+        return by_age if size is None else max(by_age, self._within(partition, size, partition.visible))
 
     def _stored_before(self, partition: Partition, time_ms: int) -> int:
         """The first offset stored at or after a time; the partition's visible end if there is none."""
@@ -268,9 +268,9 @@ class Reclaimer:
 
     def _within(self, partition: Partition, size_bytes: int, visible: int) -> int:
         """The offset from which the newest messages fit in `size_bytes`, computed incrementally."""
-        find, number = self._runner.indexes.find, partition.id
-        start, end, held = self._windows.get(number, (0, 0, 0))
-        if start < partition.start:
+        find, number = self._runner.indexes.next, partition.id
+        start, end, held, generation = self._windows.get(number, (0, 0, 0, 0))
+        if start < partition.start or generation != partition.indexed:
             start = end = partition.start
             held = 0
         while end < visible and (entry := find(number, end)) is not None:
@@ -279,7 +279,7 @@ class Reclaimer:
         while held > size_bytes and (entry := find(number, start)) is not None:
             held -= entry.size
             start = entry.base_offset + entry.count
-        self._windows[number] = start, end, held
+        self._windows[number] = start, end, held, partition.indexed
         return start
 
     def _live(

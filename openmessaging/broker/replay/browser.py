@@ -34,10 +34,11 @@ class Browser:
                 found = self._partition(destination, partition)
                 start = max(offset, found.start)
                 end = min(found.visible, start + max_messages)
-                if start < found.compacted:
+                if found.may_have_holes(start):
                     end, holes = runner.contents.live(found.id, start, found.visible, max_messages)
                     if holes == [(start, end)]:
-                        start = end
+                        offset = end
+                        continue
                 if start >= end:
                     if wake is not None:
                         runner.readers.add(found.id, wake)
@@ -72,7 +73,7 @@ class Browser:
                 spans = runner.contents.spans(lease)
             if deliveries := self._read(destination, partition, lease, spans):
                 return deliveries[-1]
-            offset = lease.start  # all of it is damaged
+            offset = lease.start  # all of it is damaged or aborted, or it is a marker
 
     def find_time(self, destination: str, partition: int, timestamp_ms: int) -> int:
         """The first offset stored at or after a time; the next one to be written when there is none."""

@@ -10,9 +10,10 @@ from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import AnyOperation, Entry, Placed
 from openmessaging.broker.group import Cursor
 from openmessaging.broker.queue import Partition, Queue
+from openmessaging.broker.topics import transactions
 from openmessaging.broker.topics.sequences import WRAP
 from openmessaging.model.batch import Batch
-from openmessaging.model.kafka.batch import Header
+from openmessaging.model.kafka.batch import TRANSACTIONAL, Header
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.model.spi import GroupConfig
 
@@ -65,10 +66,16 @@ def _check_count(engine: Engine, count: int, least: int) -> None:
 def produce(engine: Engine, now_ms: int, partition: Partition, sent: Header, batch: Batch) -> tuple[Entry | None, int]:
     """Append a batch; return the entry (None for a duplicate) and the batch's offset. Raises KafkaError."""
     operations = []
+    transactions.check_batch(engine, partition, sent)
     if sent.producer_id >= 0:
-        last = (sent.sequence + sent.last_delta) % WRAP
-        numbers = ops.RecordSequence(partition.id, sent.producer_id, sent.epoch, sent.sequence, last, partition.end)
+        last, transactional = (sent.sequence + sent.last_delta) % WRAP, bool(sent.attributes & TRANSACTIONAL)
+        numbers = ops.RecordSequence(
+            partition.id, sent.producer_id, sent.epoch, sent.sequence, last, partition.end, transactional
+        )
         if (offset := engine.sequences.check(numbers)) is not None:
+            if transactional and offset < partition.transactions.open.get(sent.producer_id, partition.end):
+                reason = "a batch has the sequence numbers of one in an earlier transaction"
+                raise KafkaError(Error.OUT_OF_ORDER_SEQUENCE_NUMBER, reason)
             return None, offset
         operations.append(numbers)
     return Entry(now_ms, operations, [Placed(partition.id, partition.end, batch.count, now_ms)], [batch]), partition.end
@@ -87,11 +94,13 @@ def commit(engine: Engine, now_ms: int, queue: Queue, name: str, offsets: Mappin
     else:
         engine.routes.check_free(group_id := group.id)
         offsets = {number: each for number, each in offsets.items() if each != committed(group.cursors[number])}
-    for number, each in offsets.items():
-        partition = queue.partitions[number]
-        position = min(max(each.offset, partition.start), partition.visible)
-        operations.append(ops.CommitOffset(group_id, partition.id, position, *each))
-    return Entry(now_ms, operations)
+    return Entry(now_ms, [*operations, *commit_operations(queue, group_id, offsets)])
+
+
+def commit_operations(queue: Queue, group_id: int, offsets: Mapping[int, Committed]) -> list[ops.CommitOffset]:
+    """Offsets by partition number as operations."""
+    places = [(queue.partitions[number], each) for number, each in offsets.items()]
+    return [ops.CommitOffset(group_id, partition.id, partition.clamp(each.offset), *each) for partition, each in places]
 
 
 def committed(cursor: Cursor) -> Committed:

@@ -17,7 +17,7 @@ from openmessaging.model.limits import READ_BYTES
 from openmessaging.storage.index import IndexEntry
 
 LEADER_EPOCH = 0
-"""The leader epoch of every partition: on a single server the leader never changes."""
+"""The leader epoch of every partition. It never changes, since readers see nothing that the next leader may lack."""
 _BLOCK = 4096
 """The number of offsets per entry of the in-memory time index."""
 _WORK = 5_000
@@ -45,26 +45,33 @@ class TopicReader:
         self._latest: dict[int, tuple[int, dict[int, int]]] = {}
         """By partition id: its generation, and the latest time in each complete block that was searched."""
 
-    def fetch(self, partition: Partition, offset: int, max_bytes: int, budget: Budget) -> list[bytes | memoryview]:
+    def fetch(
+        self, partition: Partition, offset: int, max_bytes: int, budget: Budget, aborted: dict[int, int] | None = None
+    ) -> list[bytes | memoryview]:
         """Read batches from an offset, as a list of buffers. The first batch of a fetch may exceed the limits.
+
+        With `aborted` the read ends at the last stable offset, and each aborted transaction that it meets is added: the
+        producer id by the first offset.
 
         Raises KafkaError for an offset outside the partition, and for a damaged batch: skipping it would go unnoticed.
         """
-        # Compaction moves the start, but takes nothing that a reader needs.
-        if not (0 if partition.queue.compact else partition.start) <= offset <= partition.end:
-            raise KafkaError(Error.OFFSET_OUT_OF_RANGE)
+        _check_range(partition, offset)
         if offset < partition.start == partition.visible:
             return [batch.encode([], batch.Header(partition.start - 1))]
         pieces: list[bytes | memoryview] = []
         limit = min(budget.bytes + max_bytes, budget.max_bytes)
-        for entry in self._entries(partition, offset, partition.visible):
+        for entry in self._entries(
+            partition, offset, partition.high_watermark if aborted is None else partition.visible
+        ):
+            if aborted and entry.base_offset > offset:  # compacted just now, and the reader would miss an abort marker
+                break
             if budget.batches and (budget.bytes + entry.size - HEADER.size > limit or budget.work >= _WORK):
                 budget.exhausted = True
                 break
             try:
-                if entry.base_offset > offset and not partition.queue.compact:  # deleted just now
-                    raise KafkaError(Error.OFFSET_OUT_OF_RANGE)
-                found, offset = self._batch(partition, entry, offset, budget)
+                found, after = self._batch(partition, entry, offset, budget, aborted)
+                _check_range(partition, offset)  # it may have been deleted just now
+                offset = after
             except KafkaError:
                 if pieces:
                     break
@@ -81,11 +88,18 @@ class TopicReader:
                 break
         return pieces
 
-    def _batch(self, partition: Partition, entry: IndexEntry, offset: int, budget: Budget) -> tuple[memoryview, int]:
+    def _batch(
+        self, partition: Partition, entry: IndexEntry, offset: int, budget: Budget, aborted: dict[int, int] | None
+    ) -> tuple[memoryview, int]:
         """A batch in Kafka's form, and the offset after it. It spans the records that are left out, even all, so that
         readers get past them."""
         data, base, count = self._read(partition, entry), entry.base_offset, entry.count
-        if stored.is_kafka(data) and not partition.queue.config.get("filter"):
+        as_it_is = stored.is_kafka(data) and (not partition.queue.config.get("filter") or stored.is_marker(data))
+        if aborted is not None and partition.transactions.aborted and (header := stored.transactional_header(data)):
+            first = partition.transactions.aborted_from(header.producer_id, base)
+            if first is not None:
+                aborted[first], as_it_is = header.producer_id, True
+        if as_it_is:
             return memoryview(data)[HEADER.size :], base + count
         records = [each for each in self._records(partition, entry, data) if base + each.delta >= offset]
         budget.work += count
@@ -133,7 +147,7 @@ class TopicReader:
 
     def _blocks(self, partition: Partition) -> Iterator[tuple[int, int]]:
         """The first offset of each block, and the latest time in the batches that overlap it."""
-        first, end = partition.start, partition.visible
+        first, end = partition.start, partition.high_watermark
         generation, known = self._latest.get(partition.id, (-1, {}))
         current = generation == partition.indexed
         known = {start: latest_ms for start, latest_ms in known.copy().items() if current and start >= first}
@@ -159,7 +173,7 @@ class TopicReader:
             with runner.lock:
                 if partition.id not in runner.engine.partitions:
                     raise KafkaError(Error.UNKNOWN_TOPIC_OR_PARTITION)
-                if (offset := max(offset, partition.start)) >= min(end, partition.visible):
+                if (offset := max(offset, partition.start)) >= min(end, partition.high_watermark):
                     return
                 entry = runner.contents.entry(partition.id, offset)
             yield entry
@@ -179,3 +193,10 @@ class TopicReader:
             reason = f"offset {entry.base_offset} is damaged. Go on at {entry.base_offset + entry.count}"
             raise KafkaError(Error.CORRUPT_MESSAGE, f"{partition.queue.name}, partition {partition.number}: {reason}")
         return data
+
+
+def _check_range(partition: Partition, offset: int) -> None:
+    # Compaction moves the start of a queue that is no topic, but takes nothing that a reader needs.
+    start = 0 if partition.queue.compact and partition.queue.topic is None else partition.start
+    if not start <= offset <= partition.end:
+        raise KafkaError(Error.OFFSET_OUT_OF_RANGE)

@@ -30,6 +30,9 @@ UNCOUNTED = 12
 COMPRESSION_MASK = 0b0111
 LOG_APPEND_TIME = 0b1000
 """Attribute bit: every record has the time `max_ms`, which the broker set."""
+TRANSACTIONAL = 0b1_0000
+CONTROL = 0b10_0000
+"""Attribute bit: the batch is the marker that ends a transaction."""
 MAX_RECORDS = 1 << 17
 MAX_HEADERS = 1 << 19
 """The maximum of headers in a batch. With `MAX_RECORDS` it bounds the time that a compressed batch takes."""
@@ -91,12 +94,14 @@ def check(data: bytes) -> CheckedBatch:
         raise KafkaError(Error.INVALID_RECORD, "the records of a partition are not exactly one batch")
     if google_crc32c.value(data[_CHECKED_FROM:]) != header.crc:
         raise KafkaError(Error.CORRUPT_MESSAGE, "the CRC of a batch does not match")
-    if header.attributes & ~COMPRESSION_MASK:
-        raise KafkaError(Error.INVALID_RECORD, "a batch is of a transaction, or has attributes that only brokers set")
+    if header.attributes & ~(COMPRESSION_MASK | TRANSACTIONAL):
+        raise KafkaError(Error.INVALID_RECORD, "a batch has attributes that only brokers set")
     if header.count < 1 or header.count != header.last_delta + 1:
         raise KafkaError(Error.INVALID_RECORD, "the count of a batch is 0, or does not fit its last offset")
     if header.producer_id >= 0 and min(header.epoch, header.sequence) < 0:
         raise KafkaError(Error.INVALID_RECORD, "a batch has a producer id, but no epoch or sequence number")
+    if header.attributes & TRANSACTIONAL and header.producer_id < 0:
+        raise KafkaError(Error.INVALID_RECORD, "a batch of a transaction has no producer id")
     if header.count > MAX_RECORDS:
         raise KafkaError(Error.MESSAGE_TOO_LARGE, f"a batch has more than {MAX_RECORDS:,} records")
     plain, at = _decompressed(data, header)

@@ -20,6 +20,8 @@ from openmessaging.model.message import Record
 from openmessaging.model.text_fields import NOT_WRITTEN
 
 BOTH_HEADERS = HEADER.size + kafka.HEADER.size
+_FLAGS_AT = HEADER.size + 22
+"""The position of the low byte of Kafka's attributes."""
 _NOTHING_SHARED = native.encode_shared({})
 
 
@@ -38,22 +40,44 @@ def wrap(batch: CheckedBatch, now_ms: int, producer_id: int, sequence: int) -> B
     return _wrapped(batch.data, batch.header.count, now_ms, producer_id, batch.decoded_bytes, sequence)
 
 
+def marker(producer_id: int, epoch: int, now_ms: int, *, committed: bool) -> Batch:
+    """The batch that ends a transaction in a partition. Key and value begin with the version 0; the key then has the
+    outcome, and the value the coordinator's epoch."""
+    header = kafka.Header(attributes=kafka.TRANSACTIONAL | kafka.CONTROL, producer_id=producer_id, epoch=epoch)
+    return _wrapped(kafka.encode([KafkaRecord(0, now_ms, committed.to_bytes(4), bytes(6))], header), 1, now_ms, 0, 0, 0)
+
+
+def transactional_header(head: bytes) -> kafka.Header | None:
+    """Kafka's header of a stored batch that belongs to a transaction, from its first `BOTH_HEADERS` bytes."""
+    if not is_kafka(head) or len(head) < BOTH_HEADERS or not head[_FLAGS_AT] & kafka.TRANSACTIONAL:
+        return None
+    return kafka.header_of(head, HEADER.size)
+
+
+def is_marker(head: bytes) -> bool:
+    """Whether a stored batch ends a transaction."""
+    return is_kafka(head) and bool(head[_FLAGS_AT] & kafka.CONTROL)
+
+
 def _wrapped(data: bytes, count: int, now_ms: int, producer_id: int, decoded_bytes: int, sequence: int) -> Batch:
     fields = HEADER.pack(0, 0, KAFKA_FORMAT, 0, 0, count, now_ms, 0, producer_id, decoded_bytes, sequence)[VERSION_AT:]
     crc = google_crc32c.extend(google_crc32c.value(fields), data)
     return Batch((len(fields) + len(data)).to_bytes(4) + crc.to_bytes(4) + fields, data, count)
 
 
-def as_native(data: bytes) -> bytes:
-    """A stored batch in format 1. Raises OMSRuntimeException 1501 if one of Kafka's is damaged, and
-    OMSUnsupportException if the package for its compression is missing."""
+def as_native(data: bytes, *, hidden: bool = False) -> bytes:
+    """A stored batch in format 1. Of a marker, or a `hidden` batch of Kafka's, only holes are left.
+
+    Raises OMSRuntimeException 1501 if one of Kafka's is damaged, and OMSUnsupportException if the package for its
+    compression is missing.
+    """
     if not is_kafka(data):
         return data
     if not native.is_whole(data):
         raise native.damaged("its CRC does not match")
     header = _header(data)
     slots: list[Record | None] = [None] * header.count
-    for each in kafka_records(data):
+    for each in () if hidden else kafka_records(data):
         own: dict[str, Any] = {"bornTimestamp": each.timestamp_ms} if each.timestamp_ms >= 0 else {}
         record = slots[each.delta] = to_record(each.key, each.value, each.headers, own)
         if each.headers and record.headers and not NOT_WRITTEN.isdisjoint(record.headers):  # the store sets those
@@ -73,7 +97,7 @@ def as_native(data: bytes) -> bytes:
 def kafka_records(data: bytes, compact: bool = False) -> Iterator[KafkaRecord]:
     """The messages of an intact stored batch as Kafka's records. With `compact`, a native empty body becomes null."""
     if is_kafka(data):
-        yield from kafka.records(data[HEADER.size :])
+        yield from () if is_marker(data) else kafka.records(data[HEADER.size :])
         return
     header, shared, records = native.decode(data, check=False)
     for delta, (value, key, born_ms, fields) in enumerate(natives(header, shared, records, compact, crc32c=True)):
@@ -84,14 +108,14 @@ def kafka_records(data: bytes, compact: bool = False) -> Iterator[KafkaRecord]:
 
 
 def kafka_attributes(data: bytes) -> int:
-    """The attributes for a part of a stored batch in Kafka's form."""
-    return kafka.header_of(data, HEADER.size).attributes if is_kafka(data) else 0
+    """The attributes for a part of a stored batch in Kafka's form. It belongs to no transaction."""
+    return data[_FLAGS_AT] & (kafka.COMPRESSION_MASK | kafka.LOG_APPEND_TIME) if is_kafka(data) else 0
 
 
 def latest_ms(head: bytes) -> int | None:
     """The latest time of a stored batch's messages, from its first `BOTH_HEADERS` bytes; None if it must be decoded."""
     if is_kafka(head):
-        return kafka.header_of(head, HEADER.size).max_ms
+        return -1 if is_marker(head) else kafka.header_of(head, HEADER.size).max_ms
     header = _header(head)
     return None if header.attributes & OWN_IDS else header.born_ms
 

@@ -25,11 +25,12 @@ _MAKE_ONE = "Make one and copy it to all nodes: (umask 077; openssl rand -hex 32
 
 
 class NodeAddresses(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Where others reach a node, each as HOST:PORT. Only `http` is optional."""
+    """Where others reach a node, each as HOST:PORT. `http` and `kafka` are optional."""
 
     peer: str = ""
     tcp: str = ""
     http: str = ""
+    kafka: str = ""
 
     def checked(self, node: str) -> NodeAddresses:
         """Return the addresses in full form. Raises OMSRuntimeException 1418 for an invalid name or address."""
@@ -39,6 +40,7 @@ class NodeAddresses(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             _dialable(f"nodes.{node}.peer", self.peer),
             _dialable(f"nodes.{node}.tcp", self.tcp),
             self.http and _dialable(f"nodes.{node}.http", self.http),
+            self.kafka and _dialable(f"nodes.{node}.kafka", self.kafka),
         )
 
     @property
@@ -77,11 +79,16 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             raise _invalid("store.flush", "a cluster confirms only what a majority has synced", "Leave the option out")
         if config.store.path.startswith("oms:memory:"):
             raise _invalid("store.path", "a node must remember its log and its votes", "Give a directory")
+        if config.kafka.advertise or (config.kafka.listen and not own.kafka):
+            option = "kafka.advertise" if config.kafka.advertise else "kafka.listen"
+            step = 'Leave the option out, and give each node kafka = "HOST:PORT" in the cluster file'
+            raise _invalid(option, "Kafka's clients must be told the addresses of all nodes", step)
         tcp = own.tcp if config.listen.tcp == ListenSection().tcp else config.listen.tcp
         return replace(
             config,
             listen=replace(config.listen, tcp=tcp),
             http=replace(config.http, listen=config.http.listen or own.http),
+            kafka=replace(config.kafka, listen=config.kafka.listen or own.kafka),
             cluster=replace(config.cluster, listen=_full("cluster.listen", config.cluster.listen or own.peer)),
         )
 
@@ -92,6 +99,7 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         for option, bound, kind, named in (
             ("listen.tcp", config.listen.tcp, "tcp", own.tcp),
             ("http.listen", config.http.listen, "http", own.http),
+            ("kafka.listen", config.kafka.listen, "kafka", own.kafka),
             ("cluster.listen", config.cluster.listen, "peer", own.peer),
         ):
             if bound and named and address(bound)[1] != address(named)[1]:
@@ -150,6 +158,8 @@ def read_cluster_file(path: str) -> ClusterFile:
     try:
         nodes = {node: each.checked(node) for node, each in file.nodes.items()}
         check_distinct(nodes)
+        if 0 < len(without := [node for node, each in nodes.items() if not each.kafka]) < len(nodes):
+            raise _invalid(f"nodes.{without[0]}.kafka", "it is missing", "Give it to all nodes, since any may lead")
         for node in sorted(set(file.preferred) - nodes.keys()):
             raise _invalid("preferred", f"there is no node {node}", f"Name some of: {', '.join(nodes)}")
     except OMSRuntimeException as cause:

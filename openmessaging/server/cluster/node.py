@@ -52,6 +52,7 @@ class ClusterNode(Node):
     """Serves a replicated store while it leads. Raises OMSRuntimeException 1418 for an invalid cluster file."""
 
     leadership: Leadership
+    ledger: LedgerNode
     watch: Watch
 
     def __init__(
@@ -90,7 +91,7 @@ class ClusterNode(Node):
         config, file = self.config, self.file
         secret = file.secret(self.security)
         self._restart = RestartCheck(file, secret, self.security)
-        self._ledger = await asyncio.to_thread(
+        self.ledger = await asyncio.to_thread(
             LedgerNode,
             msgspec.structs.replace(file.for_ledger(), heartbeats=self.timing.heartbeats),
             config.cluster.node,
@@ -101,16 +102,16 @@ class ClusterNode(Node):
             segment_bytes=config.store.segment_bytes,
             peer_timeout=self.timing.peer_timeout,
         )
-        self._ledger.clock, self._ledger.note = lambda: self.now_ms() / 1000, self._users_digest()
-        self.disk_watch.on_sample = self._ledger.replica.report_disk_wait
-        self.watch = Watch(self._ledger, self.timing)
+        self.ledger.clock, self.ledger.note = lambda: self.now_ms() / 1000, self._users_digest()
+        self.disk_watch.on_sample = self.ledger.replica.report_disk_wait
+        self.watch = Watch(self.ledger, self.timing)
         self.disk_watch.why_blocked = self.watch.why_blocked
         scheme = "https" if config.tls.certificate else "http"
-        self.leadership = Leadership(self._ledger.replica, file, scheme, self.timing)
+        self.leadership = Leadership(self.ledger.replica, file, scheme, self.timing)
         notify = partial(asyncio.get_running_loop().call_soon_threadsafe, self.leadership.notify)
         self._store = ReplicatedStore(self._directory, config.store)
         self._signer = self._store.signer
-        self._store_thread = StoreThread(self._store, self._ledger.replica, notify)
+        self._store_thread = StoreThread(self._store, self.ledger.replica, notify)
         return self._follower_driver()
 
     def _follower_driver(self) -> Driver:
@@ -161,10 +162,11 @@ class ClusterNode(Node):
         if store.maintenance.disk_log is not None:  # a server reports disk problems itself
             store.maintenance.disk_log.stop()
         driver = BlockingEmbeddedDriver(store, lambda: None)
-        driver.outdated_nodes = self._outdated_nodes
+        driver.outdated_nodes = self.outdated_nodes
         return EmbeddedDriver(driver)
 
-    def _outdated_nodes(self) -> list[str]:
+    def outdated_nodes(self) -> list[str]:
+        """The followers of an earlier release, which cannot read the newer formats of entries."""
         replica = self.leadership.replica
         with replica.lock:
             return sorted(node for node, progress in replica.core.progress.items() if progress.outdated)
@@ -197,7 +199,7 @@ class ClusterNode(Node):
         log = FindingLog()
         while True:
             self._follow_file()
-            self._ledger.note = self._users_digest()
+            self.ledger.note = self._users_digest()
             self.watch.sample(time.monotonic())
             self.watch.links.update(self._peers())
             view = self._view()
@@ -233,7 +235,7 @@ class ClusterNode(Node):
         if nodes != self.leadership.listed:
             logger.info("the nodes' addresses were read again from %s", path)
             self.leadership.listed = nodes
-            self._ledger.move_peers({node: each.peer for node, each in nodes.items()})
+            self.ledger.move_peers({node: each.peer for node, each in nodes.items()})
 
     def _peers(self) -> dict[str, str]:
         return {node: at.peer for node, at in self.leadership.members().items() if node != self.config.cluster.node}
@@ -329,5 +331,5 @@ class ClusterNode(Node):
                 await super()._close_store()  # commits the last settlements
             await asyncio.to_thread(self._store_thread.close)
         finally:
-            await asyncio.to_thread(self._ledger.close)
+            await asyncio.to_thread(self.ledger.close)
             await asyncio.to_thread(self.watch.links.close)

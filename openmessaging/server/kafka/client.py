@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection
+from functools import cached_property
+from itertools import count
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, Self
 
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry
@@ -13,8 +15,14 @@ from openmessaging.broker.queue import Partition, Queue
 from openmessaging.broker.topics import decisions
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.kafka.errors import Error, KafkaError
+from openmessaging.server.kafka import brokers
+from openmessaging.server.kafka import messages as m
+from openmessaging.server.kafka.codec import Message
+from openmessaging.server.kafka.coordinator import Coordinator
+from openmessaging.server.kafka.frames import Request
 from openmessaging.server.kafka.names import group_name
-from openmessaging.server.kafka.refusals import MAX_REASON, kafka_error
+from openmessaging.server.kafka.refusals import MAX_REASON, Hangup, ends_term, expected_code, kafka_error
+from openmessaging.server.kafka.topics import Topics
 from openmessaging.serving.security.grants import Action
 from openmessaging.serving.security.guard import Guard
 from openmessaging.serving.security.identity import Credentials, Identity
@@ -24,14 +32,9 @@ from openmessaging.serving.security.quotas import Usage
 if TYPE_CHECKING:
     from openmessaging.server.kafka.listener import KafkaListener
 
-NODE_ID = 1
-CLUSTER_ID = "openmessaging"
+_numbers = count(1)
 _TURN = 0.01
 """Seconds of work for one client after which others are served."""
-
-
-class Hangup(Exception):
-    """Ends a connection. Its text, if any, is logged."""
 
 
 class Result(Protocol):
@@ -41,18 +44,18 @@ class Result(Protocol):
 
 
 class Client:
-    """The state of one connection. Checks of rights raise KafkaError."""
+    """The state of one connection, or of a forwarded request without a transport. Checks of rights raise KafkaError."""
 
-    def __init__(self, listener: KafkaListener, transport: asyncio.Transport) -> None:
-        self.listener, self.node = listener, listener.node
-        self.topics, self.coordinator = listener.topics, listener.coordinator
-        self.credentials = Credentials.of(transport.get_extra_info)
-        arrived_at = transport.get_extra_info("sockname") or ("", 0)
-        self.broker: tuple[str, int] = listener.advertised[0] or arrived_at[0], listener.advertised[1] or arrived_at[1]
-        """This server's address for the client."""
-        self.id = self.operation = ""
+    def __init__(
+        self, listener: KafkaListener, credentials: Credentials, transport: asyncio.Transport | None = None
+    ) -> None:
+        self.listener, self.node, self.credentials = listener, listener.node, credentials
+        self.number = next(_numbers)
+        """Higher for a later connection."""
+        self.id = ""
+        self.request: type[Message] = m.ApiVersionsRequest
         self.version = 0
-        """The API version of the current request, which also sets `id` and `operation`."""
+        """The API version of the current request."""
         self.identity: Identity | None = None
         self.usage: Usage | None = None
         self.joined: list[tuple[str, str]] = []
@@ -65,7 +68,13 @@ class Client:
         """Whether the connection ends after the current answer."""
         self.has_written = False
         """Whether its answers must wait for the disk."""
+        self.needs_confirmation = False
+        """Whether its answers must wait until the state that they rest on is durable, and known to be the newest."""
+        self.uses_store = False
+        """Whether the connection ends with this node's term as leader."""
+        self._has_lost_batch = False
         self._transport = transport
+        self._arrived_at = (transport and transport.get_extra_info("sockname")) or ("", 0)
         self._turn_ends = 0.0
         self._guard: Guard | None = None
         self._gone: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -73,19 +82,55 @@ class Client:
     def __str__(self) -> str:
         return f"{self.id!r} at {self.credentials.peer}" if self.id else f"at {self.credentials.peer}"
 
+    def begin(self, request: Request) -> None:
+        """Make a request the current one."""
+        self.id, self.request, self.version = request.client_id, request.api.request, request.version
+
+    @cached_property
+    def coordinator(self) -> Coordinator:
+        """The groups. Raises KafkaError on a follower."""
+        if self.listener.coordinator is None or not self.listener.leads:
+            self._has_lost_batch |= self.request is m.ProduceRequest
+            raise KafkaError(Error.NOT_LEADER_OR_FOLLOWER)
+        if self._has_lost_batch:  # the next batch on this connection would overtake it
+            raise Hangup
+        self.uses_store = True
+        return self.listener.coordinator
+
+    @cached_property
+    def topics(self) -> Topics:
+        """The store. Raises KafkaError on a follower."""
+        return self.coordinator.topics
+
+    @property
+    def user(self) -> str:
+        """The name of its user; empty until it has signed in."""
+        return "" if self.identity is None else self.identity.name
+
+    def brokers(self) -> brokers.Brokers:
+        """The brokers with their addresses for this client."""
+        if self.node.cluster is not None:
+            return brokers.of_cluster(self.node.cluster.leadership)
+        host, port = self.listener.advertised
+        return brokers.single((host or self._arrived_at[0], port or self._arrived_at[1]))
+
     def warn(self, reason: str) -> None:
         """Log why the client was refused, if there is a reason."""
         if reason:
             self.listener.refusals.warn(str(self), reason)
 
-    def reporting(self, result: Result) -> Reporting:
-        """A context that writes a refusal into a result."""
-        return Reporting(self, result)
+    def reporting(self, *results: Result) -> Reporting:
+        """A context that writes a refusal into each of some results that has none yet."""
+        return Reporting(self, results)
 
     def sign_in(self, identity: Identity) -> None:
         """Act as a user from now on. Raises OMSRuntimeException 1503 at its quota of connections."""
         self.sign_out()
         self.node.security.enter(identity, self._cut_off)
+        self.act_as(identity)
+
+    def act_as(self, identity: Identity) -> None:
+        """Take a user's rights, without counting as its connection."""
         self.identity, self.usage = identity, identity.usage
         self._guard = None if identity.everything else self.node.security.guard(self.node.driver, identity)
 
@@ -96,7 +141,8 @@ class Client:
 
     def _cut_off(self, reason: OMSRuntimeException) -> None:
         self.warn(reason.reason)
-        self._transport.abort()
+        if self._transport is not None:
+            self._transport.abort()
 
     def may(self, action: Action, resource: str) -> bool:
         """Whether an action is allowed, for listings."""
@@ -106,7 +152,7 @@ class Client:
         """Authorize an action."""
         if self._guard is not None:
             try:
-                self._guard.need(self.operation, action, resource, audited=action is Action.MANAGE)
+                self._guard.need(self.request.__name__, action, resource, audited=action is Action.MANAGE)
             except OMSRuntimeException as failure:
                 hint = ". A producer needs send instead, a consumer receive" if action is Action.LOOK else ""
                 raise KafkaError(refusal, kafka_error(failure).reason + hint) from None
@@ -156,8 +202,17 @@ class Client:
 
     def change(self, queue: Queue | None, decide: Callable[[Engine, int], Entry | None], *, dry: bool = False) -> None:
         """As `Topics.change`. The answer waits for the disk even without an entry: it may repeat a pending one."""
-        self.topics.change(queue, decide, dry=dry)
+        self.needs_confirmation |= not self.topics.change(queue, decide, dry=dry)
         self.has_written = True
+
+    async def settle(self) -> None:
+        """Wait until the answers so far may be sent. Raises OMSRuntimeException if they may never be."""
+        confirm = self.needs_confirmation and self.uses_store
+        if self.has_written or (confirm and self.topics.is_syncing):
+            await self.topics.durable()
+        if confirm:
+            await self.topics.confirm()
+        self.has_written = self.needs_confirmation = False
 
     def throttle(self) -> float:
         """Seconds until the user's quota allows the next send."""
@@ -181,25 +236,31 @@ class Client:
 
 
 class Reporting:
-    """A context that catches a refusal, writes it into a result, and logs its reason."""
+    """A context that catches a refusal, writes it into results and `error_code`, and logs its reason."""
 
-    __slots__ = ("_client", "_result")
+    __slots__ = ("_client", "_results", "error_code")
 
-    def __init__(self, client: Client, result: Result) -> None:
-        self._client, self._result = client, result
+    def __init__(self, client: Client, results: tuple[Result, ...]) -> None:
+        self._client, self._results, self.error_code = client, results, 0
 
-    def __enter__(self) -> None:
-        pass
+    def __enter__(self) -> Self:
+        return self
 
     def __exit__(self, _: object, failure: BaseException | None, __: object) -> bool:
+        client = self._client
         if isinstance(failure, OMSRuntimeException):
-            self._client.node.metrics.errors[failure.code] += 1
+            client.node.metrics.errors[failure.code] += 1
+            if ends_term(failure):
+                raise Hangup from failure
             failure = kafka_error(failure)
         if not isinstance(failure, KafkaError):
             return False
-        self._result.error_code = failure.code
-        if hasattr(self._result, "error_message"):
-            self._result.error_message = failure.reason[:MAX_REASON] or None
+        client.needs_confirmation = True  # the next leader may know better, and many refusals are final
+        self.error_code = expected_code(failure.code, client.request, client.version)
+        for result in self._results:
+            result.error_code = result.error_code or self.error_code
+            if hasattr(result, "error_message"):
+                result.error_message = failure.reason[:MAX_REASON] or None
         if failure.code is not Error.TOPIC_ALREADY_EXISTS:  # many programs create their topics at each start
-            self._client.warn(failure.reason)
+            client.warn(failure.reason)
         return True

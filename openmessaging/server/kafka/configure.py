@@ -20,9 +20,6 @@ def configure(config: Config, security: Security) -> Callable[[Node], Listener] 
     """Check `[kafka]`, and return what creates the listener; None if it is off. Raises OMSRuntimeException 1418."""
     if not config.kafka.listen:
         return None
-    if config.cluster.file:
-        step = "Leave --kafka out, or run a single server"
-        raise error(1418, "a node of a cluster cannot serve Kafka's clients", next_step=step, field="kafka.listen")
     if "://" in config.kafka.listen:
         step = "Write HOST:PORT. The users and [tls] decide the security protocol"
         raise error(1418, f"kafka.listen: {config.kafka.listen} is no address", next_step=step, field="kafka.listen")

@@ -1,26 +1,27 @@
 """The connection of one Kafka client.
 
-A frame is its length, then a header (request key, version, correlation id, client id), then the request. Requests are
-handled one after the other, and answered in that order. Answers to changes wait for the disk; consecutive produce
-requests share that wait. The protocol has no answer to a frame that cannot be read, so the connection is closed.
+Requests are handled one after the other, and answered in that order. Answers to changes wait for the disk; consecutive
+produce requests share that wait.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import struct
 from collections import deque
 from time import monotonic
 from typing import TYPE_CHECKING, cast
 
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.server.kafka import messages
-from openmessaging.server.kafka.client import Client, Hangup
-from openmessaging.server.kafka.codec import Api, Message, Parts, Reader, encode
-from openmessaging.server.kafka.requests import api_versions, sasl
-from openmessaging.server.kafka.requests.table import BEFORE_SIGN_IN, HANDLERS
+from openmessaging.server.kafka import frames, messages
+from openmessaging.server.kafka.addressees import TO_ANY_BROKER
+from openmessaging.server.kafka.client import Client
+from openmessaging.server.kafka.codec import Parts
+from openmessaging.server.kafka.refusals import Hangup
+from openmessaging.server.kafka.requests import sasl
+from openmessaging.server.kafka.requests.table import BEFORE_SIGN_IN, respond
 from openmessaging.serving.native.state import ClientInfo, as_address
+from openmessaging.serving.security.identity import Credentials
 
 if TYPE_CHECKING:
     from openmessaging.server.kafka.listener import KafkaListener
@@ -33,9 +34,6 @@ _FIRST_FRAME_BYTES = 64 << 10
 _READ_AHEAD_BYTES = 4 << 20
 _FRAMES_PER_SYNC = 100
 _PRODUCE = b"\0\0"
-_HEADER = struct.Struct(">hhih")
-_ANSWER = struct.Struct(">ii")
-_APIS = {api.key: api for api in messages.APIS}
 
 
 class Connection(asyncio.Protocol):
@@ -67,7 +65,7 @@ class Connection(asyncio.Protocol):
         """Start serving, if there is room."""
         self._transport = cast(asyncio.Transport, transport)
         listener = self._listener
-        self.client = Client(listener, self._transport)
+        self.client = Client(listener, Credentials.of(transport.get_extra_info), self._transport)
         if listener.draining:
             self._transport.abort()
         elif len(listener.open) >= self._limits.max_connections or not self._node.sockets.enter():
@@ -110,7 +108,7 @@ class Connection(asyncio.Protocol):
         return ClientInfo(
             f"{client.id} (Kafka)".lstrip(),
             as_address(self._transport.get_extra_info("peername")),
-            "" if client.identity is None else client.identity.name,
+            client.user,
             self._since_ms,
             [each for each in client.joined if each in client.topics.runner.assigned],
             self._buffered,
@@ -210,49 +208,26 @@ class Connection(asyncio.Protocol):
             await sasl.bare_token(client, frame)
             self._answers.append(bytes(4))
             return
-        if len(frame) < _HEADER.size:
-            raise Hangup("it sent a request without a header")
-        key, version, correlation_id, id_bytes = _HEADER.unpack_from(frame)
-        api = _APIS.get(key)
-        if api is None or not api.oldest <= version <= api.newest:
-            if api is None or api.request is not messages.ApiVersionsRequest:
-                name = f"the request {key}" if api is None else api.request.__name__
-                raise Hangup(f"{name} is not served in version {version}. Let it ask for the versions, or upgrade it")
-            self._answer(api, 0, correlation_id, api_versions.unsupported())
-            return
-        reader, flexible = Reader(frame, _HEADER.size), version >= api.flexible_since
-        try:
-            client.id = reader.take(max(id_bytes, 0))[:255].decode(errors="replace")
-            if flexible:
-                reader.skip_tags()
-            request = reader.message(api.request, version, flexible)
-        except ValueError as cause:
-            raise Hangup(f"its {api.request.__name__} cannot be read: {cause}") from cause
-        client.version, client.operation = version, api.request.__name__
-        if client.identity is None and api.request not in BEFORE_SIGN_IN:
+        client.begin(request := frames.parse(frame))
+        if client.identity is None and client.request not in BEFORE_SIGN_IN:
             await sasl.without_sasl(client)
-        if (response := await HANDLERS[api.request](client, request)) is not None:
-            self._answer(api, version, correlation_id, response)
-        if api.request is messages.ProduceRequest:
+        forwarder = self._listener.forwarder
+        if forwarder and client.request in TO_ANY_BROKER and (answer := await forwarder.forward(client, frame)):
+            self._answers.append(answer)
+        else:
+            self._answers += await respond(client, request)
+        if client.request is messages.ProduceRequest:
             self._sends.append(arrived)
         if not 0 < len(self._sends) < _FRAMES_PER_SYNC or client.throttle():
             await self._flush()
-
-    def _answer(self, api: Api, version: int, correlation_id: int, response: Message) -> None:
-        flexible = version >= api.flexible_since
-        tags = b"\0" if flexible and api.request is not messages.ApiVersionsRequest else b""
-        parts = encode(response, version, flexible)
-        self._answers += (_ANSWER.pack(4 + len(tags) + sum(map(len, parts)), correlation_id), tags, *parts)
 
     async def _flush(self) -> None:
         """Write the answers so far, once their changes are durable."""
         if not (self._answers or self._sends):
             return
-        if self.client.has_written:
-            await self._listener.topics.durable()
-            self.client.has_written = False
-        elif self._buffered:
+        if self._buffered and not self.client.has_written:
             await asyncio.sleep(0)  # other clients' turn
+        await self.client.settle()
         if not self._transport.is_closing():
             self._transport.write(b"".join(self._answers))
         for arrived in self._sends:

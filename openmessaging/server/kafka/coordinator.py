@@ -1,7 +1,7 @@
 """Runs the groups of Kafka's consumers on the event loop's clock, and keeps native consumers out of them.
 
 A Kafka group spans topics, while a group of the store belongs to one queue. So a group id stands for the groups of its
-name in all queues, which hold its offsets, and for one `AssignedGroup` while it has members.
+name in all queues, which hold its offsets, and for one `ClassicGroup` while it has members.
 """
 
 from __future__ import annotations
@@ -9,34 +9,42 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from math import inf
 
-from openmessaging.broker.assignment import AssignedGroup
+from openmessaging.broker.entry import Entry, PutMembers
 from openmessaging.broker.group import Group
-from openmessaging.broker.runner import Runner
+from openmessaging.broker.membership import records
+from openmessaging.broker.membership.classic import ClassicGroup
+from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka.names import group_id_of, group_name
+from openmessaging.server.kafka.topics import Topics
 
 logger = logging.getLogger("openmessaging.server")
 CONSUMER = "consumer"
 """The protocol type of consumers. Others, such as Connect's workers, use groups too."""
+_MAX_STORED_BYTES = 16 << 20
+"""The members of a larger group are not stored, and join again after a restart."""
 
 
 class Coordinator:
     """The groups of one store, by group id."""
 
-    def __init__(self, runner: Runner) -> None:
-        self._runner = runner
+    def __init__(self, topics: Topics) -> None:
+        self.topics = topics
+        self._runner = topics.runner
         self._loop = asyncio.get_running_loop()
         self.now = self._loop.time
-        self.groups: dict[str, AssignedGroup] = {}
+        self.groups: dict[str, ClassicGroup] = {}
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._subscribed: dict[str, frozenset[str]] = {}
+        for group_id, stored in topics.engine.memberships.items():
+            self._track(group_id, ClassicGroup.restored(self.now(), stored))
 
-    def group(self, group_id: str) -> AssignedGroup:
+    def group(self, group_id: str) -> ClassicGroup:
         """A group, to look at or for a heartbeat; an empty one if it is unknown."""
-        return self.groups.get(group_id) or AssignedGroup()
+        return self.groups.get(group_id) or ClassicGroup()
 
     def subscribed(self, group_id: str) -> frozenset[str]:
         """The queues that a group's members subscribe to."""
@@ -61,27 +69,39 @@ class Coordinator:
             raise KafkaError(refusal, reason)
 
     @contextmanager
-    def changing(self, group_id: str) -> Iterator[AssignedGroup]:
-        """A group whose members may change. It is forgotten once it has none."""
-        name = group_name(group_id)
-        group = self.groups[group_id] = self.group(group_id)
+    def changing(self, group_id: str) -> Iterator[ClassicGroup]:
+        """A group whose members may change. The changes are stored, and it is forgotten once it has no members."""
+        group_name(group_id)
+        group = self.group(group_id)
         try:
             yield group
         finally:
-            before = self._subscribed.pop(group_id, frozenset())
-            after = frozenset[str]().union(*(each.queues for each in group.members.values()))
-            self._runner.assigned.difference_update([(queue, name) for queue in before - after])
-            self._runner.assigned.update([(queue, name) for queue in after - before])
-            if (timer := self._timers.pop(group_id, None)) is not None:
-                timer.cancel()
-            if (deadline := group.next_deadline()) == inf:
-                del self.groups[group_id]
-            else:
-                self._subscribed[group_id] = after
-                self._timers[group_id] = self._loop.call_at(deadline + 0.001, self._expire, group_id)
+            self._track(group_id, group)
+            self._store(group_id, group.records())
+
+    def _track(self, group_id: str, group: ClassicGroup) -> None:
+        name, before = group_name(group_id), self._subscribed.pop(group_id, frozenset())
+        after = frozenset[str]().union(*(each.queues for each in group.members.values()))
+        self._runner.assigned.difference_update([(queue, name) for queue in before - after])
+        self._runner.assigned.update([(queue, name) for queue in after - before])
+        if (timer := self._timers.pop(group_id, None)) is not None:
+            timer.cancel()
+        if (deadline := group.next_deadline()) == inf:
+            self.groups.pop(group_id, None)
+        else:
+            self.groups[group_id], self._subscribed[group_id] = group, after
+            self._timers[group_id] = self._loop.call_at(deadline + 0.001, self._expire, group_id)
+
+    def _store(self, group_id: str, current: dict[str, bytes] | None) -> None:
+        if current is None:
+            return
+        fits = sum(len(key) + len(record) for key, record in current.items()) <= _MAX_STORED_BYTES
+        if changes := records.changes(self.topics.engine.memberships.get(group_id, {}), current if fits else {}):
+            self.topics.change(None, lambda _, now_ms: Entry(now_ms, [PutMembers(group_id, changes)]))
 
     def _expire(self, group_id: str) -> None:
-        with self.changing(group_id) as group:
+        # If it cannot be stored, it is with the group's next change, or the member times out again after a restart.
+        with suppress(OMSRuntimeException, KafkaError), self.changing(group_id) as group:
             for member in group.expire(self.now()):
                 logger.info("Kafka group %r: the member %r timed out and was removed", group_id, member.id)
 

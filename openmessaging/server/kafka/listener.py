@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from openmessaging.server.config import join_address
 from openmessaging.server.kafka.connection import Connection
 from openmessaging.server.kafka.coordinator import Coordinator
+from openmessaging.server.kafka.forwarding import Forwarder
 from openmessaging.server.kafka.refusals import RefusalLog
 from openmessaging.server.kafka.topics import Topics
 from openmessaging.serving.listener import Listener
@@ -34,11 +35,10 @@ class KafkaListener(Listener):
     def __init__(
         self, node: Node, address: tuple[str, int], advertised: tuple[str, int], tls: ssl.SSLContext | None
     ) -> None:
-        runner = node.driver.runner
-        assert runner is not None
         self.node = node
-        self.topics = Topics(runner)
-        self.coordinator = Coordinator(runner)
+        self.coordinator = self._coordinator_of(node.driver)
+        """The groups, and through them the store; None on a follower."""
+        self.forwarder = None if node.cluster is None else Forwarder(self, node.cluster)
         self.refusals = RefusalLog()
         self.advertised = advertised
         self.open: set[Connection] = set()
@@ -46,9 +46,20 @@ class KafkaListener(Listener):
         self._address, self._tls = address, tls
         self._server: asyncio.Server | None = None
 
+    def _coordinator_of(self, store: Driver) -> Coordinator | None:
+        outdated = tuple if self.node.cluster is None else self.node.cluster.outdated_nodes
+        return None if store.runner is None else Coordinator(Topics(store.runner, outdated))
+
+    @property
+    def leads(self) -> bool:
+        """Whether this node serves the store."""
+        return self.node.cluster is None or self.node.cluster.leadership.serving
+
     @property
     def bootstrap_servers(self) -> str:
-        """The address to give to clients."""
+        """The addresses to give to clients."""
+        if self.node.cluster is not None:
+            return ",".join(each.kafka for each in self.node.cluster.file.nodes.values())
         return join_address((self.advertised[0] or "localhost", self.advertised[1] or self._address[1]))
 
     @property
@@ -78,17 +89,28 @@ class KafkaListener(Listener):
             self._server.close()
 
     async def dismiss(self, grace: float) -> None:
-        """Do nothing: `configure` refuses a cluster, so the leadership never moves."""
+        """Disconnect the clients of the store, which then ask for the new leader."""
+        await _finish([each.finish() for each in list(self.open) if each.client.uses_store], grace)
 
     async def switch_to(self, store: Driver) -> None:
-        """Do nothing, as `dismiss`."""
+        """Serve another term's store, with the groups' members that it has."""
+        await self.dismiss(0)
+        if self.coordinator is not None:
+            self.coordinator.close()
+        self.coordinator = self._coordinator_of(store)
 
     async def close(self, grace: float) -> None:
         """Answer the requests that have arrived, for up to `grace` seconds, and disconnect."""
         self.drain()
-        if tasks := [each.finish() for each in list(self.open)]:
-            await asyncio.wait(tasks, timeout=grace)
-            for task in tasks:
-                task.cancel()
-            await asyncio.wait(tasks)
-        self.coordinator.close()
+        forwarded = self.forwarder.tasks if self.forwarder else ()
+        await _finish([*forwarded, *(each.finish() for each in list(self.open))], grace)
+        if self.coordinator is not None:
+            self.coordinator.close()
+
+
+async def _finish(tasks: list[asyncio.Task[None]], grace: float) -> None:
+    if tasks:
+        await asyncio.wait(tasks, timeout=grace)
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)

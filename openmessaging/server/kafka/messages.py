@@ -641,6 +641,101 @@ class OffsetForLeaderEpochResponse(Message):
     topics: Annotated[list[OffsetForLeaderTopicResult], Wire(OffsetForLeaderTopicResult, array=True)] = []
 
 
+class AddPartitionsToTxnTopic(Message):
+    name: Annotated[str, Wire("string")] = ""
+    partitions: Annotated[list[int], Wire("int32", array=True)] = []
+
+
+class AddPartitionsToTxnRequest(Message):
+    v3_and_below_transactional_id: Annotated[str, Wire("string")] = ""
+    v3_and_below_producer_id: Annotated[int, Wire("int64")] = 0
+    v3_and_below_producer_epoch: Annotated[int, Wire("int16")] = 0
+    v3_and_below_topics: Annotated[list[AddPartitionsToTxnTopic], Wire(AddPartitionsToTxnTopic, array=True)] = []
+
+
+class AddPartitionsToTxnPartitionResult(Message):
+    partition_index: Annotated[int, Wire("int32")] = 0
+    partition_error_code: Annotated[int, Wire("int16")] = 0
+
+
+class AddPartitionsToTxnTopicResult(Message):
+    name: Annotated[str, Wire("string")] = ""
+    results_by_partition: Annotated[
+        list[AddPartitionsToTxnPartitionResult], Wire(AddPartitionsToTxnPartitionResult, array=True)
+    ] = []
+
+
+class AddPartitionsToTxnResponse(Message):
+    throttle_time_ms: Annotated[int, Wire("int32")] = 0
+    results_by_topic_v3_and_below: Annotated[
+        list[AddPartitionsToTxnTopicResult], Wire(AddPartitionsToTxnTopicResult, array=True)
+    ] = []
+
+
+class AddOffsetsToTxnRequest(Message):
+    transactional_id: Annotated[str, Wire("string")] = ""
+    producer_id: Annotated[int, Wire("int64")] = 0
+    producer_epoch: Annotated[int, Wire("int16")] = 0
+    group_id: Annotated[str, Wire("string")] = ""
+
+
+class AddOffsetsToTxnResponse(Message):
+    throttle_time_ms: Annotated[int, Wire("int32")] = 0
+    error_code: Annotated[int, Wire("int16")] = 0
+
+
+class EndTxnRequest(Message):
+    transactional_id: Annotated[str, Wire("string")] = ""
+    producer_id: Annotated[int, Wire("int64")] = 0
+    producer_epoch: Annotated[int, Wire("int16")] = 0
+    committed: Annotated[bool, Wire("bool")] = False
+
+
+class EndTxnResponse(Message):
+    throttle_time_ms: Annotated[int, Wire("int32")] = 0
+    error_code: Annotated[int, Wire("int16")] = 0
+
+
+class TxnOffsetCommitRequestPartition(Message):
+    partition_index: Annotated[int, Wire("int32")] = 0
+    committed_offset: Annotated[int, Wire("int64")] = 0
+    committed_leader_epoch: Annotated[int, Wire("int32", since=2)] = -1
+    committed_metadata: Annotated[str | None, Wire("string", null_since=0)] = None
+
+
+class TxnOffsetCommitRequestTopic(Message):
+    name: Annotated[str, Wire("string")] = ""
+    partitions: Annotated[list[TxnOffsetCommitRequestPartition], Wire(TxnOffsetCommitRequestPartition, array=True)] = []
+
+
+class TxnOffsetCommitRequest(Message):
+    transactional_id: Annotated[str, Wire("string")] = ""
+    group_id: Annotated[str, Wire("string")] = ""
+    producer_id: Annotated[int, Wire("int64")] = 0
+    producer_epoch: Annotated[int, Wire("int16")] = 0
+    generation_id: Annotated[int, Wire("int32", since=3)] = -1
+    member_id: Annotated[str, Wire("string", since=3)] = ""
+    group_instance_id: Annotated[str | None, Wire("string", since=3, null_since=3)] = None
+    topics: Annotated[list[TxnOffsetCommitRequestTopic], Wire(TxnOffsetCommitRequestTopic, array=True)] = []
+
+
+class TxnOffsetCommitResponsePartition(Message):
+    partition_index: Annotated[int, Wire("int32")] = 0
+    error_code: Annotated[int, Wire("int16")] = 0
+
+
+class TxnOffsetCommitResponseTopic(Message):
+    name: Annotated[str, Wire("string")] = ""
+    partitions: Annotated[
+        list[TxnOffsetCommitResponsePartition], Wire(TxnOffsetCommitResponsePartition, array=True)
+    ] = []
+
+
+class TxnOffsetCommitResponse(Message):
+    throttle_time_ms: Annotated[int, Wire("int32")] = 0
+    topics: Annotated[list[TxnOffsetCommitResponseTopic], Wire(TxnOffsetCommitResponseTopic, array=True)] = []
+
+
 class DescribeAclsRequest(Message):
     resource_type_filter: Annotated[int, Wire("int8")] = 0
     resource_name_filter: Annotated[str | None, Wire("string", null_since=0)] = None
@@ -952,6 +1047,54 @@ class DescribeProducersResponse(Message):
     topics: Annotated[list[TopicResponse], Wire(TopicResponse, array=True)] = []
 
 
+class DescribeTransactionsRequest(Message):
+    transactional_ids: Annotated[list[str], Wire("string", array=True)] = []
+
+
+class TopicData(Message):
+    topic: Annotated[str, Wire("string")] = ""
+    partitions: Annotated[list[int], Wire("int32", array=True)] = []
+
+
+class DescribeTransactionsTransactionState(Message):
+    error_code: Annotated[int, Wire("int16")] = 0
+    transactional_id: Annotated[str, Wire("string")] = ""
+    transaction_state: Annotated[str, Wire("string")] = ""
+    transaction_timeout_ms: Annotated[int, Wire("int32")] = 0
+    transaction_start_time_ms: Annotated[int, Wire("int64")] = 0
+    producer_id: Annotated[int, Wire("int64")] = 0
+    producer_epoch: Annotated[int, Wire("int16")] = 0
+    topics: Annotated[list[TopicData], Wire(TopicData, array=True)] = []
+
+
+class DescribeTransactionsResponse(Message):
+    throttle_time_ms: Annotated[int, Wire("int32")] = 0
+    transaction_states: Annotated[
+        list[DescribeTransactionsTransactionState], Wire(DescribeTransactionsTransactionState, array=True)
+    ] = []
+
+
+class ListTransactionsRequest(Message):
+    state_filters: Annotated[list[str], Wire("string", array=True)] = []
+    producer_id_filters: Annotated[list[int], Wire("int64", array=True)] = []
+    duration_filter: Annotated[int, Wire("int64", since=1)] = -1
+
+
+class ListTransactionsTransactionState(Message):
+    transactional_id: Annotated[str, Wire("string")] = ""
+    producer_id: Annotated[int, Wire("int64")] = 0
+    transaction_state: Annotated[str, Wire("string")] = ""
+
+
+class ListTransactionsResponse(Message):
+    throttle_time_ms: Annotated[int, Wire("int32")] = 0
+    error_code: Annotated[int, Wire("int16")] = 0
+    unknown_state_filters: Annotated[list[str], Wire("string", array=True)] = []
+    transaction_states: Annotated[
+        list[ListTransactionsTransactionState], Wire(ListTransactionsTransactionState, array=True)
+    ] = []
+
+
 class ConsumerGroupHeartbeatRequestTopicPartitions(Message):
     topic_id: Annotated[bytes, Wire("uuid")] = bytes(16)
     partitions: Annotated[list[int], Wire("int32", array=True)] = []
@@ -1016,6 +1159,10 @@ APIS = (
     Api(21, DeleteRecordsRequest, DeleteRecordsResponse, 0, 2, 2),
     Api(22, InitProducerIdRequest, InitProducerIdResponse, 0, 4, 2),
     Api(23, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, 2, 4, 4),
+    Api(24, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, 0, 3, 3),
+    Api(25, AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, 0, 3, 3),
+    Api(26, EndTxnRequest, EndTxnResponse, 0, 3, 3),
+    Api(28, TxnOffsetCommitRequest, TxnOffsetCommitResponse, 0, 3, 3),
     Api(29, DescribeAclsRequest, DescribeAclsResponse, 1, 3, 2),
     Api(32, DescribeConfigsRequest, DescribeConfigsResponse, 1, 4, 4),
     Api(33, AlterConfigsRequest, AlterConfigsResponse, 0, 2, 2),
@@ -1027,5 +1174,7 @@ APIS = (
     Api(47, OffsetDeleteRequest, OffsetDeleteResponse, 0, 0, 99),
     Api(60, DescribeClusterRequest, DescribeClusterResponse, 0, 1, 0),
     Api(61, DescribeProducersRequest, DescribeProducersResponse, 0, 0, 0),
+    Api(65, DescribeTransactionsRequest, DescribeTransactionsResponse, 0, 0, 0),
+    Api(66, ListTransactionsRequest, ListTransactionsResponse, 0, 1, 0),
     Api(68, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, 0, 1, 0),
 )

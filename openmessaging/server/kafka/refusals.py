@@ -7,6 +7,9 @@ import time
 
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException
 from openmessaging.model.kafka.errors import Error, KafkaError
+from openmessaging.server.kafka import messages as m
+from openmessaging.server.kafka.addressees import TO_ANY_BROKER, TO_PARTITIONS
+from openmessaging.server.kafka.codec import Message
 
 logger = logging.getLogger("openmessaging.server")
 MAX_REASON = 500
@@ -17,8 +20,33 @@ _BY_KIND: dict[str, Error] = {
     ErrorKind.ALREADY_EXISTS: Error.TOPIC_ALREADY_EXISTS,
     ErrorKind.FORBIDDEN: Error.TOPIC_AUTHORIZATION_FAILED,
     ErrorKind.UNAUTHORIZED: Error.TOPIC_AUTHORIZATION_FAILED,
-    ErrorKind.CLOSED: Error.NOT_LEADER_OR_FOLLOWER,
 }
+_OF_COORDINATORS = {
+    Error.NOT_LEADER_OR_FOLLOWER: Error.NOT_COORDINATOR,
+    Error.KAFKA_STORAGE_ERROR: Error.COORDINATOR_NOT_AVAILABLE,
+}
+_FENCED_SINCE: dict[type[Message], int] = {
+    m.InitProducerIdRequest: 4,
+    m.AddPartitionsToTxnRequest: 2,
+    m.AddOffsetsToTxnRequest: 2,
+    m.EndTxnRequest: 2,
+}
+
+
+class Hangup(Exception):
+    """Ends a connection. Its text, if any, is logged."""
+
+
+def expected_code(code: Error, request: type[Message], version: int) -> Error:
+    """An error under the code that clients expect for it in a request. They take any other as fatal."""
+    if code is Error.PRODUCER_FENCED and version < _FENCED_SINCE.get(request, version + 1):
+        return Error.INVALID_PRODUCER_EPOCH
+    return code if request in TO_PARTITIONS or request in TO_ANY_BROKER else _OF_COORDINATORS.get(code, code)
+
+
+def ends_term(failure: OMSRuntimeException) -> bool:
+    """Whether a failure says that the store has closed, or that another node may lead."""
+    return failure.kind in (ErrorKind.CLOSED, ErrorKind.NOT_LEADER) or failure.code == Code.FLUSH_TO_DISK_TIMED_OUT
 
 
 def kafka_error(failure: OMSRuntimeException, code: Error | None = None) -> KafkaError:

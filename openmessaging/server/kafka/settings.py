@@ -101,10 +101,6 @@ def checked(given: Mapping[str, str | None]) -> dict[str, str]:
             form = f"a whole number without a unit, of at most {bits} bits" if bits else f"a value such as {default!r}"
             raise KafkaError(Error.INVALID_CONFIG, f"{name} cannot be {text!r}. Give {form}")
         settings[name] = text
-    policies = items(value(settings, "cleanup.policy"))
-    if "compact" in policies and ("delete" in policies or int(value(settings, "min.compaction.lag.ms"))):
-        reason = "this server has neither cleanup.policy=compact,delete nor min.compaction.lag.ms. Use compact alone"
-        raise KafkaError(Error.INVALID_CONFIG, reason)
     return settings
 
 
@@ -112,10 +108,11 @@ def _config(settings: Mapping[str, str]) -> dict[str, Any]:
     """Translate topic configs to queue settings."""
     policies = items(value(settings, "cleanup.policy"))
     age_ms, size = int(value(settings, "retention.ms")), int(value(settings, "retention.bytes"))
+    deletes = set(policies) == {"delete"}  # the limits of a compacted topic stay its own: see `Queue.retention`
     return {
         "compact": "compact" in policies,
-        "retention_age": age_ms / 1000 if age_ms >= 0 and "delete" in policies else None,
-        "retention_bytes": min(size, 1 << 62) if size >= 0 and "delete" in policies else None,
+        "retention_age": age_ms / 1000 if age_ms >= 0 and deletes else None,
+        "retention_bytes": min(size, 1 << 62) if size >= 0 and deletes else None,
         "tombstone_age": int(value(settings, "delete.retention.ms")) / 1000,
     }
 
@@ -131,7 +128,7 @@ def own_settings(queue: Queue) -> dict[str, str]:
     """A topic's config overrides. Where the queue's settings differ from what clients have set, they win."""
     settings = dict(queue.topic.settings) if queue.topic else {}
     actual = _config({}) | queue.config
-    if actual["compact"]:
+    if actual["compact"] and not _config(settings)["compact"]:
         settings["cleanup.policy"] = "compact"
     meant = _config(settings)
     for name, field, unit in (

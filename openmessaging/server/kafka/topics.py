@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
+from typing import TypeVar
 
 from openmessaging.broker.engine import Engine
-from openmessaging.broker.entry import Entry, PutTopic
+from openmessaging.broker.entry import Entry, TopicOperation
 from openmessaging.broker.maintenance.statistics import StoredBytes
 from openmessaging.broker.queue import Queue
 from openmessaging.broker.runner import Runner
@@ -23,12 +24,15 @@ from openmessaging.server.kafka import names
 from openmessaging.storage.log import Log
 from openmessaging.storage.segment.format import KAFKA_FORMAT
 from openmessaging.system.loops import settle
+from openmessaging.system.threads import in_thread
+
+T = TypeVar("T")
 
 
 class Topics:
-    """The topics of a store, for one event loop."""
+    """The topics of a store, for one event loop. `outdated_nodes` names those of a cluster that could not read them."""
 
-    def __init__(self, runner: Runner) -> None:
+    def __init__(self, runner: Runner, outdated_nodes: Callable[[], Sequence[str]] = tuple) -> None:
         self.runner = runner
         self.engine = runner.engine
         self.reader = TopicReader(runner)
@@ -36,6 +40,9 @@ class Topics:
         self.scanning = asyncio.Lock()
         """Held by the one thread that may search by time or count bytes."""
         self.queue_name = partial(names.queue_name, runner.engine)
+        self._outdated_nodes = outdated_nodes
+        self._confirming = asyncio.Lock()
+        self._asked = self._confirmed = 0
         self._waiting: list[asyncio.Future[None]] = []
         self._producer_id, self._sequence = secrets.randbits(PRODUCER_BITS), 0
 
@@ -53,12 +60,21 @@ class Topics:
         first, self._sequence = self._sequence, self._sequence + batch.header.count
         return stored.wrap(batch, now_ms, self._producer_id, first)
 
-    def change(self, queue: Queue | None, decide: Callable[[Engine, int], Entry | None], *, dry: bool = False) -> None:
-        """Decide on an entry about a queue and, unless `dry`, apply it. It is on disk after `durable`.
+    def look(self, look: Callable[[Engine], T]) -> T:
+        """Return what a function finds under the store's lock. Unlike `Runner.read`, this waits for no other node."""
+        with self.runner.lock:
+            self.runner.tick_locked()
+            return look(self.engine)
+
+    def change(self, queue: Queue | None, decide: Callable[[Engine, int], Entry | None], *, dry: bool = False) -> bool:
+        """Decide on an entry about a queue and, unless `dry`, apply it; return whether there is one for `durable`.
 
         Raises what `decide` raises, KafkaError if the queue was deleted meanwhile, and OMSRuntimeException 1501, 1503.
         """
         runner = self.runner
+        if not self.engine.has_had_topics and (outdated := self._outdated_nodes()):
+            reason = f"Kafka's clients would stop the nodes of an earlier release: {', '.join(outdated)}. Upgrade them"
+            raise KafkaError(Error.POLICY_VIOLATION, reason)
         with runner.lock:
             if failure := runner.closed or runner.failure:
                 raise failure.with_traceback(None)
@@ -67,10 +83,27 @@ class Topics:
             runner.settle_acks_locked()
             entry = decide(self.engine, runner.clock.now_ms())
             if dry or entry is None or not (entry.operations or entry.placed):
-                return
-            if isinstance(runner.storage, Log) and (entry.placed or isinstance(entry.operations[-1], PutTopic)):
+                return False
+            if isinstance(runner.storage, Log) and (entry.placed or isinstance(entry.operations[-1], TopicOperation)):
                 runner.storage.require_format(KAFKA_FORMAT)
             runner.stage_locked(entry, reserved=not entry.placed)
+            return True
+
+    @property
+    def is_syncing(self) -> bool:
+        """Whether changes are on their way to the disk."""
+        return self.runner.failure is None and self.engine.durable < self.runner.storage.max_index()
+
+    async def confirm(self) -> None:
+        """Wait until a majority has confirmed that this node still leads. Callers share a round. Raises 1503, 1504."""
+        if not self.runner.replicated:
+            return
+        self._asked = number = self._asked + 1
+        async with self._confirming:
+            if self._confirmed < number:
+                asked = self._asked
+                await in_thread(self.runner.confirm)
+                self._confirmed = asked
 
     def durable(self) -> asyncio.Future[None]:
         """Wait until all changes so far are as durable as a send. The callers of one iteration share a sync."""

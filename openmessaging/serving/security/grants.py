@@ -63,6 +63,7 @@ class Grant(msgspec.Struct, frozen=True):
     """Whether it covers the queues that hold the state of pipelines."""
     schemas: bool
     """Whether it covers the queue of the schema registry."""
+    text: str
 
     def mask(self, namespace: str, queue: str, group: str | None) -> int:
         """Return the actions allowed on a queue, a group or, if `queue` is empty, a namespace."""
@@ -95,7 +96,7 @@ def parse_grant(text: str) -> Grant:
         mask |= _ALL if name == "*" else GRANTABLE[name]
     if resource == "*":
         admin = bool(mask & Action.ADMIN)
-        return Grant(mask, True, _pattern("*"), _pattern("*"), True, None, admin, admin)
+        return Grant(mask, True, _pattern("*"), _pattern("*"), True, None, admin, admin, text)
     namespace, between, rest = resource.partition("://")
     queue, slash, group = rest.partition("/")
     if not namespace or not between or not queue or "/" in group or bool(slash) != bool(group):
@@ -112,6 +113,7 @@ def parse_grant(text: str) -> Grant:
         _pattern(group) if group else None,
         queue.startswith(_PIPELINES),
         namespace == _SYSTEM,
+        text,
     )
 
 

@@ -10,7 +10,7 @@ import msgspec
 
 from openmessaging.model.access_point import is_loopback
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.serving.security.grants import Action, Grant, allowed
+from openmessaging.serving.security.grants import Action, Grant, allowed, parse_grant
 from openmessaging.serving.security.quotas import Usage
 
 Disconnect = Callable[[OMSRuntimeException], object]
@@ -43,6 +43,18 @@ class Credentials(msgspec.Struct, frozen=True):
     def of(cls, info: Callable[[str], Any], account: str = "", key: str = "") -> Credentials:
         """Build credentials from a transport; `info` is its `get_extra_info`."""
         return cls(account, key, subject_of(info("peercert")), peer_of(info), info("sslcontext") is not None)
+
+
+class Rights(msgspec.Struct, frozen=True):
+    """An identity as one node of a cluster tells another of it."""
+
+    name: str
+    how: str
+    peer: str
+    token: str
+    everything: bool
+    grants: list[str]
+    scope: list[str] | None
 
 
 class Identity:
@@ -97,6 +109,23 @@ class Identity:
 
     def __repr__(self) -> str:
         return f"Identity({self.name!r}, {self.how!r}, peer={self.peer!r})"
+
+    def rights(self) -> Rights:
+        """Describe it for another node. Raises `ended` if that is set."""
+        if self.ended is not None:
+            raise self.ended
+        grants = [each.text for each in self._grants]
+        scope = None if self._scope is None else [each.text for each in self._scope]
+        return Rights(self.name, self.how, self.peer, self.token, self.everything, grants, scope)
+
+    @classmethod
+    def with_rights(cls, told: Rights) -> Identity:
+        """The identity that another node has described."""
+        grants = map(parse_grant, told.grants)
+        scope = None if told.scope is None else [parse_grant(each) for each in told.scope]
+        return cls(
+            told.name, told.how, grants, peer=told.peer, scope=scope, token=told.token, everything=told.everything
+        )
 
     def mask(self, resource: str) -> int:
         """Return the bit mask of actions allowed on a resource. Raises `ended` if that is set."""

@@ -28,8 +28,8 @@ TIMEOUT = 120.0
 class ClusterNode(OmsServer):
     """One process of a `LocalCluster`, with its own store, cluster file and log."""
 
-    def __init__(self, node_id: str, folder: Path, http: bool, arguments: Sequence[str]) -> None:
-        super().__init__(folder, http=http, arguments=arguments)
+    def __init__(self, node_id: str, folder: Path, http: bool, arguments: Sequence[str], kafka: bool = False) -> None:
+        super().__init__(folder, http=http, kafka=kafka, arguments=arguments)
         self.id = node_id
         self.file = folder / "cluster.toml"
         self.peer_port = free_port()
@@ -86,6 +86,7 @@ class LocalCluster:
         nodes: how many nodes found it. They are named a, b, c and so on.
         folder: where it writes; None: a temporary directory, deleted at the end.
         http: whether the nodes also serve HTTP.
+        kafka: whether they also serve Kafka's clients.
         settings: top-level keys of the cluster file, such as `election_timeout`.
         arguments: more arguments of `oms serve`.
     """
@@ -96,6 +97,7 @@ class LocalCluster:
         folder: Path | None = None,
         *,
         http: bool = False,
+        kafka: bool = False,
         settings: Mapping[str, object] | None = None,
         arguments: Sequence[str] = (),
     ) -> None:
@@ -104,7 +106,7 @@ class LocalCluster:
         self._temporary = None if folder else tempfile.TemporaryDirectory(prefix="oms-cluster-")
         self.folder = (folder or Path(self._temporary.name if self._temporary else "")).absolute()
         self.nodes: dict[str, ClusterNode] = {}
-        self._http = http
+        self._http, self._kafka = http, kafka
         self._settings = {"name": "local", **(settings or {})}
         self._arguments = arguments
         self._unused_ids = list(NODE_IDS)
@@ -115,6 +117,11 @@ class LocalCluster:
     def url(self) -> str:
         """The access point's URL, which lists every node."""
         return f"oms:oms://{','.join(f'127.0.0.1:{node.port}' for node in self.nodes.values())}/local"
+
+    @property
+    def bootstrap_servers(self) -> str | None:
+        """The nodes' addresses for Kafka's clients; None if they do not serve them."""
+        return ",".join(str(node.bootstrap_servers) for node in self.nodes.values()) if self._kafka else None
 
     def start(self) -> Self:
         """Start the nodes that are down, and wait until all members vote and have caught up."""
@@ -177,7 +184,9 @@ class LocalCluster:
         if not self._unused_ids:
             raise error(1418, f"all {len(NODE_IDS)} names of nodes are used", next_step="Start another cluster")
         node_id = self._unused_ids.pop(0)
-        node = self.nodes[node_id] = ClusterNode(node_id, self.folder / node_id, self._http, self._arguments)
+        node = self.nodes[node_id] = ClusterNode(
+            node_id, self.folder / node_id, self._http, self._arguments, self._kafka
+        )
         self._write_files()
         return node
 
@@ -219,7 +228,7 @@ class LocalCluster:
             lines = [f"{key} = {json.dumps(value)}" for key, value in self._settings.items()]
             for node in self.nodes.values():
                 peer = reader.proxy_ports.get(node.id, node.peer_port)
-                ports = {"peer": peer, "tcp": node.port, "http": node.http_port}
+                ports = {"peer": peer, "tcp": node.port, "http": node.http_port, "kafka": node.kafka_port}
                 lines += [f"\n[nodes.{node.id}]", *(f'{key} = "127.0.0.1:{at}"' for key, at in ports.items() if at)]
             draft = reader.file.with_suffix(".new")  # a node that is starting must not read half a file
             draft.write_text("\n".join(lines) + "\n")

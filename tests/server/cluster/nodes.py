@@ -30,6 +30,9 @@ QUIET = 60.0
 class Nodes(ExitStack):
     """The nodes of a cluster file, which begins with `head`. `sections` are those of each node's configuration."""
 
+    optional = ("http",)
+    """The addresses that each node has besides `peer` and `tcp`."""
+
     def __init__(self, folder: Path, names: str = "abc", head: str = "", **sections: Any) -> None:
         super().__init__()
         self.folder, self.file = folder, folder / "cluster.toml"
@@ -49,7 +52,8 @@ class Nodes(ExitStack):
     def describe(self, name: str) -> None:
         """Put a node into the file, or give it other addresses."""
         tcp = self.ports[name] = free_port()
-        self._entries[name] = f'[nodes.{name}]\npeer = "{free_port()}"\ntcp = "{tcp}"\nhttp = "{free_port()}"\n'
+        more = "".join(f'{kind} = "{free_port()}"\n' for kind in self.optional)
+        self._entries[name] = f'[nodes.{name}]\npeer = "{free_port()}"\ntcp = "{tcp}"\n{more}'
         draft = self.file.with_suffix(".new")  # running nodes read the file again
         draft.write_text(self._head + "".join(self._entries.values()))
         draft.replace(self.file)

@@ -21,8 +21,6 @@ from tests.waiting import PATIENCE, until
         {"retention.ms": "1d"},
         {"retention.ms": None},
         {"max.message.bytes": "3000000000"},
-        {"cleanup.policy": "compact,delete"},
-        {"cleanup.policy": "compact", "min.compaction.lag.ms": "1"},
     ],
 )
 def test_a_wrong_setting_is_refused_by_name(wire, settings):
@@ -137,7 +135,6 @@ def test_a_silent_member_is_removed(served, wire):
     [
         ({"kafka": {"listen": "0.0.0.0:9092"}}, "no users"),
         ({"kafka": {"listen": "PLAINTEXT://127.0.0.1:9092"}}, "HOST:PORT"),
-        ({"kafka": KAFKA, "cluster": {"file": "cluster.toml"}}, "cluster"),
         ({"kafka": {**KAFKA, "advertise": "PLAINTEXT://broker:9092"}}, "HOST:PORT"),
         ({"kafka": {**KAFKA, "advertise": "broker"}}, "HOST:PORT"),
     ],

@@ -9,7 +9,7 @@ from confluent_kafka.admin import AdminClient, ConfigResource, NewPartitions, Ne
 
 from openmessaging.model.kafka.batch import header_of
 from openmessaging.testing.servers.plugin import oms_kafka  # noqa: F401
-from tests.server.kafka.wire import batches_in
+from tests.server.kafka.wire import batch, batches_in
 from tests.waiting import PATIENCE, until
 
 
@@ -87,12 +87,38 @@ def test_the_admin_client_manages_a_topic(address):
     assert admin.list_topics(timeout=PATIENCE).topics == {}
 
 
-def test_a_transactional_producer_is_refused_with_the_reason(address):
-    producer = Producer({"bootstrap.servers": address, "transactional.id": "one"})
-    with pytest.raises(KafkaException, match="no transactions") as refusal:
-        producer.init_transactions(PATIENCE)
-    assert refusal.value.args[0].fatal()
-    del producer  # or it would go on connecting for as long as the traceback lives
+def test_a_transaction_takes_records_and_offsets_together_and_a_successor_fences(address, wire):
+    settings = {"bootstrap.servers": address, "transactional.id": "one"}
+    first = Producer(settings)
+    with closing(Producer(settings)) as second, consumer_of(address) as consumer:
+        first.init_transactions(PATIENCE)
+        consumer.subscribe(["t"])
+        until(lambda: consumer.poll(0) or consumer.assignment())
+        wire.create("source")
+        ends = first.abort_transaction, first.commit_transaction, second.init_transactions
+        for number, end in enumerate(ends):
+            first.begin_transaction()
+            first.produce("t", b"%d" % number)
+            first.send_offsets_to_transaction([TopicPartition("source", 0, number)], consumer.consumer_group_metadata())
+            first.flush()
+            end(PATIENCE)
+        with pytest.raises(KafkaException, match="fenced"):
+            first.commit_transaction(PATIENCE)
+        del first, ends  # once it is fenced, `close` raises too
+        wire.produce("t", batch(b"last"))
+        assert [each.value() for each in consumer.consume(2, PATIENCE)] == [b"1", b"last"]
+    assert wire.committed("g", "source").committed_offset == 1
+
+
+async def test_aiokafka_reads_only_what_was_committed(address):
+    at = {"bootstrap_servers": address}
+    async with AIOKafkaProducer(**at, transactional_id="one") as producer:
+        for value, end in ((b"aborted", producer.abort_transaction), (b"committed", producer.commit_transaction)):
+            await producer.begin_transaction()
+            await producer.send_and_wait("t", value)
+            await end()
+    async with AIOKafkaConsumer("t", **at, isolation_level="read_committed", auto_offset_reset="earliest") as consumer:
+        assert (await consumer.getone()).value == b"committed"
 
 
 def test_a_consumer_of_the_newer_group_protocol_is_refused(address, wire, caplog):

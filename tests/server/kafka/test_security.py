@@ -11,7 +11,7 @@ from openmessaging.serving.native.settings import Limits
 from openmessaging.serving.security.quotas import Quota
 from openmessaging.serving.security.users import changing
 from tests.server.kafka.conftest import KAFKA
-from tests.server.kafka.wire import LONG_MS, Wire, batch, fetch, produce, sized
+from tests.server.kafka.wire import LONG_MS, Transacting, Wire, batch, fetch, produce, sized
 from tests.servers import memory, serving
 from tests.serving.security.helpers import add_user
 from tests.serving.security.test_tls import Files
@@ -205,3 +205,13 @@ def test_a_rate_throttles_and_a_full_quota_refuses(secured):
     slow.__exit__()  # a client that gives up sends the batch again, so it must not be stored later
     until(lambda: secured.served.node.kafka.connections == 2)
     assert secured.admin.offset_at("t", -1)[0] == 1001
+
+
+def test_a_transactional_id_is_for_those_who_may_send_to_its_topics(secured):
+    producer = Transacting(secured.user("alice", "send default://t")).send("t", b"x")
+    assert producer.add("secret") == [TOPIC]
+    for name, grant in (("reader", "receive default://*"), ("stranger", "send default://secret")):
+        producer.wire = secured.user(name, grant)
+        assert producer.abort() == producer.init() == Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+    assert producer.wire.call(m.ListTransactionsRequest()).transaction_states == []
+    assert Transacting(secured.user("successor", "send default://t")).refusal == 0

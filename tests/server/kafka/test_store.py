@@ -10,6 +10,7 @@ from openmessaging.broker.maintenance.verify import verify
 from openmessaging.broker.queue import TOPIC_RETENTION_MS
 from openmessaging.broker.store import StoreOptions, open_store
 from openmessaging.model.kafka.errors import Error
+from openmessaging.server.kafka import messages as m
 from openmessaging.simulation.clock import SimulatedClock
 from openmessaging.storage.inspect import info
 from openmessaging.system import SystemClock
@@ -17,7 +18,7 @@ from openmessaging.testing.servers import OmsServer
 from tests.released import RELEASES, ROOT, oms, released
 from tests.runtime.threads.quick import connect
 from tests.server.kafka.conftest import KAFKA
-from tests.server.kafka.wire import Wire, batch, record
+from tests.server.kafka.wire import LONG_MS, Transacting, Wire, batch, record
 from tests.servers import serving
 
 SEGMENT_BYTES = 64 << 10
@@ -117,6 +118,68 @@ def test_compaction_keeps_binary_keys_apart_and_takes_only_null_for_a_tombstone(
         expected = {1: b"", 3: b"1", 5: b"2", 6: bytes(5000)}
         assert wire.values("t") == expected
         assert {each.offset: each.data for each in native.resource_manager().browse("t")} == expected
+
+
+def keyed(*pairs):
+    return [record(pair[1:], pair[:1]) for pair in pairs]
+
+
+def test_compaction_lets_neither_aborted_nor_open_records_replace_a_value(tmp_path):
+    with opened(tmp_path) as (wire, _):
+        wire.create("t", settings={"cleanup.policy": "compact", "max.compaction.lag.ms": "60000"})
+        producer = Transacting(wire)
+        producer.send("t", *keyed(b"a1", b"a2", b"b1")).commit()
+        producer.send("t", *keyed(b"a3")).abort()
+        producer.send("t", *keyed(b"c1")).commit()
+        producer.send("t", *keyed(b"b2")).send("t", *keyed(b"c2"))
+    maintain(tmp_path, 120_000)
+    with opened(tmp_path) as (producer.wire, native):
+        assert producer.abort() == 0
+        assert producer.wire.read_committed("t") == {1: b"2", 2: b"1", 6: b"1"}
+        assert producer.wire.offset_at("t", -2)[0] == 0
+        assert {each.key: each.data for each in native.table("t")} == {"a": b"2", "b": b"1", "c": b"1"}
+
+
+def test_a_compacted_topic_waits_for_its_minimum_lag_and_deletes_by_age(tmp_path):
+    times = {"min.compaction.lag.ms": "600000", "max.compaction.lag.ms": "1", "retention.ms": "3600000"}
+    with opened(tmp_path) as (wire, _):
+        wire.create("t", settings={"cleanup.policy": "compact,delete", **times})
+        for each in keyed(b"a1", b"a2", b"b1", b"b2", b"c1"):
+            wire.produce("t", batch(each))
+    maintain(tmp_path, 0)
+    with opened(tmp_path) as (wire, _):
+        assert [*wire.values("t")] == [0, 1, 2, 3, 4]
+        assert wire.settings("t").items() > {"cleanup.policy": "compact,delete", **times}.items()
+    maintain(tmp_path, 1_200_000)
+    with opened(tmp_path) as (wire, native):
+        assert [*wire.values("t")] == [1, 3, 4]
+        assert wire.delete_records("t", 2).low_watermark == 2
+        assert ([*wire.values("t", 2)], native.resource_manager().describe_queue("t").messages) == ([3, 4], 2)
+    maintain(tmp_path, 7_200_000)
+    with opened(tmp_path) as (wire, _):
+        assert (wire.offset_at("t", -2)[0], wire.fetch("t", 4).error_code) == (5, Error.OFFSET_OUT_OF_RANGE)
+    assert verify(str(tmp_path)).findings == []
+
+
+def test_a_transaction_times_out_in_a_store_that_no_longer_serves_kafka(tmp_path):
+    with opened(tmp_path) as (wire, native):
+        wire.create("t")
+        producer = Transacting(wire).send("t", b"open")
+        native.send("t", b"behind")
+    maintain(tmp_path, LONG_MS + 1000)
+    with opened(tmp_path) as (producer.wire, _):
+        assert (producer.wire.read_committed("t"), producer.commit()) == ({1: b"behind"}, Error.PRODUCER_FENCED)
+
+
+def test_a_group_keeps_its_members_through_a_restart(tmp_path):
+    with opened(tmp_path) as (wire, _):
+        wire.create("t")
+        joined = wire.join_alone("g")
+    with opened(tmp_path) as (wire, _):
+        assert wire.commit("g", "t", 0, joined=joined) == 0
+        assert wire.call(m.LeaveGroupRequest("g", joined.member_id), 2).error_code == 0
+    with opened(tmp_path) as (wire, _):
+        assert wire.commit("g", "t", 0, joined=joined) == Error.UNKNOWN_MEMBER_ID
 
 
 @pytest.mark.slow

@@ -2,7 +2,7 @@
 
 import socket
 import struct
-from collections import deque
+from collections import Counter, deque
 
 from openmessaging.model.kafka import batch as kafka
 from openmessaging.model.kafka.batch import KafkaRecord
@@ -37,6 +37,20 @@ def batches_in(pieces):
 def records_in(pieces):
     """The records of a fetch by offset."""
     return {kafka.header_of(data).base_offset + x.delta: x for data in batches_in(pieces) for x in kafka.records(data)}
+
+
+def committed_in(pieces, aborted):
+    """The values that a `read_committed` consumer takes from a fetch, given producer ids by first aborted offset."""
+    ahead, aborting, found = sorted(aborted.items()), set(), {}
+    for data in batches_in(pieces):
+        header = kafka.header_of(data)
+        while ahead and ahead[0][0] <= header.base_offset + header.last_delta:
+            aborting.add(ahead.pop(0)[1])
+        if header.attributes & kafka.CONTROL:
+            aborting -= {header.producer_id} if next(kafka.records(data)).key == bytes(4) else set()
+        elif not (header.attributes & kafka.TRANSACTIONAL and header.producer_id in aborting):
+            found |= {offset: each.value for offset, each in records_in([data]).items()}
+    return found
 
 
 def frame(request, version, number=0):
@@ -135,8 +149,15 @@ class Wire:
         assert found.error_code == 0
         return {offset: each.value for offset, each in records_in(found.records).items()}
 
-    def offset_at(self, topic, time):
-        request = m.ListOffsetsRequest(-1, 0, [m.ListOffsetsTopic(topic, [m.ListOffsetsPartition(timestamp=time)])])
+    def read_committed(self, *arguments, **more):
+        found = self.fetch(*arguments, isolation_level=1, **more)
+        assert found.error_code == 0
+        return committed_in(found.records, {each.first_offset: each.producer_id for each in found.aborted_transactions})
+
+    def offset_at(self, topic, time, isolation=0):
+        request = m.ListOffsetsRequest(
+            -1, isolation, [m.ListOffsetsTopic(topic, [m.ListOffsetsPartition(timestamp=time)])]
+        )
         found = self.call(request).topics[0].partitions[0]
         assert found.error_code == 0
         return found.offset, found.timestamp
@@ -151,7 +172,7 @@ class Wire:
         return self.call(m.OffsetCommitRequest(group, *member, topics=topics)).topics[0].partitions[0].error_code
 
     def committed(self, group, topic, partition=0):
-        request = m.OffsetFetchRequest(group, [m.OffsetFetchRequestTopic(topic, [partition])])
+        request = m.OffsetFetchRequest(group, [m.OffsetFetchRequestTopic(topic, [partition])], require_stable=True)
         return self.call(request, 7).topics[0].partitions[0]
 
     def join_alone(self, group, topic="t", **more):
@@ -168,3 +189,45 @@ class Wire:
         change = m.IncrementalAlterConfigsAlterableConfig(name, operation, value)
         request = m.IncrementalAlterConfigsRequest([m.IncrementalAlterConfigsResource(2, topic, [change])])
         return self.call(request).responses[0].error_code
+
+
+class Transacting:
+    """A transactional producer. Its methods return error codes, and its `wire` can be replaced."""
+
+    def __init__(self, wire, name="tx", timeout_ms=LONG_MS):
+        self.wire, self.name, self.timeout_ms, self.id, self.epoch = wire, name, timeout_ms, -1, -1
+        self.refusal = self.init()
+
+    def init(self):
+        given = self.wire.call(m.InitProducerIdRequest(self.name, self.timeout_ms, self.id, self.epoch))
+        if not given.error_code:
+            self.id, self.epoch, self.sequences = given.producer_id, given.producer_epoch, Counter()
+        return given.error_code
+
+    def add(self, *topics):
+        wanted = [m.AddPartitionsToTxnTopic(topic, [0]) for topic in topics]
+        response = self.wire.call(m.AddPartitionsToTxnRequest(self.name, self.id, self.epoch, wanted))
+        return [each.results_by_partition[0].partition_error_code for each in response.results_by_topic_v3_and_below]
+
+    def produce(self, topic, *values):
+        numbers = {"producer_id": self.id, "epoch": self.epoch, "sequence": self.sequences[topic]}
+        code = self.wire.produce(topic, batch(*values, attributes=kafka.TRANSACTIONAL, **numbers)).error_code
+        self.sequences[topic] += 0 if code else len(values)
+        return code
+
+    def send(self, topic, *values):
+        assert (self.add(topic), self.produce(topic, *values)) == ([0], 0)
+        return self
+
+    def send_offset(self, group, topic, offset, generation=-1, member=""):
+        assert self.wire.call(m.AddOffsetsToTxnRequest(self.name, self.id, self.epoch, group)).error_code == 0
+        topics = [m.TxnOffsetCommitRequestTopic(topic, [m.TxnOffsetCommitRequestPartition(0, offset)])]
+        request = m.TxnOffsetCommitRequest(self.name, group, self.id, self.epoch, generation, member, None, topics)
+        return self.wire.call(request).topics[0].partitions[0].error_code
+
+    def commit(self, version=None, *, committed=True):
+        response = self.wire.call(m.EndTxnRequest(self.name, self.id, self.epoch, committed), version)
+        return response and response.error_code
+
+    def abort(self):
+        return self.commit(committed=False)

@@ -145,9 +145,11 @@ class BrokerRun(Run[BrokerNode]):
 
     def __init__(self, seed: int, faults: Sequence[Fault] | None = None) -> None:
         super().__init__(seed, faults)
-        kinds: list[type[Workload]] = [Orders, *self.random.sample(OPTIONAL, 2)]
-        self.workloads = [kind(self.cluster.random_for(kind.__name__), self.reached) for kind in kinds]
+        self.workloads = [kind(self.cluster.random_for(kind.__name__), self.reached) for kind in self._kinds()]
         self._blocked: list[Workload] = []
+
+    def _kinds(self) -> list[type[Workload]]:
+        return [Orders, *self.random.sample(OPTIONAL, 2)]
 
     def _bring_store(self, node: BrokerNode) -> None:
         def use(store: Store) -> None:

@@ -23,6 +23,7 @@ BROKER = [
     "acknowledgements confirmed", "compactions", "delayed messages fired", "messages removed by retention",
     "messages routed", "resends recognized", "scheduled messages sent", "states compared", "transactions committed",
 ]  # fmt: skip
+KAFKA = ["transactions committed", "transactions aborted", "transactions that timed out", "compactions"]
 
 
 @pytest.mark.parametrize("seed", range(QUICK_SEEDS))
@@ -35,7 +36,8 @@ def test_invariants_hold(level, seed):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("level", "seeds", "wanted"), [("core", 80, REGISTER), ("log", 30, REGISTER), ("broker", 24, BROKER)]
+    ("level", "seeds", "wanted"),
+    [("core", 80, REGISTER), ("log", 30, REGISTER), ("broker", 24, BROKER), ("kafka", 8, KAFKA)],
 )
 def test_invariants_hold_and_the_seeds_are_not_idle(level, seeds, wanted):
     threads, reached = set(threading.enumerate()), Counter()

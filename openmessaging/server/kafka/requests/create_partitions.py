@@ -7,7 +7,7 @@ from functools import partial
 from openmessaging.broker.topics import decisions
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka import messages as m
-from openmessaging.server.kafka.client import NODE_ID, Client
+from openmessaging.server.kafka.client import Client
 from openmessaging.serving.security.grants import Action
 
 
@@ -25,8 +25,12 @@ def _add(client: Client, topic: m.CreatePartitionsTopic, dry: bool) -> None:
     queue = client.queue(topic.name, Action.MANAGE)
     decide = partial(decisions.add_partitions, queue=queue, count=topic.count)
     client.change(queue, decide, dry=True)
-    if topic.assignments and [x.broker_ids for x in topic.assignments] != [[NODE_ID]] * (topic.count - queue.count):
-        raise KafkaError(Error.INVALID_REPLICA_ASSIGNMENT, f"assign each new partition to the broker {NODE_ID}")
+    if topic.assignments:
+        if len(topic.assignments) != topic.count - queue.count:
+            raise KafkaError(Error.INVALID_REPLICA_ASSIGNMENT, "give one assignment for each new partition")
+        brokers = client.brokers()
+        for each in topic.assignments:
+            brokers.check_replicas(each.broker_ids)
     if not dry:
         client.adopt(queue, topic.name)
         client.change(queue, decide)

@@ -1,6 +1,6 @@
 """CreateTopics: creates queues that keep their messages until `retention.ms` or `retention.bytes` says otherwise.
 
-Any replication factor is accepted, so that a program written for a cluster runs unchanged. The answer says 1.
+Any replication factor is accepted, so that a program runs unchanged on any number of nodes. Each has a copy.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from openmessaging.broker.topics import decisions
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka import names, settings
-from openmessaging.server.kafka.client import NODE_ID, Client
+from openmessaging.server.kafka.client import Client
 from openmessaging.serving.security.grants import Action
 
 
@@ -35,6 +35,9 @@ def _create(client: Client, topic: m.CreatableTopic, result: m.CreatableTopicRes
     if name in client.topics.engine.queues:
         raise KafkaError(Error.TOPIC_ALREADY_EXISTS, f"Topic '{topic.name}' already exists.")  # programs look for this
     count = _partitions(topic, client.topics.engine.limits.default_partitions)
+    brokers = client.brokers()
+    for each in topic.assignments:
+        brokers.check_replicas(each.broker_ids)
     own = settings.checked({each.name: each.value for each in topic.configs})
     config = settings.config_changes({}, own)
 
@@ -44,7 +47,7 @@ def _create(client: Client, topic: m.CreatableTopic, result: m.CreatableTopicRes
     client.change(None, decide, dry=dry)
     if not dry:
         result.topic_id = names.topic_id(client.topics.engine.queue(name))
-    result.num_partitions, result.replication_factor = count, 1
+    result.num_partitions, result.replication_factor = count, len(brokers.replicas)
     result.configs = [
         m.CreatableTopicConfigs(key, text, False, source) for key, text, source, _ in settings.described(own)
     ]
@@ -57,7 +60,7 @@ def _partitions(topic: m.CreatableTopic, default: int) -> int:
         return default if topic.num_partitions == -1 else topic.num_partitions
     if (topic.num_partitions, topic.replication_factor) != (-1, -1):
         raise KafkaError(Error.INVALID_REQUEST, "give either assignments, or partitions and a replication factor")
-    given = sorted((each.partition_index, each.broker_ids) for each in topic.assignments)
-    if given != [(number, [NODE_ID]) for number in range(len(given))]:
-        raise KafkaError(Error.INVALID_REPLICA_ASSIGNMENT, f"assign each partition from 0 on to the broker {NODE_ID}")
+    given = sorted(each.partition_index for each in topic.assignments)
+    if given != list(range(len(given))):
+        raise KafkaError(Error.INVALID_REPLICA_ASSIGNMENT, "give one assignment for each partition from 0 on")
     return len(given)

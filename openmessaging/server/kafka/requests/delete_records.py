@@ -1,10 +1,15 @@
-"""DeleteRecords: deletes a partition's messages before an offset, for native consumers too. -1 is its end."""
+"""DeleteRecords: deletes a partition's messages before an offset, for native consumers too. -1 is its end.
+
+The messages from an open transaction on stay.
+"""
 
 from __future__ import annotations
 
 from openmessaging.broker.queue import Partition
+from openmessaging.broker.topics.trimming import trim
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka import messages as m
+from openmessaging.server.kafka import settings
 from openmessaging.server.kafka.client import Client
 from openmessaging.serving.security.grants import Action
 from openmessaging.system.threads import in_thread
@@ -25,11 +30,8 @@ async def handle(client: Client, request: m.DeleteRecordsRequest) -> m.DeleteRec
 
 
 def _trim(client: Client, partition: Partition, start: int) -> None:
-    if partition.queue.compact:
+    if partition.queue.compact and "delete" not in settings.own_settings(partition.queue)["cleanup.policy"]:
         raise KafkaError(Error.POLICY_VIOLATION, f"{partition.queue.name} is compacted. Delete keys with tombstones")
-    if not 0 <= start <= partition.visible:
+    if not 0 <= start <= partition.high_watermark:
         raise KafkaError(Error.OFFSET_OUT_OF_RANGE)
-    runner = client.topics.runner
-    runner.change(lambda engine, now_ms: engine.decide_trim(now_ms, {partition.id: start}))
-    runner.flush()  # another client's trim may be pending, and the index must not get ahead of the log
-    runner.indexes.trim(partition.id, start)
+    trim(client.topics.runner, {partition: min(start, partition.visible)})

@@ -1,11 +1,12 @@
-"""DescribeCluster: this server as the only broker and as the controller."""
+"""DescribeCluster: the brokers, with the leader as the controller."""
 
 from __future__ import annotations
 
 from openmessaging.model.kafka.errors import Error
 from openmessaging.server.kafka import authorized
 from openmessaging.server.kafka import messages as m
-from openmessaging.server.kafka.client import CLUSTER_ID, NODE_ID, Client
+from openmessaging.server.kafka.brokers import CLUSTER_ID
+from openmessaging.server.kafka.client import Client
 
 _BROKERS = 1
 
@@ -14,8 +15,9 @@ async def handle(client: Client, request: m.DescribeClusterRequest) -> m.Describ
     """Describe the server."""
     if request.endpoint_type != _BROKERS:
         return m.DescribeClusterResponse(0, Error.MISMATCHED_ENDPOINT_TYPE, "this is a broker. Use bootstrap.servers")
-    brokers = [m.DescribeClusterBroker(NODE_ID, *client.broker)]
-    response = m.DescribeClusterResponse(cluster_id=CLUSTER_ID, controller_id=NODE_ID, brokers=brokers)
+    brokers = client.brokers()
+    online = [m.DescribeClusterBroker(broker_id, *at) for broker_id, at in brokers.online.items()]
+    response = m.DescribeClusterResponse(cluster_id=CLUSTER_ID, controller_id=brokers.leader, brokers=online)
     if request.include_cluster_authorized_operations:
         response.cluster_authorized_operations = authorized.on_cluster(client)
     return response

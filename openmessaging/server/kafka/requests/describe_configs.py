@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from openmessaging.broker.assignment import INITIAL_DELAY
+from openmessaging.broker.membership.classic import INITIAL_DELAY
+from openmessaging.broker.topics.transactions import MAX_TIMEOUT_MS
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.config import join_address
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka import settings
-from openmessaging.server.kafka.client import NODE_ID, Client
+from openmessaging.server.kafka.client import Client
 from openmessaging.serving.security.grants import Action
 
 
@@ -32,15 +33,19 @@ def _settings(client: Client, kind: int, name: str) -> list[tuple[str, str, int,
     if kind == settings.TOPIC:
         queue = client.queue(name, Action.LOOK)
         return settings.described(settings.own_settings(queue), queue)
-    if kind != settings.BROKER or name not in ("", str(NODE_ID)):
-        raise KafkaError(Error.INVALID_REQUEST, f"only topics and the broker {NODE_ID} have settings")
+    brokers = client.brokers()
+    online = {str(broker_id): at for broker_id, at in brokers.online.items()}
+    if kind != settings.BROKER or (name and name not in online):
+        raise KafkaError(Error.INVALID_REQUEST, f"only topics and these brokers have settings: {', '.join(online)}")
+    if not name:
+        return []
     limits = client.topics.engine.limits
     protocol = ("SASL_" if client.node.security.active else "") + ("SSL" if client.credentials.secure else "PLAINTEXT")
     values = {
-        "advertised.listeners": (f"{protocol}://{join_address(client.broker)}", settings.LIST),
+        "advertised.listeners": (f"{protocol}://{join_address(online[name])}", settings.LIST),
         "auto.create.topics.enable": (str(limits.auto_create).lower(), settings.BOOLEAN),
-        "broker.id": (NODE_ID, settings.INT),
-        "default.replication.factor": (1, settings.INT),
+        "broker.id": (name, settings.INT),
+        "default.replication.factor": (len(brokers.replicas), settings.INT),
         "delete.topic.enable": ("true", settings.BOOLEAN),
         "group.initial.rebalance.delay.ms": (round(INITIAL_DELAY * 1000), settings.INT),
         "log.cleanup.policy": (settings.value({}, "cleanup.policy"), settings.LIST),
@@ -48,8 +53,9 @@ def _settings(client: Client, kind: int, name: str) -> list[tuple[str, str, int,
         "log.retention.bytes": (settings.value({}, "retention.bytes"), settings.LONG),
         "log.retention.ms": (settings.value({}, "retention.ms"), settings.LONG),
         "message.max.bytes": (settings.value({}, "max.message.bytes"), settings.INT),
-        "min.insync.replicas": (1, settings.INT),
-        "node.id": (NODE_ID, settings.INT),
+        "min.insync.replicas": (len(brokers.replicas) // 2 + 1, settings.INT),
+        "node.id": (name, settings.INT),
         "num.partitions": (limits.default_partitions, settings.INT),
+        "transaction.max.timeout.ms": (MAX_TIMEOUT_MS, settings.INT),
     }
-    return [(key, str(value), settings.STATIC, value_type) for key, (value, value_type) in values.items() if name]
+    return [(key, str(value), settings.STATIC, value_type) for key, (value, value_type) in values.items()]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from openmessaging.broker.assignment import Phase
+from openmessaging.broker.membership.classic import Phase
 from openmessaging.server.kafka import authorized
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.client import Client
@@ -12,7 +12,7 @@ from openmessaging.serving.security.grants import Action
 
 async def handle(client: Client, request: m.DescribeGroupsRequest) -> m.DescribeGroupsResponse:
     """Describe the groups."""
-    response, stored = m.DescribeGroupsResponse(), client.coordinator.stored()
+    response, stored = m.DescribeGroupsResponse(), client.coordinator.stored() if client.listener.leads else {}
     for group_id in dict.fromkeys(request.groups):
         response.groups.append(result := m.DescribedGroup(group_id=group_id))
         with client.reporting(result):

@@ -1,4 +1,4 @@
-"""DescribeProducers: the idempotent producers that a partition remembers."""
+"""DescribeProducers: the idempotent producers that a partition remembers, and where their open transactions begin."""
 
 from __future__ import annotations
 
@@ -9,16 +9,18 @@ from openmessaging.serving.security.grants import Action
 
 async def handle(client: Client, request: m.DescribeProducersRequest) -> m.DescribeProducersResponse:
     """List the producers of each partition, once if it is named twice."""
-    response = m.DescribeProducersResponse()
-    found: dict[int, list[m.ProducerState]] = {}
-    for each in client.topics.runner.read(lambda engine: list(engine.sequences.producers.values())):
-        state = m.ProducerState(each.id, each.epoch, each.batches[-1][1], each.last_ms, -1)
-        found.setdefault(each.partition_id, []).append(state)
+    response, wanted = m.DescribeProducersResponse(), {}
     for topic in request.topics:
         results = [m.PartitionResponse(number) for number in topic.partition_indexes]
         response.topics.append(m.TopicResponse(topic.name, results))
         for result in results:
             with client.reporting(result):
                 partition = client.partition(topic.name, result.partition_index, Action.LOOK)
-                result.active_producers = found.pop(partition.id, [])
+                wanted[partition.id] = partition, result
+    for each in client.topics.look(lambda engine: list(engine.sequences.producers.values())) if wanted else ():
+        if each.partition_id in wanted:
+            partition, result = wanted[each.partition_id]
+            first = partition.transactions.open.get(each.id, -1)
+            state = m.ProducerState(each.id, each.epoch, each.batches[-1][1], each.last_ms, 0, first)
+            result.active_producers.append(state)
     return response

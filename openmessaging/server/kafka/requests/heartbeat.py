@@ -9,8 +9,8 @@ from openmessaging.serving.security.grants import Action
 
 async def handle(client: Client, request: m.HeartbeatRequest) -> m.HeartbeatResponse:
     """Note that the member is alive."""
-    response, group = m.HeartbeatResponse(), client.coordinator.group(request.group_id)
-    with client.reporting(response):
+    with client.reporting(response := m.HeartbeatResponse()):
+        group = client.coordinator.group(request.group_id)
         member = group.member(request.member_id, request.group_instance_id, request.generation_id)
         client.need_group(Action.RECEIVE, request.group_id, member.queues)
         group.heartbeat(client.coordinator.now(), member)

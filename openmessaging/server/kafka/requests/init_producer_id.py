@@ -1,11 +1,18 @@
-"""InitProducerId: an id for an idempotent producer. It is random, so nothing is stored until the producer sends."""
+"""InitProducerId: an id and an epoch for a producer. A transactional one fences its predecessors.
+
+Ids are random, so nothing is stored for a producer that is only idempotent, and any node can answer it.
+"""
 
 from __future__ import annotations
 
 import secrets
+from functools import partial
 
-from openmessaging.model.kafka.errors import Error, KafkaError
+from openmessaging.broker.entry import InitTransactions
+from openmessaging.broker.topics import transactions
+from openmessaging.model.kafka.errors import Error
 from openmessaging.server.kafka import messages as m
+from openmessaging.server.kafka import transacting
 from openmessaging.server.kafka.client import Client
 from openmessaging.serving.security.grants import Action
 from openmessaging.serving.security.operations import ANYWHERE
@@ -15,17 +22,16 @@ _ID_BITS = 53
 
 
 async def handle(client: Client, request: m.InitProducerIdRequest) -> m.InitProducerIdResponse:
-    """Give a new id, also to a producer that had one."""
-    response = m.InitProducerIdResponse(producer_epoch=-1)
+    """Give the id and the epoch."""
+    response, new_id = m.InitProducerIdResponse(producer_epoch=-1), secrets.randbits(_ID_BITS)
     with client.reporting(response):
-        if request.transactional_id is not None:
-            raise no_transactions()
-        client.need(Action.SEND, ANYWHERE, Error.CLUSTER_AUTHORIZATION_FAILED)
-        response.producer_id, response.producer_epoch = secrets.randbits(_ID_BITS), 0
+        if (name := request.transactional_id) is None:
+            client.need(Action.SEND, ANYWHERE, Error.CLUSTER_AUTHORIZATION_FAILED)
+            return m.InitProducerIdResponse(producer_id=new_id, producer_epoch=0)
+        previous = (request.producer_id, request.producer_epoch) if request.producer_id >= 0 else None
+        wanted = InitTransactions(name, new_id, 0, request.transaction_timeout_ms, client.user, previous)
+        transacting.authorize(client, client.topics.look(lambda engine: engine.transactions.get(name)))
+        client.change(None, partial(transactions.init, wanted=wanted))
+        found = client.topics.engine.transactions.idle[name]
+        response.producer_id, response.producer_epoch = found.producer_id, found.epoch
     return response
-
-
-def no_transactions() -> KafkaError:
-    """The refusal of a transactional producer, with the one code that all clients take as final."""
-    reason = "this server has no transactions for Kafka's clients. Leave transactional.id out"
-    return KafkaError(Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, reason)

@@ -9,7 +9,7 @@ import asyncio
 import uuid
 from contextlib import suppress
 
-from openmessaging.broker.assignment import Joined, Member
+from openmessaging.broker.membership.classic import Joined, Member
 from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka import messages as m
@@ -27,9 +27,9 @@ _EVERY_QUEUE = frozenset((f"{DEFAULT_NAMESPACE}://*",))
 async def handle(client: Client, request: m.JoinGroupRequest) -> m.JoinGroupResponse:
     """Join, and give the generation."""
     response = m.JoinGroupResponse(member_id=request.member_id)
-    coordinator, group_id = client.coordinator, request.group_id
     answer: asyncio.Future[Joined | KafkaError] = asyncio.get_running_loop().create_future()
     with client.reporting(response):
+        coordinator, group_id = client.coordinator, request.group_id
         member = _member(client, request)
         member.on_joined = answer.set_result
         client.need_group(Action.RECEIVE, group_id, member.queues | coordinator.subscribed(group_id))

@@ -9,8 +9,9 @@ from openmessaging.serving.security.grants import Action
 
 async def handle(client: Client, request: m.LeaveGroupRequest) -> m.LeaveGroupResponse:
     """Remove the members. Up to version 2 there is one."""
-    response, coordinator = m.LeaveGroupResponse(), client.coordinator
-    with client.reporting(response), coordinator.changing(request.group_id) as group:
+    response = m.LeaveGroupResponse()
+    with client.reporting(response), client.coordinator.changing(request.group_id) as group:
+        coordinator = client.coordinator
         client.need_group(Action.RECEIVE, request.group_id, coordinator.subscribed(request.group_id))
         if client.version < 3:
             group.leave(coordinator.now(), request.member_id, None)

@@ -12,6 +12,8 @@ _TYPE = "classic"
 
 async def handle(client: Client, request: m.ListGroupsRequest) -> m.ListGroupsResponse:
     """List the groups of the given states, or all."""
+    if not client.listener.leads:  # clients ask every broker
+        return m.ListGroupsResponse()
     response, coordinator = m.ListGroupsResponse(), client.coordinator
     if request.types_filter and _TYPE not in map(str.lower, request.types_filter):
         return response

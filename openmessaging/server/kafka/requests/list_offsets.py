@@ -22,18 +22,21 @@ async def handle(client: Client, request: m.ListOffsetsRequest) -> m.ListOffsets
         for wanted, result in zip(topic.partitions, results, strict=True):
             with client.reporting(result):
                 partition = client.partition(topic.name, wanted.partition_index, Action.LOOK)
-                result.offset, result.timestamp = await _find(client, partition, wanted.timestamp)
+                end = partition.visible if request.isolation_level else partition.high_watermark
+                result.offset, result.timestamp = await _find(client, partition, wanted.timestamp, end)
                 result.leader_epoch = LEADER_EPOCH if result.offset >= 0 else -1
     return response
 
 
-async def _find(client: Client, partition: Partition, timestamp_ms: int) -> tuple[int, int]:
+async def _find(client: Client, partition: Partition, timestamp_ms: int, end: int) -> tuple[int, int]:
     if timestamp_ms in (_LATEST, _EARLIEST):
-        return partition.visible if timestamp_ms == _LATEST else partition.start, -1
+        return end if timestamp_ms == _LATEST else partition.start, -1
     if timestamp_ms < _LATEST_TIME:
         raise KafkaError(Error.UNSUPPORTED_VERSION, f"{timestamp_ms} is neither a time nor a known position")
     reader = client.topics.reader
     async with client.topics.scanning:
         if timestamp_ms == _LATEST_TIME:
-            return await in_thread(reader.find_latest, partition)
-        return await in_thread(reader.find_time, partition, timestamp_ms)
+            found = await in_thread(reader.find_latest, partition)
+        else:
+            found = await in_thread(reader.find_time, partition, timestamp_ms)
+    return found if found[0] < end else (-1, -1)

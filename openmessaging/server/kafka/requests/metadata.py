@@ -1,4 +1,4 @@
-"""Metadata: this server as the only broker, and the topics that the user may see.
+"""Metadata: the brokers, and the topics that the user may see.
 
 A missing topic is created if both the client and `store.auto_create` allow it.
 """
@@ -15,18 +15,19 @@ from openmessaging.broker.topics.reader import LEADER_EPOCH
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka import authorized, names
 from openmessaging.server.kafka import messages as m
-from openmessaging.server.kafka.client import CLUSTER_ID, NODE_ID, Client
+from openmessaging.server.kafka.brokers import CLUSTER_ID, Brokers
+from openmessaging.server.kafka.client import Client
 from openmessaging.serving.security.grants import Action
-
-_HERE = [NODE_ID]
 
 
 async def handle(client: Client, request: m.MetadataRequest) -> m.MetadataResponse:
     """Describe the given topics, or all."""
-    response = m.MetadataResponse(0, [m.MetadataResponseBroker(NODE_ID, *client.broker)], CLUSTER_ID, NODE_ID)
+    brokers = client.brokers()
+    online = [m.MetadataResponseBroker(broker_id, *at) for broker_id, at in brokers.online.items()]
+    response = m.MetadataResponse(0, online, CLUSTER_ID, brokers.leader)
     if request.include_cluster_authorized_operations:
         response.cluster_authorized_operations = authorized.on_cluster(client)
-    describe = partial(_describe, client, request)
+    describe = partial(_describe, client, request, brokers)
     if request.topics is None or (client.version == 0 and not request.topics):
         for topic, queue in client.topics.all().items():
             if client.may(Action.LOOK, queue.name):
@@ -62,12 +63,13 @@ def _create_if_missing(client: Client, topic: str) -> None:
 
 
 def _describe(
-    client: Client, request: m.MetadataRequest, result: m.MetadataResponseTopic, queue: Queue
+    client: Client, request: m.MetadataRequest, brokers: Brokers, result: m.MetadataResponseTopic, queue: Queue
 ) -> m.MetadataResponseTopic:
     if request.include_topic_authorized_operations:
         result.topic_authorized_operations = authorized.on_topic(client, queue.name)
     result.topic_id = names.topic_id(queue)
+    replicas = brokers.replicas, list(brokers.online), [each for each in brokers.replicas if each not in brokers.online]
     result.partitions = [
-        m.MetadataResponsePartition(0, number, NODE_ID, LEADER_EPOCH, _HERE, _HERE) for number in range(queue.count)
+        m.MetadataResponsePartition(0, number, brokers.leader, LEADER_EPOCH, *replicas) for number in range(queue.count)
     ]
     return result

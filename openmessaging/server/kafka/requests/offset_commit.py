@@ -5,14 +5,17 @@ While a group has members, only those of its current generation may commit.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry
+from openmessaging.broker.queue import Queue
 from openmessaging.broker.topics import decisions
 from openmessaging.broker.topics.decisions import Committed
 from openmessaging.model.kafka.errors import Error
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka import names
-from openmessaging.server.kafka.client import Client
+from openmessaging.server.kafka.client import Client, Result
 from openmessaging.serving.security.grants import Action
 
 MAX_METADATA = 4096
@@ -24,12 +27,8 @@ async def handle(client: Client, request: m.OffsetCommitRequest) -> m.OffsetComm
     for topic in request.topics:
         results = [m.OffsetCommitResponsePartition(each.partition_index) for each in topic.partitions]
         response.topics.append(m.OffsetCommitResponseTopic(topic.name, results))
-        with client.reporting(whole := m.OffsetCommitResponsePartition()):
+        with client.reporting(*results):
             _commit(client, request, topic, results)
-        if whole.error_code in (Error.KAFKA_STORAGE_ERROR, Error.NOT_LEADER_OR_FOLLOWER):  # consumers know neither here
-            whole.error_code = Error.COORDINATOR_NOT_AVAILABLE
-        for result in results:
-            result.error_code = result.error_code or whole.error_code
     return response
 
 
@@ -48,15 +47,7 @@ def _commit(
     coordinator.group(group_id).check_commit(
         coordinator.now(), request.member_id, request.group_instance_id, generation
     )
-    offsets = {}
-    for given, result in zip(topic.partitions, results, strict=True):
-        metadata = given.committed_metadata or ""
-        if not 0 <= given.partition_index < queue.count:
-            result.error_code = Error.UNKNOWN_TOPIC_OR_PARTITION
-        elif len(metadata) > MAX_METADATA:
-            result.error_code = Error.OFFSET_METADATA_TOO_LARGE
-        else:
-            offsets[given.partition_index] = Committed(given.committed_offset, given.committed_leader_epoch, metadata)
+    offsets = valid_offsets(queue, topic.partitions, results)
 
     def decide(engine: Engine, now_ms: int) -> Entry:
         coordinator.check_no_natives(queue.name, group_id, Error.UNKNOWN_MEMBER_ID)
@@ -65,3 +56,21 @@ def _commit(
     if offsets:
         client.adopt(queue, topic.name)
         client.change(queue, decide)
+
+
+def valid_offsets(
+    queue: Queue,
+    partitions: Sequence[m.OffsetCommitRequestPartition | m.TxnOffsetCommitRequestPartition],
+    results: Sequence[Result],
+) -> dict[int, Committed]:
+    """The offsets that can be stored, by partition number. The others get an error in their results."""
+    offsets = {}
+    for given, result in zip(partitions, results, strict=True):
+        metadata = given.committed_metadata or ""
+        if not 0 <= given.partition_index < queue.count:
+            result.error_code = Error.UNKNOWN_TOPIC_OR_PARTITION
+        elif len(metadata) > MAX_METADATA:
+            result.error_code = Error.OFFSET_METADATA_TOO_LARGE
+        else:
+            offsets[given.partition_index] = Committed(given.committed_offset, given.committed_leader_epoch, metadata)
+    return offsets

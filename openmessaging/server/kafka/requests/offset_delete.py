@@ -15,10 +15,10 @@ from openmessaging.serving.security.grants import Action
 
 async def handle(client: Client, request: m.OffsetDeleteRequest) -> m.OffsetDeleteResponse:
     """Delete the offsets. A queue's group goes with its last one."""
-    coordinator, response = client.coordinator, m.OffsetDeleteResponse()
-    if request.group_id not in coordinator.groups and request.group_id not in coordinator.stored():
-        return m.OffsetDeleteResponse(Error.GROUP_ID_NOT_FOUND)
-    for topic in request.topics:
+    with client.reporting(response := m.OffsetDeleteResponse()):
+        if request.group_id not in client.coordinator.groups and request.group_id not in client.coordinator.stored():
+            raise KafkaError(Error.GROUP_ID_NOT_FOUND)
+    for topic in () if response.error_code else request.topics:
         results = [m.OffsetDeleteResponsePartition(each.partition_index) for each in topic.partitions]
         response.topics.append(m.OffsetDeleteResponseTopic(topic.name, results))
         for result in results:

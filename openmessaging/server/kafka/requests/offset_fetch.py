@@ -1,6 +1,7 @@
 """OffsetFetch: a group's committed offsets, -1 where it has none.
 
 For a group of native consumers that is its oldest unsettled message, so later acknowledged ones are read again.
+A consumer that requires stable offsets is told to ask again while an open transaction has one.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import msgspec
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.topics import decisions
 from openmessaging.broker.topics.decisions import Committed
+from openmessaging.model.kafka.errors import Error
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka import names
 from openmessaging.server.kafka.client import Client
@@ -24,44 +26,53 @@ async def handle(client: Client, request: m.OffsetFetchRequest) -> m.OffsetFetch
     """Give the offsets of the named partitions, or of all. Up to version 7 there is one group."""
     response = m.OffsetFetchResponse()
     for group_id, wanted in {each.group_id: each.topics for each in request.groups}.items():
-        response.groups.append(_group(client, group_id, wanted))
+        response.groups.append(_group(client, group_id, wanted, request.require_stable))
         await client.take_turns()
     if client.version < 8:
-        one = _group(client, request.group_id, request.topics)
+        one = _group(client, request.group_id, request.topics, request.require_stable)
         response.error_code = one.error_code
         response.topics = msgspec.convert(one.topics, list[m.OffsetFetchResponseTopic], from_attributes=True)
     return response
 
 
-def _group(client: Client, group_id: str, wanted: _Wanted) -> m.OffsetFetchResponseGroup:
+def _group(client: Client, group_id: str, wanted: _Wanted, stable: bool) -> m.OffsetFetchResponseGroup:
     result = m.OffsetFetchResponseGroup(group_id)
     with client.reporting(result):
         name = names.group_name(group_id)
+        unstable = set[tuple[int, int]]()
+        if client.version > 1:  # a follower refuses here, but version 1 has errors only for partitions
+            unstable = client.topics.look(lambda engine: engine.transactions.pending_offsets() if stable else set())
         if wanted is not None:
-            result.topics = [_topic(client, name, each.name, each.partition_indexes) for each in wanted]
+            result.topics = [_topic(client, name, each.name, each.partition_indexes, unstable) for each in wanted]
             return result
         for topic, queue in client.topics.all().items():
             if name in queue.groups and client.may(Action.LOOK, queue.name):
-                found = _topic(client, name, topic, range(queue.count))
-                found.partitions = [each for each in found.partitions if each.committed_offset != -1]
+                found = _topic(client, name, topic, range(queue.count), unstable)
+                found.partitions = [each for each in found.partitions if each.committed_offset != -1 or each.error_code]
                 result.topics += [found] if found.partitions else []
     return result
 
 
-def _topic(client: Client, group: str, topic: str, numbers: Iterable[int]) -> m.OffsetFetchResponseTopics:
+def _topic(
+    client: Client, group: str, topic: str, numbers: Iterable[int], unstable: set[tuple[int, int]]
+) -> m.OffsetFetchResponseTopics:
     results = [m.OffsetFetchResponsePartitions(number, *Committed()) for number in dict.fromkeys(numbers)]
 
     def look(engine: Engine) -> None:
         queue = engine.queues.get(name)
-        if queue is not None and group in queue.groups:
-            for result in results:
-                if 0 <= result.partition_index < queue.count:
-                    found = decisions.committed(queue.groups[group].cursors[result.partition_index])
-                    result.committed_offset, result.committed_leader_epoch, result.metadata = found
+        if queue is None or (found := queue.groups.get(group)) is None:
+            return
+        for result in results:
+            if 0 <= result.partition_index < queue.count:
+                cursor = found.cursors[result.partition_index]
+                if (found.id, cursor.partition.id) in unstable:
+                    result.error_code = Error.UNSTABLE_OFFSET_COMMIT
+                else:
+                    result.committed_offset, result.committed_leader_epoch, result.metadata = decisions.committed(
+                        cursor
+                    )
 
-    with client.reporting(whole := m.OffsetFetchResponsePartitions()):
+    with client.reporting(*results):
         client.need(Action.LOOK, name := client.topics.queue_name(topic))
-        client.topics.runner.read(look)
-    for result in results:
-        result.error_code = whole.error_code
+        client.topics.look(look)
     return m.OffsetFetchResponseTopics(topic, results)

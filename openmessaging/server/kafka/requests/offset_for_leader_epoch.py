@@ -16,6 +16,6 @@ async def handle(client: Client, request: m.OffsetForLeaderEpochRequest) -> m.Of
         response.topics.append(m.OffsetForLeaderTopicResult(topic.topic, results))
         for result in results:
             with client.reporting(result):
-                result.end_offset = client.partition(topic.topic, result.partition, Action.LOOK).visible
+                result.end_offset = client.partition(topic.topic, result.partition, Action.LOOK).high_watermark
                 result.leader_epoch = LEADER_EPOCH
     return response

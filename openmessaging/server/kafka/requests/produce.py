@@ -18,7 +18,8 @@ from openmessaging.model.kafka.batch import CheckedBatch, check, records, with_a
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka import settings
-from openmessaging.server.kafka.client import Client, Hangup
+from openmessaging.server.kafka.client import Client
+from openmessaging.server.kafka.refusals import Hangup
 from openmessaging.serving.security.grants import Action
 
 

@@ -11,8 +11,8 @@ import msgspec
 from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka import messages as m
-from openmessaging.server.kafka.client import Client, Hangup
-from openmessaging.server.kafka.refusals import kafka_error
+from openmessaging.server.kafka.client import Client
+from openmessaging.server.kafka.refusals import Hangup, kafka_error
 
 MECHANISMS = ["PLAIN", "OAUTHBEARER"]
 

@@ -12,17 +12,17 @@ from openmessaging.serving.security.grants import Action
 
 async def handle(client: Client, request: m.SyncGroupRequest) -> m.SyncGroupResponse:
     """Give the member's assignment."""
-    response, coordinator = m.SyncGroupResponse(), client.coordinator
+    response = m.SyncGroupResponse()
     answer: asyncio.Future[bytes | KafkaError] = asyncio.get_running_loop().create_future()
     with client.reporting(response):
-        with coordinator.changing(request.group_id) as group:
+        with client.coordinator.changing(request.group_id) as group:
             member = group.member(request.member_id, request.group_instance_id, request.generation_id)
             client.need_group(Action.RECEIVE, request.group_id, member.queues)
             kind, protocol = group.protocol_type, group.protocol
             if request.protocol_type not in (None, kind) or request.protocol_name not in (None, protocol):
                 raise KafkaError(Error.INCONSISTENT_GROUP_PROTOCOL)
             assignments = {each.member_id: each.assignment for each in request.assignments}
-            group.sync(coordinator.now(), member, assignments, answer.set_result)
+            group.sync(client.coordinator.now(), member, assignments, answer.set_result)
         await client.wait(answer)
         if isinstance(assignment := answer.result(), KafkaError):
             raise assignment

@@ -7,8 +7,11 @@ from typing import Any
 
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.client import Client
-from openmessaging.server.kafka.codec import Message
+from openmessaging.server.kafka.codec import Message, Parts
+from openmessaging.server.kafka.frames import Request
 from openmessaging.server.kafka.requests import (
+    add_offsets_to_txn,
+    add_partitions_to_txn,
     alter_configs,
     api_versions,
     consumer_group_heartbeat,
@@ -23,6 +26,8 @@ from openmessaging.server.kafka.requests import (
     describe_groups,
     describe_log_dirs,
     describe_producers,
+    describe_transactions,
+    end_txn,
     fetch,
     find_coordinator,
     heartbeat,
@@ -31,6 +36,7 @@ from openmessaging.server.kafka.requests import (
     leave_group,
     list_groups,
     list_offsets,
+    list_transactions,
     metadata,
     offset_commit,
     offset_delete,
@@ -39,6 +45,7 @@ from openmessaging.server.kafka.requests import (
     produce,
     sasl,
     sync_group,
+    txn_offset_commit,
 )
 
 HANDLERS: dict[type[Message], Callable[[Client, Any], Awaitable[Message | None]]] = {
@@ -73,6 +80,23 @@ HANDLERS: dict[type[Message], Callable[[Client, Any], Awaitable[Message | None]]
     m.OffsetDeleteRequest: offset_delete.handle,
     m.DescribeClusterRequest: describe_cluster.handle,
     m.DescribeProducersRequest: describe_producers.handle,
+    m.AddPartitionsToTxnRequest: add_partitions_to_txn.handle,
+    m.AddOffsetsToTxnRequest: add_offsets_to_txn.handle,
+    m.EndTxnRequest: end_txn.handle,
+    m.TxnOffsetCommitRequest: txn_offset_commit.handle,
+    m.DescribeTransactionsRequest: describe_transactions.handle,
+    m.ListTransactionsRequest: list_transactions.handle,
     m.ConsumerGroupHeartbeatRequest: consumer_group_heartbeat.handle,
 }
 BEFORE_SIGN_IN = (m.ApiVersionsRequest, m.SaslHandshakeRequest, m.SaslAuthenticateRequest)
+_MAY_BE_STALE = (*BEFORE_SIGN_IN, m.FetchRequest, m.HeartbeatRequest)
+"""Frequent requests that a replaced leader may answer without harm, unless it refuses them."""
+
+
+async def respond(client: Client, request: Request) -> Parts:
+    """Handle a request, and return the response's frame, if any. Send it after `Client.settle`."""
+    if request.body is None:
+        return request.answer(api_versions.unsupported())
+    response = await HANDLERS[client.request](client, request.body)
+    client.needs_confirmation |= not client.has_written and client.request not in _MAY_BE_STALE
+    return [] if response is None else request.answer(response)

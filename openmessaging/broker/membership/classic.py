@@ -3,8 +3,8 @@
 When a member comes or goes, all *join* again, which starts a generation. One of them, the leader, then divides the
 partitions, and all *sync* to get their share. Subscriptions and assignments are opaque bytes here.
 
-Nothing of this is logged: after a restart the members are unknown and join anew. Times are seconds of a monotonic
-clock, handed in. An answer that has to wait for other members goes to a callback, exactly once.
+Each complete generation is stored, so its members outlast a restart. An answer that has to wait for other members goes
+to a callback, exactly once.
 """
 
 from __future__ import annotations
@@ -13,13 +13,14 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from enum import StrEnum
 from math import inf
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 import msgspec
 
+from openmessaging.broker.membership import records
+from openmessaging.broker.membership.records import MAX_MEMBERS
 from openmessaging.model.kafka.errors import Error, KafkaError
 
-MAX_MEMBERS = 1_000
 INITIAL_DELAY = 0.2
 """Seconds for which an empty group waits for members that start together. A later one waits for a heartbeat."""
 
@@ -63,13 +64,32 @@ class Member(msgspec.Struct, eq=False):
     on_joined: Callable[[Joined | KafkaError], object] | None = None
     on_synced: Callable[[bytes | KafkaError], object] | None = None
 
+    def stored(self) -> _StoredMember:
+        """The part of it that outlasts a restart."""
+        fields = {name: getattr(self, name) for name in _StoredMember._fields}
+        return _StoredMember(**fields)._replace(protocols=list(self.protocols.items()))  # a map would lose their order
+
     def expiry(self) -> float:
         """When its session times out. It sends no heartbeats while it waits for an answer."""
         return inf if self.on_joined or self.on_synced else self.heard + self.session_timeout
 
 
-class AssignedGroup:
+class _StoredMember(NamedTuple):
+    id: str
+    instance_id: str | None
+    protocols: list[tuple[str, bytes]]
+    session_timeout: float
+    rebalance_timeout: float
+    queues: frozenset[str]
+    client_id: str
+    host: str
+    assignment: bytes
+
+
+class ClassicGroup:
     """The members of one group. Methods raise KafkaError. Call `expire` at `next_deadline`."""
+
+    kind = "classic"
 
     def __init__(self) -> None:
         self.phase = Phase.EMPTY
@@ -80,6 +100,23 @@ class AssignedGroup:
         """Ids that were given out and have not joined yet, with their expiry."""
         self._deadline = inf
         """When the current phase of a rebalance times out."""
+
+    @classmethod
+    def restored(cls, now: float, stored: Mapping[str, bytes]) -> Self:
+        """The group that `records` described. The sessions begin anew."""
+        group = cls()
+        group.phase = Phase.STABLE
+        group.generation, group.protocol_type, group.protocol, group.leader = msgspec.msgpack.decode(stored[cls.kind])
+        for each in records.members(stored, _StoredMember):
+            group.members[each.id] = Member(**each._asdict() | {"protocols": dict(each.protocols), "heard": now})
+        return group
+
+    def records(self) -> dict[str, bytes] | None:
+        """What to store; None during a rebalance."""
+        if self.phase in (Phase.JOINING, Phase.SYNCING):
+            return None
+        members = {key: each.stored() for key, each in self.members.items()}
+        return records.encode(self.kind, (self.generation, self.protocol_type, self.protocol, self.leader), members)
 
     def invite(self, now: float, member: Member, protocol_type: str) -> None:
         """Reserve an id for a new member. One that knows its id can repeat a join without becoming two."""

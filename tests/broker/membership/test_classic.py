@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from openmessaging.broker.assignment import INITIAL_DELAY, AssignedGroup, Joined, Member, Phase
+from openmessaging.broker.membership.classic import INITIAL_DELAY, ClassicGroup, Joined, Member, Phase
 from openmessaging.model.kafka.errors import Error, KafkaError
 
 SESSION, REBALANCE = 10, 60
@@ -33,7 +33,7 @@ def refusal(call, *arguments, **named):
 @pytest.fixture
 def group():
     """Generation 2 of the leader a and the static member b, before they sync."""
-    made = AssignedGroup()
+    made = ClassicGroup()
     join(made, "a", -1)
     made.expire(0)
     waiting = join(made, "b", instance="B")
@@ -44,7 +44,7 @@ def group():
 
 
 def test_members_that_start_together_share_the_first_generation():
-    group = AssignedGroup()
+    group = ClassicGroup()
     first, second = join(group, "a"), join(group, "b", INITIAL_DELAY / 2)
     assert (first, second, group.next_deadline()) == ([], [], INITIAL_DELAY)
     group.expire(INITIAL_DELAY)
@@ -131,7 +131,7 @@ class Consumer:
 
 @pytest.mark.parametrize("seed", range(30))
 def test_a_partition_never_has_two_owners_and_in_the_end_has_one(seed):
-    chance, group, now = random.Random(seed), AssignedGroup(), 0.0
+    chance, group, now = random.Random(seed), ClassicGroup(), 0.0
     running = [Consumer(name, name if name.isupper() else None) for name in "abCD"]
     ever = list(running)
     for step in range(4000):

@@ -1,0 +1,37 @@
+"""Where a partition's open and aborted transactions are."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+
+import msgspec
+
+
+class TransactionIndex(msgspec.Struct, array_like=True, gc=False):
+    """The transactions of one partition. Committed ones take no memory: a marker is known by its batch's header."""
+
+    open: dict[int, int] = {}
+    """The first offset of each open transaction by producer id, the oldest first."""
+    aborted: dict[int, list[int]] = {}
+    """By producer id: the first offset of each aborted transaction, and the offset after its marker."""
+    end: int = 0
+    """The offset after the last marker."""
+
+    def close(self, producer_id: int, marker: int, *, committed: bool) -> None:
+        """End a producer's transaction with the marker at an offset."""
+        first, self.end = self.open.pop(producer_id, None), marker + 1
+        if first is not None and not committed:
+            self.aborted.setdefault(producer_id, []).extend((first, self.end))
+
+    def aborted_from(self, producer_id: int, offset: int) -> int | None:
+        """The first offset of the aborted transaction that a producer's batch belongs to, if any. Needs no lock."""
+        bounds = self.aborted.get(producer_id, ())
+        at = bisect_right(bounds, offset)
+        return bounds[at - 1] if at & 1 else None
+
+    def forget_before(self, offset: int) -> None:
+        """Forget the aborted transactions whose markers are below an offset."""
+        left = {
+            producer_id: bounds[bisect_right(bounds, offset) & ~1 :] for producer_id, bounds in self.aborted.items()
+        }
+        self.aborted = {producer_id: bounds for producer_id, bounds in left.items() if bounds}

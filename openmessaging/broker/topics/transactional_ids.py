@@ -1,0 +1,124 @@
+"""The state of Kafka's transactional producers, and how the log changes it."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterable, Mapping
+from enum import StrEnum
+
+import msgspec
+
+from openmessaging.broker.entry import AddToTransaction, CommitOffset, EndTransaction, InitTransactions
+from openmessaging.broker.queue import Partition
+
+MAX_EPOCH = (1 << 15) - 1
+EXPIRY_MS = 7 * 86_400_000
+MAX_IDLE = 50_000
+"""Ids without an open transaction that are remembered. Replay depends on both limits, so they cannot change."""
+
+
+class Status(StrEnum):
+    """The state of a producer's latest transaction, under Kafka's name for it."""
+
+    EMPTY = "Empty"
+    OPEN = "Ongoing"
+    COMMITTED = "CompleteCommit"
+    ABORTED = "CompleteAbort"
+
+
+class Transaction(msgspec.Struct, array_like=True, gc=False):
+    """A transactional id with its producer and its latest transaction."""
+
+    id: str
+    producer_id: int
+    epoch: int
+    timeout_ms: int
+    user: str
+    previous: tuple[int, int] | None
+    """The producer id and epoch that its producer may still have: it has timed out, or missed an answer."""
+    started_ms: int
+    queues: list[str] = []
+    """The queues that the latest transaction wrote to."""
+    status: Status = Status.EMPTY
+    partition_ids: dict[int, None] = {}
+    offsets: list[CommitOffset] = []
+
+
+class TransactionalIds:
+    """All transactional ids of a store."""
+
+    def __init__(self) -> None:
+        self.open: dict[str, Transaction] = {}
+        self.idle: OrderedDict[str, Transaction] = OrderedDict()
+        """The longest idle first."""
+        self.by_producer: dict[int, Transaction] = {}
+        self.connections: dict[str, int] = {}
+        """The number of the newest connection that added to each open transaction; soft state."""
+        self._next_timeout: tuple[int, str] | None = None
+
+    def get(self, transactional_id: str) -> Transaction | None:
+        """Look up an id."""
+        return self.open.get(transactional_id) or self.idle.get(transactional_id)
+
+    def all(self) -> list[Transaction]:
+        """Every id, in the order that `load` needs."""
+        return [*self.open.values(), *self.idle.values()]
+
+    def load(self, transactions: Iterable[Transaction]) -> None:
+        """Add the ids of a snapshot."""
+        for each in transactions:
+            (self.open if each.status is Status.OPEN else self.idle)[each.id] = each
+            self.by_producer[each.producer_id] = each
+
+    def pending_offsets(self) -> set[tuple[int, int]]:
+        """The ids of the group and the partition of each offset in an open transaction."""
+        return {(each.group_id, each.partition_id) for found in self.open.values() for each in found.offsets}
+
+    def next_timeout(self) -> tuple[int, str]:
+        """When the next open transaction times out, in ms, and its id. There must be one."""
+        if self._next_timeout is None:
+            self._next_timeout = min((each.started_ms + each.timeout_ms, each.id) for each in self.open.values())
+        return self._next_timeout
+
+    def set_back(self, by_ms: int) -> None:
+        """Move the timeouts earlier after the clock was set back."""
+        self._next_timeout = None
+        for each in self.open.values():
+            each.started_ms -= by_ms
+
+    def init(self, operation: InitTransactions, now_ms: int) -> None:
+        """Give an id its new producer, and forget idle ids."""
+        o, idle = operation, self.idle
+        new = Transaction(o.transactional_id, o.producer_id, o.epoch, o.timeout_ms, o.user, o.previous, now_ms)
+        if (before := idle.pop(new.id, None)) is not None:
+            new.queues = self.by_producer.pop(before.producer_id).queues
+        self.load((new,))
+        while len(idle) > MAX_IDLE or next(iter(idle.values())).started_ms < now_ms - EXPIRY_MS:
+            del self.by_producer[idle.popitem(last=False)[1].producer_id]
+
+    def add(self, operation: AddToTransaction, now_ms: int, partitions: Mapping[int, Partition]) -> None:
+        """Add partitions and offsets to a transaction, which this may begin."""
+        if (found := self.open.get(operation.transactional_id)) is None:
+            found = self.open[operation.transactional_id] = self.idle.pop(operation.transactional_id)
+            found.status, found.started_ms, found.previous, found.queues = Status.OPEN, now_ms, None, []
+            self._next_timeout = None
+        found.partition_ids.update(dict.fromkeys(operation.partition_ids))
+        found.queues = sorted({*found.queues, *(partitions[each].queue.name for each in operation.partition_ids)})
+        found.offsets = merged_offsets(found.offsets, operation.offsets)
+
+    def end(self, operation: EndTransaction, partitions: Mapping[int, Partition]) -> None:
+        """End a transaction. Its markers are placed afterwards, at the ends of its partitions."""
+        found = self.idle[operation.transactional_id] = self.open.pop(operation.transactional_id)
+        self.connections.pop(found.id, None)
+        self._next_timeout = None
+        for partition in filter(None, map(partitions.get, found.partition_ids)):
+            partition.transactions.close(found.producer_id, partition.end, committed=operation.committed)
+        found.status = Status.COMMITTED if operation.committed else Status.ABORTED
+        found.partition_ids, found.offsets = {}, []
+        if operation.timed_out:  # or the producer could commit the rest of this transaction as another
+            found.previous, found.epoch = (found.producer_id, found.epoch), min(found.epoch + 1, MAX_EPOCH)
+
+
+def merged_offsets(earlier: list[CommitOffset], later: list[CommitOffset]) -> list[CommitOffset]:
+    """The last offset of each group and partition."""
+    return list({(each.group_id, each.partition_id): each for each in earlier + later}.values())

@@ -1,0 +1,49 @@
+"""A server or a cluster as Kafka's brokers. The leader leads every partition and coordinates every group."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from openmessaging.model.kafka.errors import Error, KafkaError
+from openmessaging.server.config import address
+
+if TYPE_CHECKING:
+    from openmessaging.server.cluster.leadership import Leadership
+
+CLUSTER_ID = "openmessaging"
+
+
+class Brokers(NamedTuple):
+    """The brokers by id, as the leader sees them."""
+
+    leader: int
+    replicas: list[int]
+    online: dict[int, tuple[str, int]]
+    """The addresses of those that answer. Admin clients wait for every broker that they are told of."""
+
+    def check_replicas(self, wanted: Sequence[int]) -> None:
+        """Raises KafkaError unless a partition is assigned to distinct brokers that exist. It is stored on all."""
+        if not 0 < len(wanted) == len(set(wanted).intersection(self.replicas)):
+            known = ", ".join(map(str, self.replicas))
+            raise KafkaError(Error.INVALID_REPLICA_ASSIGNMENT, f"assign each partition to some of the brokers {known}")
+
+
+def single(at: tuple[str, int]) -> Brokers:
+    """A server without a cluster."""
+    return Brokers(1, [1], {1: at})
+
+
+def of_cluster(leadership: Leadership) -> Brokers:
+    """The members of a cluster that this node leads. It comes first, where tools expect the preferred leader."""
+    status = leadership.replica.status()
+    members = {_broker_id(each.id): each for each in sorted(status.members, key=lambda x: (x.id != status.node, x.id))}
+    found = {key: leadership.addresses_of(each).kafka for key, each in members.items() if each.reachable is not False}
+    found[leader := _broker_id(status.node)] = leadership.listed[status.node].kafka  # it may just have been removed
+    return Brokers(leader, list(members), {key: address(at) for key, at in found.items() if at})
+
+
+def _broker_id(node: str) -> int:
+    """A number for a node that stays as others come and go. Java's client uses the upper half of 31 bits itself."""
+    return zlib.crc32(node.encode()) % 1_000_000_000
