@@ -10,8 +10,9 @@ import subprocess
 import time
 import urllib.error
 import urllib.request
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, ClassVar, Self
+from typing import Any, ClassVar
 
 from openmessaging.testing.servers.clustered import Account, Cluster
 from openmessaging.testing.servers.java import JavaServer
@@ -61,17 +62,25 @@ managedLedgerDefaultEnsembleSize=1
 managedLedgerDefaultWriteQuorum=1
 managedLedgerDefaultAckQuorum=1
 """
-BOOKIE = f"""{SMALL}
-bookiePort={{bookie_port}}
-advertisedAddress=127.0.0.1
+LOCAL_BOOKIE = """
 listeningInterface=lo
 allowLoopback=true
+diskUsageThreshold=0.9999
+diskUsageWarnThreshold=0.9999
+"""
+"""As shipped, a bookie listens on all interfaces, and turns read-only while a large disk still has gigabytes free."""
+STANDALONE = f"""{LOCAL_BOOKIE}
+advertisedAddress=localhost
+allowEphemeralPorts=true
+"""
+"""Without `allowEphemeralPorts`, despite its name, Pulsar ignores `--bookkeeper-port` and takes an ephemeral port."""
+BOOKIE = f"""{SMALL}{LOCAL_BOOKIE}
+bookiePort={{bookie_port}}
+advertisedAddress=127.0.0.1
 metadataServiceUri=zk+hierarchical://127.0.0.1:{{port}}/ledgers
 enableStatistics=false
 statsProviderClass=org.apache.bookkeeper.stats.NullStatsProvider
 autoRecoveryDaemonEnabled=false
-diskUsageThreshold=0.99
-diskUsageWarnThreshold=0.99
 """
 ZOOKEEPER = """
 clientPort={port}
@@ -81,7 +90,6 @@ metricsProvider.className=org.apache.zookeeper.metrics.impl.NullMetricsProvider
 maxSessionTimeout=12000
 """
 """A killed broker keeps its topics until its session ends: after 12 s here, and after 30 s as shipped."""
-_STARTS = 8
 WEB_ABOVE = 8080 - 6650
 """The distance between its default ports, so that a client can derive one from the other."""
 LOGGING = """<Configuration status="ERROR">
@@ -128,15 +136,21 @@ class _Distribution(JavaServer):
         (self.folder / file).write_text("\n".join([*kept, *map("=".join, given.items()), ""]))
         return str(self.folder / file)
 
-    def _command(self, main: str, *arguments: str) -> list[str]:
+    def _command(self, main: str, *arguments: str, options: Sequence[str] = ()) -> list[str]:
         (self.folder / "log4j2.xml").write_text(LOGGING)
         options = [
             "-Dio.netty.tryReflectionSetAccessible=true",
             f"-Dlog4j2.configurationFile={self.folder}/log4j2.xml",
             "-Dlog4j.shutdownHookEnabled=false",
             *(f"--add-opens={opened}=ALL-UNNAMED" for opened in OPENED),
+            *options,
         ]
         return self.java(main, *arguments, options=options)
+
+    def _run(self, command: Sequence[str]) -> None:
+        """Run a tool to its end. Its output, and so any failure, goes to the log."""
+        with (self.folder / "log").open("ab") as log:
+            subprocess.run(command, stdout=log, stderr=log, timeout=self.ready_within, check=False)  # noqa: S603
 
 
 class _Broker(_Distribution):
@@ -191,6 +205,7 @@ class PulsarStock(_Broker):
     def __init__(self, folder: Path | None = None) -> None:
         super().__init__(folder)
         self._bookie_port = free_port()
+        self._has_stored = False
 
     @property
     def attributes(self) -> dict[str, Any]:
@@ -199,8 +214,10 @@ class PulsarStock(_Broker):
 
     def launch(self) -> None:
         """Start it."""
+        if (self.folder / "metadata").exists():
+            self._unregister_bookie()
         arguments = {
-            "-c": self._configured("standalone.conf", self.overrides),
+            "-c": self._configured("standalone.conf", STANDALONE + self.overrides),
             "--metadata-dir": f"{self.folder}/metadata",
             "--bookkeeper-dir": f"{self.folder}/bookie",
             "--bookkeeper-port": str(self._bookie_port),
@@ -209,20 +226,31 @@ class PulsarStock(_Broker):
         pairs = [part for pair in arguments.items() for part in pair]
         self.spawn(self._command("org.apache.pulsar.PulsarStandaloneStarter", *pairs, *without))
 
-    def start(self) -> Self:
-        """Start it, and again if its broker has missed the bookie. Raises Missing; TimeoutError with its log.
+    def _unregister_bookie(self) -> None:
+        """Remove a killed bookie's registration by listing the bookies: the store drops stale entries as it reads them.
 
-        On existing data that happens now and then. The broker answers, but stores nothing for a minute or more:
-        https://github.com/apache/pulsar/issues/23020.
+        A bookie that removes the entry itself may get the notification after it has registered. It then deletes and
+        creates the entry again, which notifies it again, without end. Meanwhile about half of all new ledgers fail with
+        "Not enough non-faulty bookies available".
         """
-        log = self.folder / "log"
-        for _ in range(_STARTS):
-            begun_at = log.stat().st_size if log.exists() else 0
-            super().start()
-            if b"Cannot resolve bookieId" not in log.read_bytes()[begun_at:]:
-                return self
-            self.kill()
-        raise TimeoutError(f"{self.name} did not find its bookie in {_STARTS} starts: {self.log_tail()}")
+        settings = self._configured("bookkeeper.conf", "metadataServiceUri=metadata-store:rocksdb://{folder}/metadata")
+        driver = "-Dbookkeeper.metadata.client.drivers=org.apache.pulsar.metadata.bookkeeper.PulsarMetadataClientDriver"
+        shell = "org.apache.bookkeeper.bookie.BookieShell"
+        self._run(self._command(shell, "-conf", settings, "listbookies", "-rw", options=[driver]))
+
+    def answers(self) -> bool:
+        """Whether it is ready and has created a ledger.
+
+        Until the first ledger, the metadata store gives every process the same id, and so finds no entry stale.
+        """
+        if not super().answers():
+            return False
+        if not self._has_stored:
+            topic = f"persistent/pulsar/system/first-{secrets.token_hex(4)}"
+            self.admin("PUT", topic)
+            self._has_stored = True
+            self.admin("DELETE", topic)
+        return True
 
 
 class Pulsar(PulsarStock):
@@ -260,9 +288,7 @@ class _Storage(_Distribution):
             places = ["--cluster", "local", "--metadata-store", store, "--configuration-metadata-store", store]
             places += ["--web-service-url", f"http://127.0.0.1:{self._first.web_port}"]
             places += ["--broker-service-url", f"pulsar://127.0.0.1:{self._first.port}"]
-            command = self._command("org.apache.pulsar.PulsarClusterMetadataSetup", *places)
-            with (self.folder / "log").open("ab") as log:  # a failure shows when the bookie ends
-                subprocess.run(command, stdout=log, stderr=log, timeout=self.ready_within, check=False)  # noqa: S603
+            self._run(self._command("org.apache.pulsar.PulsarClusterMetadataSetup", *places))
         settings = self._configured("bookkeeper.conf", BOOKIE)
         self.spawn(self._command("org.apache.bookkeeper.server.Main", "--conf", settings))
 
