@@ -50,6 +50,7 @@ class Artemis(JavaServer):
             f"-Ddata.dir={instance}/data",
             f"-Djava.io.tmpdir={instance / 'tmp'}",
             f"-Djava.security.auth.login.config={instance}/etc/login.config",
+            "-Dbrokerconfig.maxDiskUsage=-1",  # as shipped, it blocks producers while a tenth of the disk is free
             "-Dlog4j2.disableJmx=true",
             "--add-opens=java.base/jdk.internal.misc=ALL-UNNAMED",
         ]

@@ -109,6 +109,7 @@ class JavaServer(Server):
     def java(self, main: str, *arguments: str, options: Sequence[str] = ()) -> list[str]:
         """The command that runs a class, with the server's folder before the jars on the class path."""
         classes = os.pathsep.join([str(self.folder), *self.class_path()])
+        options = [f"-Djava.io.tmpdir={self.folder}", *options]  # a killed one leaves its unpacked native libraries
         return [self.program("java"), *self.tuning, *self.memory, *options, "-cp", classes, main, *arguments]
 
     @classmethod
