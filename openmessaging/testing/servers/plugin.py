@@ -2,7 +2,8 @@
 
 Load it with `pytest -p openmessaging.testing.servers.plugin`, or name it in `pytest_plugins`. A system starts on first
 use and stops with the session. `--oms-server NAME=URL` uses a running one. If a system is unavailable, its tests are
-skipped, or fail when the environment variable CI is set. The summary lists the missing systems.
+skipped, or fail when the environment variable CI is set. The summary lists the missing systems. The report of a failed
+test shows the free disk space and the last log lines of the servers among its fixtures.
 
 `oms_kafka` needs no other system: it is an `oms serve` for Kafka's clients.
 """
@@ -10,7 +11,7 @@ skipped, or fail when the environment variable CI is set. The summary lists the 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -92,6 +93,18 @@ def given(config: pytest.Config) -> dict[str, str]:
 def pytest_configure(config: pytest.Config) -> None:
     """Refuse wrong options before anything runs."""
     given(config)
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+    """Add the state of a failed test's servers to its report."""
+    report = (yield).get_result()
+    if report.failed:
+        # Unlike `funcargs`, these include the fixtures from `getfixturevalue`.
+        fixtures = getattr(getattr(item, "_request", None), "_fixture_defs", {}).values()
+        values = [fixture.cached_result[0] for fixture in fixtures if fixture.cached_result]
+        servers = dict.fromkeys(each for each in values if isinstance(each, Server) and not isinstance(each, Existing))
+        report.sections[:0] = [(f"Server {server.name}", server.diagnosis()) for server in servers]
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:

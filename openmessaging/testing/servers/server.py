@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import secrets
 import shutil
 import signal
@@ -22,6 +23,7 @@ PORTS = range(20_000, 32_768)
 MAX_RESERVED = 64
 """The number of port reservations that a process keeps. The servers of older ones are listening or gone by then."""
 _reserved: list[int] = []
+_STACK_FRAME = re.compile(r"\s+(at |\.\.\. \d+ )")
 
 
 class Missing(Exception):
@@ -190,13 +192,40 @@ class Server(ABC):
         log = self.folder / "log"
         return log.read_text(errors="replace")[-2000:] if log.exists() else "it wrote nothing"
 
+    def diagnosis(self) -> str:
+        """A few lines for the report of a failure: free disk space, exit codes, and the end of each node's log."""
+        if not self.folder.exists():
+            return f"{self.name}: its directory is gone"
+        disk = shutil.disk_usage(self.folder)
+        states = ["running" if each.poll() is None else f"ended with {each.returncode}" for each in self.all_processes]
+        space = f"{disk.free >> 20:,} of {disk.total >> 20:,} MiB of disk free"
+        lines = [f"{self.name} at {time.strftime('%H:%M:%S')}: {', '.join(states) or 'no process'}; {space}"]
+        logs = [log for log in (self.folder / "log", *sorted(self.folder.glob("*/log"))) if log.is_file()]
+        for log in logs:
+            lines += [f"{log.relative_to(self.folder)}: {line}" for line in _last_lines(log, max(10 // len(logs), 3))]
+        return "\n".join(lines)
+
     def __enter__(self) -> Self:
         return self.start()
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, *raised: object) -> None:
+        if raised and isinstance(raised[1], Exception) and self._temporary is not None:  # the log is about to go
+            raised[1].add_note(self.diagnosis())
         self.stop()
         if self._temporary is not None:
             self._temporary.cleanup()
+
+
+def _last_lines(log: Path, count: int) -> list[str]:
+    """The end of a log without Java's stack frames. Of lines that differ only in numbers, the last is kept."""
+    with log.open("rb") as file:
+        file.seek(max(log.stat().st_size - (1 << 18), 0))
+        lines = file.read().decode(errors="replace").splitlines()
+    distinct: dict[str, str] = {}
+    for line in reversed(lines):
+        if line.strip() and not _STACK_FRAME.match(line):
+            distinct.setdefault(re.sub(r"\d+", "0", line[:240]), line[:240])
+    return list(distinct.values())[:count][::-1]
 
 
 def wait_until_stopped(pid: int) -> None:

@@ -52,6 +52,29 @@ def test_the_end(redis_server):
 def test_a_pause(redis_server):
     redis_server.pause()
 """
+FAILING = """
+from openmessaging.testing.servers import Redis
+
+def fail(server, cause):
+    with (server.folder / "log").open("a") as log:
+        print("ERROR", cause, file=log)
+        for number in range(100):
+            print(f"WARN attempt {number}", "\\tat some.Frame", sep="\\n", file=log)
+    assert False
+
+def test_argument(redis_server):
+    fail(redis_server, "one")
+
+def test_on_request(request):
+    fail(request.getfixturevalue("redis_server"), "two")
+
+def test_its_own():
+    with Redis() as server:
+        fail(server, "three")
+
+def test_without():
+    assert False
+"""
 
 
 def run(folder: Path, text: str, *options: str, ci: str = "", code: int = 0) -> str:
@@ -72,6 +95,14 @@ def run(folder: Path, text: str, *options: str, ci: str = "", code: int = 0) -> 
 @pytest.mark.usefixtures("nats_server")  # it can be had here
 def test_a_server_for_the_session(tmp_path: Path) -> None:
     assert "2 passed" in run(tmp_path, TESTS)
+
+
+@pytest.mark.usefixtures("redis_server")
+def test_a_failure_shows_the_servers_log_and_the_free_space(tmp_path: Path) -> None:
+    text = run(tmp_path, FAILING, "--tb=short", code=1)
+    assert all(f"log: ERROR {cause}\n" in text for cause in ("one", "two", "three"))
+    assert text.count("MiB of disk free") == text.count("WARN attempt") == text.count("WARN attempt 99") == 3
+    assert "some.Frame" not in text
 
 
 def test_what_is_missing_is_skipped_and_named_once(tmp_path: Path) -> None:
