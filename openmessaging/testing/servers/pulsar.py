@@ -205,7 +205,6 @@ class PulsarStock(_Broker):
     def __init__(self, folder: Path | None = None) -> None:
         super().__init__(folder)
         self._bookie_port = free_port()
-        self._has_stored = False
 
     @property
     def attributes(self) -> dict[str, Any]:
@@ -237,20 +236,6 @@ class PulsarStock(_Broker):
         driver = "-Dbookkeeper.metadata.client.drivers=org.apache.pulsar.metadata.bookkeeper.PulsarMetadataClientDriver"
         shell = "org.apache.bookkeeper.bookie.BookieShell"
         self._run(self._command(shell, "-conf", settings, "listbookies", "-rw", options=[driver]))
-
-    def answers(self) -> bool:
-        """Whether it is ready and has created a ledger.
-
-        Until the first ledger, the metadata store gives every process the same id, and so finds no entry stale.
-        """
-        if not super().answers():
-            return False
-        if not self._has_stored:
-            topic = f"persistent/pulsar/system/first-{secrets.token_hex(4)}"
-            self.admin("PUT", topic)
-            self._has_stored = True
-            self.admin("DELETE", topic)
-        return True
 
 
 class Pulsar(PulsarStock):
