@@ -10,7 +10,6 @@ import re
 import subprocess
 import sys
 import zipfile
-from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -57,6 +56,14 @@ SERVED = {
     "DescribeTransactions": (0, 0),
     "ListTransactions": (0, 1),
     "ConsumerGroupHeartbeat": (0, 1),
+    "ConsumerGroupDescribe": (0, 1),
+    "ShareGroupHeartbeat": (1, 1),
+    "ShareGroupDescribe": (1, 1),
+    "ShareFetch": (1, 2),
+    "ShareAcknowledge": (1, 2),
+    "DescribeShareGroupOffsets": (0, 1),
+    "AlterShareGroupOffsets": (0, 0),
+    "DeleteShareGroupOffsets": (0, 0),
 }
 """The oldest and newest version of each request."""
 HEAD = '''\
@@ -65,6 +72,8 @@ HEAD = '''\
 """The requests and responses of Kafka's protocol, in the versions that are served."""
 
 from typing import Annotated
+
+from msgspec import field
 
 from openmessaging.server.kafka.codec import Api, Message, Records, Wire
 '''
@@ -142,12 +151,12 @@ def source() -> str:
         )
         for key, message in messages.items()
     }
-    uses = Counter(name for each in found.values() for name in each)
-    lines = [HEAD]
+    lines, taken = [HEAD], set[str]()
     for (api, side), each in found.items():
         both = found[api, "Request"].keys() & found[api, "Response"].keys()
-        names = {name: name if uses[name] == 1 else api + name.removeprefix("AlterConfigs") for name in each}
+        names = {name: api + name.removeprefix("AlterConfigs") if name in taken else name for name in each}
         names |= {name: api + side + name for name in both}
+        taken |= each.keys()
         for name, fields in each.items():
             lines += [f"class {names[name]}(Message):", *(declaration(x, SERVED[api][1], names) for x in fields)]
     lines.append("APIS = (")

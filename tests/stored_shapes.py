@@ -11,7 +11,8 @@ from openmessaging.model.settings import GroupConfig, QueueConfig
 ADDED = {"Throttle", "_State.throttles", "Skip.reserved", "_State.reserved"}
 """Added since the last release. A release may pass over the fields `reserved`; all others raise the format."""
 ADDED |= {"PutTopic", "AddPartitions", "RecordSequence", "CommitOffset", "_State.kafka"}
-ADDED |= {"InitTransactions", "AddToTransaction", "EndTransaction", "CountHoles", "PutMembers"}
+ADDED |= {"InitTransactions", "AddToTransaction", "EndTransaction", "CountHoles"}
+ADDED |= {"PutMembers", "PutGroupSettings", "MarkGroup"}
 
 
 def shape(kind: Any) -> Any:

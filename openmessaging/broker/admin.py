@@ -330,6 +330,11 @@ def _hidden(cursor: Cursor, contents: Contents) -> int:
     return sum(last - first for first, last in contents.live(partition.id, start, partition.visible, 1)[1])
 
 
+def lag_of(group: Group, cursor: Cursor, contents: Contents) -> int:
+    """A group's lag in one partition, without the offsets that are known to have no message."""
+    return group.lag_in(cursor) - _gone(cursor, contents) - _hidden(cursor, contents)
+
+
 def describe_group(group: Group, contents: Contents) -> GroupInfo:
     """Describe a group, including the store time of its oldest unsettled message."""
     floors = [cursor.floor() for cursor in group.cursors]
@@ -339,7 +344,7 @@ def describe_group(group: Group, contents: Contents) -> GroupInfo:
         if floor < cursor.partition.visible
     ]
     oldest = min((contents.store_ms(partition_id, floor) for partition_id, floor in behind), default=None)
-    lag = group.lag() - sum(_gone(cursor, contents) + _hidden(cursor, contents) for cursor in group.cursors)
+    lag = sum(lag_of(group, cursor, contents) for cursor in group.cursors)
     throttle = group.throttle or Throttle(group.id)
     return GroupInfo(
         group.name,

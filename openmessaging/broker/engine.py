@@ -12,7 +12,7 @@ Source for resources: specification 1.0.0, "resource manager"; code table of the
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from heapq import heappop, heappush
 from math import inf
 from typing import Any, Protocol
@@ -157,19 +157,28 @@ class Engine(State):
         """Create a schedule: see `schedules.decide_create`."""
         return schedules.decide_create(self, now_ms, spec, replace, self._random())
 
-    def decide_receive(self, now_ms: int, group: Group, max_messages: int, bound: Bound, remote: bool = False) -> Entry:
+    def decide_receive(
+        self,
+        now_ms: int,
+        group: Group,
+        max_messages: int,
+        bound: Bound,
+        remote: bool = False,
+        numbers: Collection[int] | None = None,
+    ) -> Entry:
         """Lease up to `max_messages`: due retries first, then new messages. Partitions are served round robin,
         priorities as in `openmessaging.broker.receiving.priority`. A pause allows none, a rate limit perhaps fewer.
+        `numbers` limits the partitions of a queue without priorities.
 
         The entry has no operations if nothing is available. Raises 1404 if the group was deleted.
         """
         group = self.groups.get(group.id) or self._current(group)
         if group.throttle is None:
-            plan = self.receive(now_ms, group, max_messages, bound, remote)
+            plan = self.receive(now_ms, group, max_messages, bound, remote, numbers)
             return self._with_expired(plan) if plan.expired_runs else Entry(now_ms, plan.operations)
         entry, delivered = Entry(now_ms), 0
         if allowed := throttle.allowance(group.throttle, now_ms, max_messages):
-            plan = self.receive(now_ms, group, allowed, bound, remote)
+            plan = self.receive(now_ms, group, allowed, bound, remote, numbers)
             entry, delivered = self._with_expired(plan), allowed - plan.messages
         entry.operations = [*entry.operations, *throttle.after(group.throttle, now_ms, delivered)]
         return entry
@@ -197,7 +206,15 @@ class Engine(State):
             self.wake_at(int(until_ms), group.id, now_ms)
         return True
 
-    def receive(self, now_ms: int, group: Group, max_messages: int, bound: Bound, remote: bool = False) -> FetchPlan:
+    def receive(
+        self,
+        now_ms: int,
+        group: Group,
+        max_messages: int,
+        bound: Bound,
+        remote: bool = False,
+        numbers: Collection[int] | None = None,
+    ) -> FetchPlan:
         """Plan a receive, without copying expired messages. Raises 1404 if the group was deleted."""
         group = self.groups.get(group.id) or self._current(group)
         plan = FetchPlan(self.next_lease_id, group, now_ms, max_messages, bound, self.contents, remote)
@@ -216,6 +233,8 @@ class Engine(State):
             turn = group.turn = (group.turn + 1) % len(cursors)
             if turn:
                 cursors = cursors[turn:] + cursors[:turn]
+            if numbers is not None:
+                cursors = [cursor for cursor in cursors if cursor.partition.number in numbers]
             self._serve(plan, group, cursors)
         if plan.scan is not None:
             filter_scan.settle_missed(plan)

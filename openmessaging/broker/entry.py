@@ -523,6 +523,20 @@ class PutMembers(Operation, tag=98, frozen=True):
     records: dict[str, bytes | None]
 
 
+class PutGroupSettings(Operation, tag=99, frozen=True):
+    """Replace the group configs that Kafka's clients have set. The group need not exist."""
+
+    group_id: str
+    settings: dict[str, str]
+
+
+class MarkGroup(Operation, tag=100, frozen=True):
+    """Record the type of Kafka group that has used a group, by which it is listed while it has no members."""
+
+    group_id: int
+    kafka_type: str
+
+
 TopicOperation = (
     PutTopic
     | AddPartitions
@@ -533,6 +547,8 @@ TopicOperation = (
     | EndTransaction
     | CountHoles
     | PutMembers
+    | PutGroupSettings
+    | MarkGroup
 )
 """Operations that only Kafka's clients cause."""
 ClusterOperation = SkipLeases | SetBack | Reclaim

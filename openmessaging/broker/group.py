@@ -252,6 +252,7 @@ class Group:
         "expired",
         "id",
         "is_route",
+        "kafka_type",
         "name",
         "priorities",
         "queue",
@@ -270,6 +271,8 @@ class Group:
         """Messages that expired before they were delivered."""
         self.is_route = False
         """Whether the group belongs to a route."""
+        self.kafka_type = ""
+        """The type of the Kafka group that used it last, if any."""
         self.throttle: Throttle | None = None
         """Its pause and rate limit; None without either. They are no part of `config`, which consumers replace."""
         self.turn = 0  # the partition that is served first; soft state
@@ -324,9 +327,12 @@ class Group:
 
     def lag(self) -> int:
         """Messages not settled yet, those in flight included; not durable ones do not count."""
-        fresh = sum(max(0, cursor.partition.visible - cursor.next) for cursor in self.cursors)
-        touched = sum(end - start for cursor in self.cursors for start, end in cursor.unsettled())
-        return fresh + touched - sum(map(self._for_others, self.cursors))
+        return sum(map(self.lag_in, self.cursors))
+
+    def lag_in(self, cursor: Cursor) -> int:
+        """The lag in one partition."""
+        touched = sum(end - start for start, end in cursor.unsettled())
+        return max(0, cursor.partition.visible - cursor.next) + touched - self._for_others(cursor)
 
     def _for_others(self, cursor: Cursor) -> int:
         """Count a cursor's unsettled messages that are reserved for other groups."""

@@ -15,6 +15,11 @@ def holds(bounds: list[int], start: int, end: int) -> bool:
     return at & 1 == 1 and end <= bounds[at]
 
 
+def within(bounds: list[int], start: int, end: int) -> list[Range]:
+    """The parts of `[start, end)` that are in the set."""
+    return subtract(bounds[bisect_right(bounds, start) & ~1 : bisect_left(bounds, end) + 1 & ~1], start, end)
+
+
 def subtract(bounds: list[int], start: int, end: int) -> list[Range]:
     """Remove `[start, end)` in place; return the ranges actually removed."""
     left = bisect_left(bounds, start)

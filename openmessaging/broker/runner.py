@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from math import inf
 from typing import TypeVar
@@ -410,7 +410,7 @@ class Runner:
         try:
             while True:
                 with self.lock:
-                    found = self._lease_locked(group, max_messages, max_bytes, wake, remote, place, leases)
+                    found = self.lease_locked(group, max_messages, max_bytes, wake, remote, place, leases)
                 if not found:
                     return None if found is None else []
                 damaged: Damaged = {}
@@ -433,17 +433,20 @@ class Runner:
                 self.update_lease(lambda _, now_ms: Entry(now_ms, returned))
             raise
 
-    def _lease_locked(
+    def lease_locked(
         self,
         group: Group,
         max_messages: int,
         max_bytes: int,
         wake: Wake | None,
-        remote: bool,
-        place: Place | None,
-        leases: list[Lease],
+        remote: bool = False,
+        place: Place | None = None,
+        leases: list[Lease] | None = None,
+        numbers: Collection[int] | None = None,
     ) -> list[Found] | None:
-        """Lease messages into `leases` and look up their batches; otherwise as `receive`."""
+        """Lease messages into `leases`, from all partitions or those with `numbers`, and look up their batches.
+        Otherwise as `receive`."""
+        leases = [] if leases is None else leases
         leases.clear()
         try:
             if self.receivers.notified:
@@ -452,7 +455,7 @@ class Runner:
                 self.check_unassigned(group.queue.name, group.name)
             now_ms = self.tick_locked()
             budget = self.contents.budget(max_bytes, remote=remote)
-            entry = self.engine.decide_receive(now_ms, group, max_messages, budget, remote)
+            entry = self.engine.decide_receive(now_ms, group, max_messages, budget, remote, numbers)
             if entry.operations:
                 leases[:] = entry.leases()
                 self.stage_locked(entry)

@@ -117,6 +117,8 @@ class _Kafka(msgspec.Struct, array_like=True, gc=False):
     indexes: dict[int, TransactionIndex]
     """By partition id."""
     memberships: dict[str, dict[str, bytes]]
+    group_settings: dict[str, dict[str, str]]
+    group_types: dict[int, str]
 
 
 class _State(msgspec.Struct, array_like=True, gc=False):
@@ -196,6 +198,8 @@ def _dump_kafka(state: State, queues: list[Queue]) -> _Kafka | None:
         state.transactions.all(),
         {partition_id: index for partition_id, index in indexes.items() if index.open or index.end},
         state.memberships,
+        state.group_settings,
+        {group_id: group.kafka_type for group_id, group in sorted(state.groups.items()) if group.kafka_type},
     )
     return kafka if any(msgspec.structs.astuple(kafka)) else None
 
@@ -207,6 +211,9 @@ def _load_kafka(state: State, kafka: _Kafka) -> None:
     for commit in kafka.commits:
         state.groups[commit.group_id].by_partition[commit.partition_id].committed = commit
     state.has_had_topics, state.memberships = kafka.has_had_topics, kafka.memberships
+    state.group_settings = kafka.group_settings
+    for group_id, kafka_type in kafka.group_types.items():
+        state.groups[group_id].kafka_type = kafka_type
     state.transactions.load(kafka.transactions)
     for partition_id, index in kafka.indexes.items():
         partition = state.partitions[partition_id]

@@ -69,9 +69,11 @@ class State:
         self.transactions = TransactionalIds()
         self.memberships: dict[str, dict[str, bytes]] = {}
         """The records of the Kafka groups that have members, by group id."""
+        self.group_settings: dict[str, dict[str, str]] = {}
+        """By Kafka group id."""
         self.timetable = Timetable()
         self.routes = route.StoredRoutes()
-        self._queues_by_id: dict[int, Queue] = {}
+        self.queues_by_id: dict[int, Queue] = {}
         self._pending: deque[tuple[int, Partition, int]] = deque()  # (index, partition, stable end) not durable yet
         self._unstable: deque[tuple[int, Partition, int]] = deque()  # the same with the end, in open transactions
         self._seen_later: int | None = None  # index of the entry being applied, when its messages are not visible yet
@@ -161,10 +163,10 @@ class State:
         queue.count = len(partitions)
         self.partitions.update((partition.id, partition) for partition in partitions)
         self.queues[queue.name] = queue
-        self._queues_by_id[queue.id] = queue
+        self.queues_by_id[queue.id] = queue
 
     def _create_lane(self, operation: ops.CreateLane, _: int) -> None:
-        queue = self._queues_by_id.get(operation.queue_id)
+        queue = self.queues_by_id.get(operation.queue_id)
         if queue is not None:
             partition = Partition(
                 operation.partition_id, len(queue.partitions), queue, base=operation.base, priority=operation.priority
@@ -199,7 +201,7 @@ class State:
         return isinstance(found, DelayedPartition) and found.pending_in(start, end) > 0
 
     def _update_queue(self, operation: ops.UpdateQueue, _: int) -> None:
-        if (queue := self._queues_by_id.get(operation.queue_id)) is not None:
+        if (queue := self.queues_by_id.get(operation.queue_id)) is not None:
             queue.configure({**queue.config, **operation.config})
             if queue.compact:  # any message may replace an older one now, so no group may skip it
                 for partition in queue.partitions:
@@ -208,7 +210,7 @@ class State:
                 filter_scan.changed(self, group, operation.config)
 
     def _delete_queue(self, operation: ops.DeleteQueue, _: int) -> None:
-        queue = self._queues_by_id.pop(operation.queue_id, None)
+        queue = self.queues_by_id.pop(operation.queue_id, None)
         if queue is None:
             return
         del self.queues[queue.name]
@@ -222,7 +224,7 @@ class State:
 
     def put_topic(self, operation: ops.PutTopic, _: int = 0) -> None:
         """Register a queue as a Kafka topic."""
-        queue = self.topics[operation.name] = self._queues_by_id[operation.queue_id]
+        queue = self.topics[operation.name] = self.queues_by_id[operation.queue_id]
         queue.topic = operation
         self.has_had_topics = True
 
@@ -242,8 +244,17 @@ class State:
         if left := {key: record for key, record in records.items() if record is not None}:
             self.memberships[operation.group_id] = left
 
+    def _put_group_settings(self, operation: ops.PutGroupSettings, _: int) -> None:
+        self.group_settings.pop(operation.group_id, None)
+        if operation.settings:
+            self.group_settings[operation.group_id] = operation.settings
+
+    def _mark_group(self, operation: ops.MarkGroup, _: int) -> None:
+        if (group := self.groups.get(operation.group_id)) is not None:
+            group.kafka_type = operation.kafka_type
+
     def _add_partitions(self, operation: ops.AddPartitions, _: int) -> None:
-        queue = self._queues_by_id[operation.queue_id]
+        queue = self.queues_by_id[operation.queue_id]
         self.next_partition_id = operation.first_partition_id + operation.count
         for partition_id in range(operation.first_partition_id, self.next_partition_id):
             partition = self.partitions[partition_id] = Partition(partition_id, queue.count, queue)
@@ -257,7 +268,7 @@ class State:
         self.groups[operation.group_id].by_partition[operation.partition_id].committed = operation
 
     def _create_group(self, operation: ops.CreateGroup, _: int) -> None:
-        queue = self._queues_by_id.get(operation.queue_id)
+        queue = self.queues_by_id.get(operation.queue_id)
         if queue is not None:
             config = msgspec.convert(operation.config, GroupConfig)
             self.add_group(Group(operation.group_id, operation.name, queue, config, operation.starts))
@@ -434,7 +445,7 @@ class State:
 
     def _create_delayed_partition(self, operation: ops.CreateDelayedPartition, _: int) -> None:
         self.next_partition_id = max(self.next_partition_id, operation.partition_id + 1)
-        queue = self._queues_by_id.get(operation.queue_id)
+        queue = self.queues_by_id.get(operation.queue_id)
         if queue is not None:
             self.add_delayed_partition(queue, operation.number, operation.partition_id)
 
@@ -547,4 +558,6 @@ _APPLY: dict[type[ops.Operation], Any] = {
     ops.EndTransaction: lambda state, operation, _: state.transactions.end(operation, state.partitions),
     ops.CountHoles: State._count_holes,
     ops.PutMembers: State._put_members,
+    ops.PutGroupSettings: State._put_group_settings,
+    ops.MarkGroup: State._mark_group,
 }

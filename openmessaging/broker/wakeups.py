@@ -119,6 +119,10 @@ class ReceiverWakeups(Wakeups):
         else:
             self.call(key)
 
+    def withdraw(self, key: int, wake: Wake) -> None:
+        """Unregister the callback of a consumer that is about to fetch, whether it was called or not."""
+        super().forget(key, wake)
+
     def wake_overdue(self) -> None:
         """Wake a whole group if a consumer woken before the last call has not fetched: its event loop may be blocked or
         closed."""

@@ -12,7 +12,7 @@ import msgspec
 
 T = TypeVar("T")
 MAX_MEMBERS = 1_000
-_encode = msgspec.msgpack.Encoder(order="deterministic").encode
+_encode = msgspec.msgpack.encode
 
 
 def encode(kind: str, group: object, members: Mapping[str, object]) -> dict[str, bytes]:

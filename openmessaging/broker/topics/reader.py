@@ -79,7 +79,7 @@ class TopicReader:
             if budget.batches and budget.bytes + len(found) > limit:  # it has grown by its conversion
                 budget.exhausted = True
                 break
-            pieces += (PREFIX.pack(entry.base_offset, len(found) - UNCOUNTED, LEADER_EPOCH), found[PREFIX.size :])
+            pieces += _placed(found, entry)
             budget.bytes += len(found)
             budget.batches += 1
             budget.work += _BATCH_WORK
@@ -87,6 +87,14 @@ class TopicReader:
                 budget.exhausted = True
                 break
         return pieces
+
+    def batch_with(self, partition: Partition, entry: IndexEntry, start: int, end: int) -> tuple[bytes, memoryview]:
+        """A batch with at least its records from `start` to `end`, as buffers. Raises KafkaError as `fetch`."""
+        data, base = self._read(partition, entry), entry.base_offset
+        if stored.is_kafka(data):
+            return _placed(memoryview(data)[HEADER.size :], entry)
+        records = [x for x in stored.kafka_records(data, partition.queue.compact) if start <= base + x.delta < end]
+        return _placed(memoryview(batch.encode(records, batch.Header(last_delta=end - base - 1))), entry)
 
     def _batch(
         self, partition: Partition, entry: IndexEntry, offset: int, budget: Budget, aborted: dict[int, int] | None
@@ -200,3 +208,8 @@ def _check_range(partition: Partition, offset: int) -> None:
     start = 0 if partition.queue.compact and partition.queue.topic is None else partition.start
     if not start <= offset <= partition.end:
         raise KafkaError(Error.OFFSET_OUT_OF_RANGE)
+
+
+def _placed(found: memoryview, entry: IndexEntry) -> tuple[bytes, memoryview]:
+    """A batch with its base offset."""
+    return PREFIX.pack(entry.base_offset, len(found) - UNCOUNTED, LEADER_EPOCH), found[PREFIX.size :]

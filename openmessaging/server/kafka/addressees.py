@@ -11,6 +11,8 @@ TO_PARTITIONS = {
     m.OffsetForLeaderEpochRequest,
     m.DeleteRecordsRequest,
     m.DescribeProducersRequest,
+    m.ShareFetchRequest,
+    m.ShareAcknowledgeRequest,
 }
 TO_ANY_BROKER = {
     m.MetadataRequest,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import zlib
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
@@ -13,6 +14,9 @@ if TYPE_CHECKING:
     from openmessaging.server.cluster.leadership import Leadership
 
 CLUSTER_ID = "openmessaging"
+_LINGER = 10.0
+"""Seconds for which a new leader still lists dead brokers, as Kafka does. If its coordinator vanishes from the list
+before librdkafka has tried it again, sending offsets to a transaction hangs."""
 
 
 class Brokers(NamedTuple):
@@ -20,6 +24,7 @@ class Brokers(NamedTuple):
 
     leader: int
     replicas: list[int]
+    in_sync: list[int]
     online: dict[int, tuple[str, int]]
     """The addresses of those that answer. Admin clients wait for every broker that they are told of."""
 
@@ -32,16 +37,18 @@ class Brokers(NamedTuple):
 
 def single(at: tuple[str, int]) -> Brokers:
     """A server without a cluster."""
-    return Brokers(1, [1], {1: at})
+    return Brokers(1, [1], [1], {1: at})
 
 
 def of_cluster(leadership: Leadership) -> Brokers:
     """The members of a cluster that this node leads. It comes first, where tools expect the preferred leader."""
     status = leadership.replica.status()
     members = {_broker_id(each.id): each for each in sorted(status.members, key=lambda x: (x.id != status.node, x.id))}
-    found = {key: leadership.addresses_of(each).kafka for key, each in members.items() if each.reachable is not False}
+    in_sync = [key for key, each in members.items() if each.reachable is not False]
+    is_new = asyncio.get_running_loop().time() < leadership.serving_since + _LINGER
+    found = {key: leadership.addresses_of(each).kafka for key, each in members.items() if is_new or key in in_sync}
     found[leader := _broker_id(status.node)] = leadership.listed[status.node].kafka  # it may just have been removed
-    return Brokers(leader, list(members), {key: address(at) for key, at in found.items() if at})
+    return Brokers(leader, list(members), in_sync, {key: address(at) for key, at in found.items() if at})
 
 
 def _broker_id(node: str) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection
+from contextlib import AbstractContextManager
 from functools import cached_property
 from itertools import count
 from time import monotonic
@@ -18,7 +19,7 @@ from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka import brokers
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.codec import Message
-from openmessaging.server.kafka.coordinator import Coordinator
+from openmessaging.server.kafka.coordinator import AnyGroup, Coordinator, G
 from openmessaging.server.kafka.frames import Request
 from openmessaging.server.kafka.names import group_name
 from openmessaging.server.kafka.refusals import MAX_REASON, Hangup, ends_term, expected_code, kafka_error
@@ -204,6 +205,19 @@ class Client:
         """As `Topics.change`. The answer waits for the disk even without an entry: it may repeat a pending one."""
         self.needs_confirmation |= not self.topics.change(queue, decide, dry=dry)
         self.has_written = True
+
+    def changing_group(self, group_id: str, kind: type[G]) -> AbstractContextManager[G]:
+        """As `Coordinator.changing`. The answer waits until the change is stored."""
+        self.needs_confirmation = True
+        return self.coordinator.changing(group_id, kind)
+
+    def visible_groups(self) -> dict[str, tuple[AnyGroup, list[str]]]:
+        """As `Coordinator.all`, those with a queue that the user may see; none on a follower."""
+        return {
+            group_id: (group, queues)
+            for group_id, (group, queues) in (self.coordinator.all() if self.listener.leads else {}).items()
+            if not queues or any(self.may(Action.LOOK, queue) for queue in queues)
+        }
 
     async def settle(self) -> None:
         """Wait until the answers so far may be sent. Raises OMSRuntimeException if they may never be."""

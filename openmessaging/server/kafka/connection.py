@@ -17,6 +17,7 @@ from openmessaging.server.kafka import frames, messages
 from openmessaging.server.kafka.addressees import TO_ANY_BROKER
 from openmessaging.server.kafka.client import Client
 from openmessaging.server.kafka.codec import Parts
+from openmessaging.server.kafka.names import group_id_of
 from openmessaging.server.kafka.refusals import Hangup
 from openmessaging.server.kafka.requests import sasl
 from openmessaging.server.kafka.requests.table import BEFORE_SIGN_IN, respond
@@ -110,7 +111,11 @@ class Connection(asyncio.Protocol):
             as_address(self._transport.get_extra_info("peername")),
             client.user,
             self._since_ms,
-            [each for each in client.joined if each in client.topics.runner.assigned],
+            [
+                (queue, name)
+                for queue, name in client.joined
+                if queue in client.coordinator.subscribed(group_id_of(name))
+            ],
             self._buffered,
             self._writable.is_set(),
         )
@@ -130,6 +135,8 @@ class Connection(asyncio.Protocol):
         self._listener.open.discard(self)
         self._node.sockets.leave()
         self.client.sign_out()
+        if self.client.uses_store:
+            self.client.coordinator.shares.disconnected(self.client.number)
         self._ended = True
         self._chunks.clear()
         if self._timer is not None:

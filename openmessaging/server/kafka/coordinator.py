@@ -1,7 +1,7 @@
 """Runs the groups of Kafka's consumers on the event loop's clock, and keeps native consumers out of them.
 
 A Kafka group spans topics, while a group of the store belongs to one queue. So a group id stands for the groups of its
-name in all queues, which hold its offsets, and for one `ClassicGroup` while it has members.
+name in all queues, which hold its offsets, and for its members, which all use one protocol.
 """
 
 from __future__ import annotations
@@ -11,19 +11,25 @@ import logging
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from math import inf
+from typing import TypeVar
 
-from openmessaging.broker.entry import Entry, PutMembers
+from openmessaging.broker.entry import Entry, MarkGroup, PutMembers
 from openmessaging.broker.group import Group
 from openmessaging.broker.membership import records
 from openmessaging.broker.membership.classic import ClassicGroup
+from openmessaging.broker.membership.consumer import ConsumerGroup, ShareGroup
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka.names import group_id_of, group_name
+from openmessaging.server.kafka.share_sessions import ShareSessions
 from openmessaging.server.kafka.topics import Topics
 
 logger = logging.getLogger("openmessaging.server")
 CONSUMER = "consumer"
 """The protocol type of consumers. Others, such as Connect's workers, use groups too."""
+AnyGroup = ClassicGroup | ConsumerGroup
+G = TypeVar("G", bound=AnyGroup)
+_KINDS: dict[str, type[AnyGroup]] = {each.kind: each for each in (ClassicGroup, ConsumerGroup, ShareGroup)}
 _MAX_STORED_BYTES = 16 << 20
 """The members of a larger group are not stored, and join again after a restart."""
 
@@ -36,15 +42,36 @@ class Coordinator:
         self._runner = topics.runner
         self._loop = asyncio.get_running_loop()
         self.now = self._loop.time
-        self.groups: dict[str, ClassicGroup] = {}
+        self.groups: dict[str, AnyGroup] = {}
+        self.shares = ShareSessions(topics)
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._subscribed: dict[str, frozenset[str]] = {}
         for group_id, stored in topics.engine.memberships.items():
-            self._track(group_id, ClassicGroup.restored(self.now(), stored))
+            self._track(
+                group_id, next(kind for name, kind in _KINDS.items() if name in stored).restored(self.now(), stored)
+            )
 
-    def group(self, group_id: str) -> ClassicGroup:
-        """A group, to look at or for a heartbeat; an empty one if it is unknown."""
+    def group(self, group_id: str) -> AnyGroup:
+        """A group of any type, to look at; an empty one if it is unknown."""
         return self.groups.get(group_id) or ClassicGroup()
+
+    def typed(self, group_id: str, kind: type[G]) -> G:
+        """As `group`, of one type. Raises KafkaError while its members use another protocol."""
+        group = self.groups.get(group_id) or kind()
+        if not isinstance(group, kind) or group.kind != kind.kind:
+            code = Error.INCONSISTENT_GROUP_PROTOCOL if kind is ClassicGroup else Error.GROUP_ID_NOT_FOUND
+            step = "Stop them before you change the protocol, or use another group"
+            raise KafkaError(code, f"the group {group_id!r} has members of the {group.kind} protocol. {step}")
+        return group
+
+    def all(self) -> dict[str, tuple[AnyGroup, list[str]]]:
+        """The groups with members or offsets, each with its queues. An empty one has the type that it had last."""
+        stored = self.stored()
+        groups = {group_id: _KINDS[each[-1].kafka_type or ClassicGroup.kind]() for group_id, each in stored.items()}
+        return {
+            group_id: (group, [*self.subscribed(group_id), *(each.queue.name for each in stored.get(group_id, ()))])
+            for group_id, group in (groups | self.groups).items()
+        }
 
     def subscribed(self, group_id: str) -> frozenset[str]:
         """The queues that a group's members subscribe to."""
@@ -69,21 +96,22 @@ class Coordinator:
             raise KafkaError(refusal, reason)
 
     @contextmanager
-    def changing(self, group_id: str) -> Iterator[ClassicGroup]:
+    def changing(self, group_id: str, kind: type[G]) -> Iterator[G]:
         """A group whose members may change. The changes are stored, and it is forgotten once it has no members."""
         group_name(group_id)
-        group = self.group(group_id)
+        group = self.typed(group_id, kind)
         try:
             yield group
         finally:
             self._track(group_id, group)
-            self._store(group_id, group.records())
+            self._store(group_id, group)
 
-    def _track(self, group_id: str, group: ClassicGroup) -> None:
+    def _track(self, group_id: str, group: AnyGroup) -> None:
         name, before = group_name(group_id), self._subscribed.pop(group_id, frozenset())
         after = frozenset[str]().union(*(each.queues for each in group.members.values()))
         self._runner.assigned.difference_update([(queue, name) for queue in before - after])
-        self._runner.assigned.update([(queue, name) for queue in after - before])
+        if not isinstance(group, ShareGroup):  # native consumers can take part in that
+            self._runner.assigned.update([(queue, name) for queue in after - before])
         if (timer := self._timers.pop(group_id, None)) is not None:
             timer.cancel()
         if (deadline := group.next_deadline()) == inf:
@@ -92,16 +120,17 @@ class Coordinator:
             self.groups[group_id], self._subscribed[group_id] = group, after
             self._timers[group_id] = self._loop.call_at(deadline + 0.001, self._expire, group_id)
 
-    def _store(self, group_id: str, current: dict[str, bytes] | None) -> None:
-        if current is None:
+    def _store(self, group_id: str, group: AnyGroup) -> None:
+        if (current := group.records()) is None:
             return
         fits = sum(len(key) + len(record) for key, record in current.items()) <= _MAX_STORED_BYTES
         if changes := records.changes(self.topics.engine.memberships.get(group_id, {}), current if fits else {}):
-            self.topics.change(None, lambda _, now_ms: Entry(now_ms, [PutMembers(group_id, changes)]))
+            marks = [MarkGroup(each.id, group.kind) for each in (() if current else self.stored().get(group_id, ()))]
+            self.topics.change(None, lambda _, now_ms: Entry(now_ms, [*marks, PutMembers(group_id, changes)]))
 
     def _expire(self, group_id: str) -> None:
         # If it cannot be stored, it is with the group's next change, or the member times out again after a restart.
-        with suppress(OMSRuntimeException, KafkaError), self.changing(group_id) as group:
+        with suppress(OMSRuntimeException, KafkaError), self.changing(group_id, type(self.group(group_id))) as group:
             for member in group.expire(self.now()):
                 logger.info("Kafka group %r: the member %r timed out and was removed", group_id, member.id)
 

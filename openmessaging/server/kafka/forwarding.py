@@ -17,6 +17,7 @@ import msgspec
 from openmessaging.drivers.embedded.sender import call_in
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.server.kafka import frames
+from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.addressees import TO_ANY_BROKER
 from openmessaging.server.kafka.client import Client
 from openmessaging.server.kafka.refusals import Hangup
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from openmessaging.server.kafka.listener import KafkaListener
 
 _TIMEOUT = 10.0
+_REPEATABLE = (m.MetadataRequest, m.FindCoordinatorRequest)
 
 
 class _Request(msgspec.Struct, array_like=True, tag=1):
@@ -75,10 +77,15 @@ class Forwarder:
         finally:
             moved.cancel()
             del self._waiting[request.number]
-        if not (answer.done() and answer.result()):
-            step = "If this lasts, check that it was started with `kafka` in its cluster file"
-            raise Hangup(f"the leader, node {leader}, has not answered a request. {step}")
-        return answer.result()
+        if answer.done() and answer.result():
+            return answer.result()
+        if leadership.other_leader == leader and not answer.done():
+            raise Hangup(
+                f"the leader, node {leader}, does not answer. Was it started with `kafka` in its cluster file?"
+            )
+        if leadership.other_leader == leader or client.request not in _REPEATABLE:
+            raise Hangup
+        return await self.forward(client, frame)
 
     def _received(self, sender: str, payload: bytes) -> None:
         try:

@@ -4,6 +4,8 @@
 
 from typing import Annotated
 
+from msgspec import field
+
 from openmessaging.server.kafka.codec import Api, Message, Records, Wire
 
 
@@ -809,7 +811,7 @@ class DescribeConfigsResponse(Message):
     results: Annotated[list[DescribeConfigsResult], Wire(DescribeConfigsResult, array=True)] = []
 
 
-class AlterConfigsAlterableConfig(Message):
+class AlterableConfig(Message):
     name: Annotated[str, Wire("string")] = ""
     value: Annotated[str | None, Wire("string", null_since=0)] = None
 
@@ -817,7 +819,7 @@ class AlterConfigsAlterableConfig(Message):
 class AlterConfigsResource(Message):
     resource_type: Annotated[int, Wire("int8")] = 0
     resource_name: Annotated[str, Wire("string")] = ""
-    configs: Annotated[list[AlterConfigsAlterableConfig], Wire(AlterConfigsAlterableConfig, array=True)] = []
+    configs: Annotated[list[AlterableConfig], Wire(AlterableConfig, array=True)] = []
 
 
 class AlterConfigsRequest(Message):
@@ -1056,7 +1058,7 @@ class TopicData(Message):
     partitions: Annotated[list[int], Wire("int32", array=True)] = []
 
 
-class DescribeTransactionsTransactionState(Message):
+class TransactionState(Message):
     error_code: Annotated[int, Wire("int16")] = 0
     transactional_id: Annotated[str, Wire("string")] = ""
     transaction_state: Annotated[str, Wire("string")] = ""
@@ -1069,9 +1071,7 @@ class DescribeTransactionsTransactionState(Message):
 
 class DescribeTransactionsResponse(Message):
     throttle_time_ms: Annotated[int, Wire("int32")] = 0
-    transaction_states: Annotated[
-        list[DescribeTransactionsTransactionState], Wire(DescribeTransactionsTransactionState, array=True)
-    ] = []
+    transaction_states: Annotated[list[TransactionState], Wire(TransactionState, array=True)] = []
 
 
 class ListTransactionsRequest(Message):
@@ -1138,6 +1138,398 @@ class ConsumerGroupHeartbeatResponse(Message):
     assignment: Annotated[Assignment | None, Wire(Assignment, null_since=0)] = None
 
 
+class ConsumerGroupDescribeRequest(Message):
+    group_ids: Annotated[list[str], Wire("string", array=True)] = []
+    include_authorized_operations: Annotated[bool, Wire("bool")] = False
+
+
+class ConsumerGroupDescribeTopicPartitions(Message):
+    topic_id: Annotated[bytes, Wire("uuid")] = bytes(16)
+    topic_name: Annotated[str, Wire("string")] = ""
+    partitions: Annotated[list[int], Wire("int32", array=True)] = []
+
+
+class ConsumerGroupDescribeAssignment(Message):
+    topic_partitions: Annotated[
+        list[ConsumerGroupDescribeTopicPartitions], Wire(ConsumerGroupDescribeTopicPartitions, array=True)
+    ] = []
+
+
+class Member(Message):
+    member_id: Annotated[str, Wire("string")] = ""
+    instance_id: Annotated[str | None, Wire("string", null_since=0)] = None
+    rack_id: Annotated[str | None, Wire("string", null_since=0)] = None
+    member_epoch: Annotated[int, Wire("int32")] = 0
+    client_id: Annotated[str, Wire("string")] = ""
+    client_host: Annotated[str, Wire("string")] = ""
+    subscribed_topic_names: Annotated[list[str], Wire("string", array=True)] = []
+    subscribed_topic_regex: Annotated[str | None, Wire("string", null_since=0)] = None
+    assignment: Annotated[ConsumerGroupDescribeAssignment, Wire(ConsumerGroupDescribeAssignment)] = field(
+        default_factory=ConsumerGroupDescribeAssignment
+    )
+    target_assignment: Annotated[ConsumerGroupDescribeAssignment, Wire(ConsumerGroupDescribeAssignment)] = field(
+        default_factory=ConsumerGroupDescribeAssignment
+    )
+    member_type: Annotated[int, Wire("int8", since=1)] = -1
+
+
+class ConsumerGroupDescribeDescribedGroup(Message):
+    error_code: Annotated[int, Wire("int16")] = 0
+    error_message: Annotated[str | None, Wire("string", null_since=0)] = None
+    group_id: Annotated[str, Wire("string")] = ""
+    group_state: Annotated[str, Wire("string")] = ""
+    group_epoch: Annotated[int, Wire("int32")] = 0
+    assignment_epoch: Annotated[int, Wire("int32")] = 0
+    assignor_name: Annotated[str, Wire("string")] = ""
+    members: Annotated[list[Member], Wire(Member, array=True)] = []
+    authorized_operations: Annotated[int, Wire("int32")] = -2147483648
+
+
+class ConsumerGroupDescribeResponse(Message):
+    throttle_time_ms: Annotated[int, Wire("int32")] = 0
+    groups: Annotated[
+        list[ConsumerGroupDescribeDescribedGroup], Wire(ConsumerGroupDescribeDescribedGroup, array=True)
+    ] = []
+
+
+class ShareGroupHeartbeatRequest(Message):
+    group_id: Annotated[str, Wire("string")] = ""
+    member_id: Annotated[str, Wire("string")] = ""
+    member_epoch: Annotated[int, Wire("int32")] = 0
+    rack_id: Annotated[str | None, Wire("string", null_since=0)] = None
+    subscribed_topic_names: Annotated[list[str] | None, Wire("string", array=True, null_since=0)] = None
+
+
+class ShareGroupHeartbeatTopicPartitions(Message):
+    topic_id: Annotated[bytes, Wire("uuid")] = bytes(16)
+    partitions: Annotated[list[int], Wire("int32", array=True)] = []
+
+
+class ShareGroupHeartbeatAssignment(Message):
+    topic_partitions: Annotated[
+        list[ShareGroupHeartbeatTopicPartitions], Wire(ShareGroupHeartbeatTopicPartitions, array=True)
+    ] = []
+
+
+class ShareGroupHeartbeatResponse(Message):
+    throttle_time_ms: Annotated[int, Wire("int32")] = 0
+    error_code: Annotated[int, Wire("int16")] = 0
+    error_message: Annotated[str | None, Wire("string", null_since=0)] = None
+    member_id: Annotated[str | None, Wire("string", null_since=0)] = None
+    member_epoch: Annotated[int, Wire("int32")] = 0
+    heartbeat_interval_ms: Annotated[int, Wire("int32")] = 0
+    assignment: Annotated[ShareGroupHeartbeatAssignment | None, Wire(ShareGroupHeartbeatAssignment, null_since=0)] = (
+        None
+    )
+
+
+class ShareGroupDescribeRequest(Message):
+    group_ids: Annotated[list[str], Wire("string", array=True)] = []
+    include_authorized_operations: Annotated[bool, Wire("bool")] = False
+
+
+class ShareGroupDescribeTopicPartitions(Message):
+    topic_id: Annotated[bytes, Wire("uuid")] = bytes(16)
+    topic_name: Annotated[str, Wire("string")] = ""
+    partitions: Annotated[list[int], Wire("int32", array=True)] = []
+
+
+class ShareGroupDescribeAssignment(Message):
+    topic_partitions: Annotated[
+        list[ShareGroupDescribeTopicPartitions], Wire(ShareGroupDescribeTopicPartitions, array=True)
+    ] = []
+
+
+class ShareGroupDescribeMember(Message):
+    member_id: Annotated[str, Wire("string")] = ""
+    rack_id: Annotated[str | None, Wire("string", null_since=0)] = None
+    member_epoch: Annotated[int, Wire("int32")] = 0
+    client_id: Annotated[str, Wire("string")] = ""
+    client_host: Annotated[str, Wire("string")] = ""
+    subscribed_topic_names: Annotated[list[str], Wire("string", array=True)] = []
+    assignment: Annotated[ShareGroupDescribeAssignment, Wire(ShareGroupDescribeAssignment)] = field(
+        default_factory=ShareGroupDescribeAssignment
+    )
+
+
+class ShareGroupDescribeDescribedGroup(Message):
+    error_code: Annotated[int, Wire("int16")] = 0
+    error_message: Annotated[str | None, Wire("string", null_since=0)] = None
+    group_id: Annotated[str, Wire("string")] = ""
+    group_state: Annotated[str, Wire("string")] = ""
+    group_epoch: Annotated[int, Wire("int32")] = 0
+    assignment_epoch: Annotated[int, Wire("int32")] = 0
+    assignor_name: Annotated[str, Wire("string")] = ""
+    members: Annotated[list[ShareGroupDescribeMember], Wire(ShareGroupDescribeMember, array=True)] = []
+    authorized_operations: Annotated[int, Wire("int32")] = -2147483648
+
+
+class ShareGroupDescribeResponse(Message):
+    throttle_time_ms: Annotated[int, Wire("int32")] = 0
+    groups: Annotated[list[ShareGroupDescribeDescribedGroup], Wire(ShareGroupDescribeDescribedGroup, array=True)] = []
+
+
+class AcknowledgementBatch(Message):
+    first_offset: Annotated[int, Wire("int64")] = 0
+    last_offset: Annotated[int, Wire("int64")] = 0
+    acknowledge_types: Annotated[list[int], Wire("int8", array=True)] = []
+
+
+class ShareFetchFetchPartition(Message):
+    partition_index: Annotated[int, Wire("int32")] = 0
+    acknowledgement_batches: Annotated[list[AcknowledgementBatch], Wire(AcknowledgementBatch, array=True)] = []
+
+
+class ShareFetchFetchTopic(Message):
+    topic_id: Annotated[bytes, Wire("uuid")] = bytes(16)
+    partitions: Annotated[list[ShareFetchFetchPartition], Wire(ShareFetchFetchPartition, array=True)] = []
+
+
+class ShareFetchForgottenTopic(Message):
+    topic_id: Annotated[bytes, Wire("uuid")] = bytes(16)
+    partitions: Annotated[list[int], Wire("int32", array=True)] = []
+
+
+class ShareFetchRequest(Message):
+    group_id: Annotated[str | None, Wire("string", null_since=0)] = None
+    member_id: Annotated[str | None, Wire("string", null_since=0)] = None
+    share_session_epoch: Annotated[int, Wire("int32")] = 0
+    max_wait_ms: Annotated[int, Wire("int32")] = 0
+    min_bytes: Annotated[int, Wire("int32")] = 0
+    max_bytes: Annotated[int, Wire("int32")] = 0x7FFFFFFF
+    max_records: Annotated[int, Wire("int32", since=1)] = 0
+    batch_size: Annotated[int, Wire("int32", since=1)] = 0
+    share_acquire_mode: Annotated[int, Wire("int8", since=2)] = 0
+    is_renew_ack: Annotated[bool, Wire("bool", since=2)] = False
+    topics: Annotated[list[ShareFetchFetchTopic], Wire(ShareFetchFetchTopic, array=True)] = []
+    forgotten_topics_data: Annotated[list[ShareFetchForgottenTopic], Wire(ShareFetchForgottenTopic, array=True)] = []
+
+
+class LeaderIdAndEpoch(Message):
+    leader_id: Annotated[int, Wire("int32")] = 0
+    leader_epoch: Annotated[int, Wire("int32")] = 0
+
+
+class AcquiredRecords(Message):
+    first_offset: Annotated[int, Wire("int64")] = 0
+    last_offset: Annotated[int, Wire("int64")] = 0
+    delivery_count: Annotated[int, Wire("int16")] = 0
+
+
+class ShareFetchPartitionData(Message):
+    partition_index: Annotated[int, Wire("int32")] = 0
+    error_code: Annotated[int, Wire("int16")] = 0
+    error_message: Annotated[str | None, Wire("string", null_since=0)] = None
+    acknowledge_error_code: Annotated[int, Wire("int16")] = 0
+    acknowledge_error_message: Annotated[str | None, Wire("string", null_since=0)] = None
+    current_leader: Annotated[LeaderIdAndEpoch, Wire(LeaderIdAndEpoch)] = field(default_factory=LeaderIdAndEpoch)
+    records: Annotated[Records, Wire("records")] = ()
+    acquired_records: Annotated[list[AcquiredRecords], Wire(AcquiredRecords, array=True)] = []
+
+
+class ShareFetchableTopicResponse(Message):
+    topic_id: Annotated[bytes, Wire("uuid")] = bytes(16)
+    partitions: Annotated[list[ShareFetchPartitionData], Wire(ShareFetchPartitionData, array=True)] = []
+
+
+class NodeEndpoint(Message):
+    node_id: Annotated[int, Wire("int32")] = 0
+    host: Annotated[str, Wire("string")] = ""
+    port: Annotated[int, Wire("int32")] = 0
+    rack: Annotated[str | None, Wire("string", null_since=0)] = None
+
+
+class ShareFetchResponse(Message):
+    throttle_time_ms: Annotated[int, Wire("int32")] = 0
+    error_code: Annotated[int, Wire("int16")] = 0
+    error_message: Annotated[str | None, Wire("string", null_since=0)] = None
+    acquisition_lock_timeout_ms: Annotated[int, Wire("int32", since=1)] = 0
+    responses: Annotated[list[ShareFetchableTopicResponse], Wire(ShareFetchableTopicResponse, array=True)] = []
+    node_endpoints: Annotated[list[NodeEndpoint], Wire(NodeEndpoint, array=True)] = []
+
+
+class ShareAcknowledgeAcknowledgementBatch(Message):
+    first_offset: Annotated[int, Wire("int64")] = 0
+    last_offset: Annotated[int, Wire("int64")] = 0
+    acknowledge_types: Annotated[list[int], Wire("int8", array=True)] = []
+
+
+class AcknowledgePartition(Message):
+    partition_index: Annotated[int, Wire("int32")] = 0
+    acknowledgement_batches: Annotated[
+        list[ShareAcknowledgeAcknowledgementBatch], Wire(ShareAcknowledgeAcknowledgementBatch, array=True)
+    ] = []
+
+
+class AcknowledgeTopic(Message):
+    topic_id: Annotated[bytes, Wire("uuid")] = bytes(16)
+    partitions: Annotated[list[AcknowledgePartition], Wire(AcknowledgePartition, array=True)] = []
+
+
+class ShareAcknowledgeRequest(Message):
+    group_id: Annotated[str | None, Wire("string", null_since=0)] = None
+    member_id: Annotated[str | None, Wire("string", null_since=0)] = None
+    share_session_epoch: Annotated[int, Wire("int32")] = 0
+    is_renew_ack: Annotated[bool, Wire("bool", since=2)] = False
+    topics: Annotated[list[AcknowledgeTopic], Wire(AcknowledgeTopic, array=True)] = []
+
+
+class ShareAcknowledgeLeaderIdAndEpoch(Message):
+    leader_id: Annotated[int, Wire("int32")] = 0
+    leader_epoch: Annotated[int, Wire("int32")] = 0
+
+
+class ShareAcknowledgePartitionData(Message):
+    partition_index: Annotated[int, Wire("int32")] = 0
+    error_code: Annotated[int, Wire("int16")] = 0
+    error_message: Annotated[str | None, Wire("string", null_since=0)] = None
+    current_leader: Annotated[ShareAcknowledgeLeaderIdAndEpoch, Wire(ShareAcknowledgeLeaderIdAndEpoch)] = field(
+        default_factory=ShareAcknowledgeLeaderIdAndEpoch
+    )
+
+
+class ShareAcknowledgeTopicResponse(Message):
+    topic_id: Annotated[bytes, Wire("uuid")] = bytes(16)
+    partitions: Annotated[list[ShareAcknowledgePartitionData], Wire(ShareAcknowledgePartitionData, array=True)] = []
+
+
+class ShareAcknowledgeNodeEndpoint(Message):
+    node_id: Annotated[int, Wire("int32")] = 0
+    host: Annotated[str, Wire("string")] = ""
+    port: Annotated[int, Wire("int32")] = 0
+    rack: Annotated[str | None, Wire("string", null_since=0)] = None
+
+
+class ShareAcknowledgeResponse(Message):
+    throttle_time_ms: Annotated[int, Wire("int32")] = 0
+    error_code: Annotated[int, Wire("int16")] = 0
+    error_message: Annotated[str | None, Wire("string", null_since=0)] = None
+    acquisition_lock_timeout_ms: Annotated[int, Wire("int32", since=2)] = 0
+    responses: Annotated[list[ShareAcknowledgeTopicResponse], Wire(ShareAcknowledgeTopicResponse, array=True)] = []
+    node_endpoints: Annotated[list[ShareAcknowledgeNodeEndpoint], Wire(ShareAcknowledgeNodeEndpoint, array=True)] = []
+
+
+class DescribeShareGroupOffsetsRequestTopic(Message):
+    topic_name: Annotated[str, Wire("string")] = ""
+    partitions: Annotated[list[int], Wire("int32", array=True)] = []
+
+
+class DescribeShareGroupOffsetsRequestGroup(Message):
+    group_id: Annotated[str, Wire("string")] = ""
+    topics: Annotated[
+        list[DescribeShareGroupOffsetsRequestTopic] | None,
+        Wire(DescribeShareGroupOffsetsRequestTopic, array=True, null_since=0),
+    ] = []
+
+
+class DescribeShareGroupOffsetsRequest(Message):
+    groups: Annotated[
+        list[DescribeShareGroupOffsetsRequestGroup], Wire(DescribeShareGroupOffsetsRequestGroup, array=True)
+    ] = []
+
+
+class DescribeShareGroupOffsetsResponsePartition(Message):
+    partition_index: Annotated[int, Wire("int32")] = 0
+    start_offset: Annotated[int, Wire("int64")] = 0
+    leader_epoch: Annotated[int, Wire("int32")] = 0
+    lag: Annotated[int, Wire("int64", since=1)] = -1
+    error_code: Annotated[int, Wire("int16")] = 0
+    error_message: Annotated[str | None, Wire("string", null_since=0)] = None
+
+
+class DescribeShareGroupOffsetsResponseTopic(Message):
+    topic_name: Annotated[str, Wire("string")] = ""
+    topic_id: Annotated[bytes, Wire("uuid")] = bytes(16)
+    partitions: Annotated[
+        list[DescribeShareGroupOffsetsResponsePartition], Wire(DescribeShareGroupOffsetsResponsePartition, array=True)
+    ] = []
+
+
+class DescribeShareGroupOffsetsResponseGroup(Message):
+    group_id: Annotated[str, Wire("string")] = ""
+    topics: Annotated[
+        list[DescribeShareGroupOffsetsResponseTopic], Wire(DescribeShareGroupOffsetsResponseTopic, array=True)
+    ] = []
+    error_code: Annotated[int, Wire("int16")] = 0
+    error_message: Annotated[str | None, Wire("string", null_since=0)] = None
+
+
+class DescribeShareGroupOffsetsResponse(Message):
+    throttle_time_ms: Annotated[int, Wire("int32")] = 0
+    groups: Annotated[
+        list[DescribeShareGroupOffsetsResponseGroup], Wire(DescribeShareGroupOffsetsResponseGroup, array=True)
+    ] = []
+
+
+class AlterShareGroupOffsetsRequestPartition(Message):
+    partition_index: Annotated[int, Wire("int32")] = 0
+    start_offset: Annotated[int, Wire("int64")] = 0
+
+
+class AlterShareGroupOffsetsRequestTopic(Message):
+    topic_name: Annotated[str, Wire("string")] = ""
+    partitions: Annotated[
+        list[AlterShareGroupOffsetsRequestPartition], Wire(AlterShareGroupOffsetsRequestPartition, array=True)
+    ] = []
+
+
+class AlterShareGroupOffsetsRequest(Message):
+    group_id: Annotated[str, Wire("string")] = ""
+    topics: Annotated[
+        list[AlterShareGroupOffsetsRequestTopic], Wire(AlterShareGroupOffsetsRequestTopic, array=True)
+    ] = []
+
+
+class AlterShareGroupOffsetsResponsePartition(Message):
+    partition_index: Annotated[int, Wire("int32")] = 0
+    error_code: Annotated[int, Wire("int16")] = 0
+    error_message: Annotated[str | None, Wire("string", null_since=0)] = None
+
+
+class AlterShareGroupOffsetsResponseTopic(Message):
+    topic_name: Annotated[str, Wire("string")] = ""
+    topic_id: Annotated[bytes, Wire("uuid")] = bytes(16)
+    partitions: Annotated[
+        list[AlterShareGroupOffsetsResponsePartition], Wire(AlterShareGroupOffsetsResponsePartition, array=True)
+    ] = []
+
+
+class AlterShareGroupOffsetsResponse(Message):
+    throttle_time_ms: Annotated[int, Wire("int32")] = 0
+    error_code: Annotated[int, Wire("int16")] = 0
+    error_message: Annotated[str | None, Wire("string", null_since=0)] = None
+    responses: Annotated[
+        list[AlterShareGroupOffsetsResponseTopic], Wire(AlterShareGroupOffsetsResponseTopic, array=True)
+    ] = []
+
+
+class DeleteShareGroupOffsetsRequestTopic(Message):
+    topic_name: Annotated[str, Wire("string")] = ""
+
+
+class DeleteShareGroupOffsetsRequest(Message):
+    group_id: Annotated[str, Wire("string")] = ""
+    topics: Annotated[
+        list[DeleteShareGroupOffsetsRequestTopic], Wire(DeleteShareGroupOffsetsRequestTopic, array=True)
+    ] = []
+
+
+class DeleteShareGroupOffsetsResponseTopic(Message):
+    topic_name: Annotated[str, Wire("string")] = ""
+    topic_id: Annotated[bytes, Wire("uuid")] = bytes(16)
+    error_code: Annotated[int, Wire("int16")] = 0
+    error_message: Annotated[str | None, Wire("string", null_since=0)] = None
+
+
+class DeleteShareGroupOffsetsResponse(Message):
+    throttle_time_ms: Annotated[int, Wire("int32")] = 0
+    error_code: Annotated[int, Wire("int16")] = 0
+    error_message: Annotated[str | None, Wire("string", null_since=0)] = None
+    responses: Annotated[
+        list[DeleteShareGroupOffsetsResponseTopic], Wire(DeleteShareGroupOffsetsResponseTopic, array=True)
+    ] = []
+
+
 APIS = (
     Api(0, ProduceRequest, ProduceResponse, 0, 11, 9),
     Api(1, FetchRequest, FetchResponse, 4, 12, 12),
@@ -1177,4 +1569,12 @@ APIS = (
     Api(65, DescribeTransactionsRequest, DescribeTransactionsResponse, 0, 0, 0),
     Api(66, ListTransactionsRequest, ListTransactionsResponse, 0, 1, 0),
     Api(68, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, 0, 1, 0),
+    Api(69, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, 0, 1, 0),
+    Api(76, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse, 1, 1, 0),
+    Api(77, ShareGroupDescribeRequest, ShareGroupDescribeResponse, 1, 1, 0),
+    Api(78, ShareFetchRequest, ShareFetchResponse, 1, 2, 0),
+    Api(79, ShareAcknowledgeRequest, ShareAcknowledgeResponse, 1, 2, 0),
+    Api(90, DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, 0, 1, 0),
+    Api(91, AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, 0, 0, 0),
+    Api(92, DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse, 0, 0, 0),
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from urllib.parse import quote, unquote
 
 from openmessaging.broker.queue import Queue
@@ -13,6 +14,9 @@ from openmessaging.model.kafka.errors import Error, KafkaError
 
 _NAMING = Naming(".")
 _is_topic = re.compile(r"(?!\.\.?\Z)[A-Za-z0-9._-]{1,249}").fullmatch
+EVERY_QUEUE = f"{DEFAULT_NAMESPACE}://*"
+"""Stands for queues that are not known. Only a grant for all queues matches it."""
+_ID_PREFIX = b"omstopic"
 _ESCAPED = "%"
 """Ends the name of a group whose id is no valid name."""
 
@@ -48,9 +52,22 @@ def _spelled(queue: Queue) -> str:
     return _NAMING.spellings(queue.name)[-1]
 
 
-def topic_id(queue: Queue) -> bytes:
+def topic_id(queue_id: int) -> bytes:
     """A topic's UUID. Queue ids are never reused, so a topic that is created again gets another."""
-    return b"omstopic" + queue.id.to_bytes(8)
+    return _ID_PREFIX + queue_id.to_bytes(8)
+
+
+def queue_id(uuid: bytes) -> int:
+    """The reverse of `topic_id`; 0 for a UUID that is none of ours."""
+    return int.from_bytes(uuid.removeprefix(_ID_PREFIX)) if uuid.startswith(_ID_PREFIX) else 0
+
+
+def by_topic_id(partitions: Iterable[tuple[int, int]]) -> dict[bytes, list[int]]:
+    """Group pairs of a queue id and a partition number."""
+    found: dict[bytes, list[int]] = {}
+    for queue, number in sorted(partitions):
+        found.setdefault(topic_id(queue), []).append(number)
+    return found
 
 
 def group_name(group_id: str) -> str:

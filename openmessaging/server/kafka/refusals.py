@@ -41,6 +41,8 @@ def expected_code(code: Error, request: type[Message], version: int) -> Error:
     """An error under the code that clients expect for it in a request. They take any other as fatal."""
     if code is Error.PRODUCER_FENCED and version < _FENCED_SINCE.get(request, version + 1):
         return Error.INVALID_PRODUCER_EPOCH
+    if code is Error.STALE_MEMBER_EPOCH and request is m.TxnOffsetCommitRequest:
+        return Error.ILLEGAL_GENERATION
     return code if request in TO_PARTITIONS or request in TO_ANY_BROKER else _OF_COORDINATORS.get(code, code)
 
 

@@ -15,9 +15,9 @@ from openmessaging.model.batch import HEADER
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.model.limits import MAX_BATCH_BYTES
 
-TOPIC, BROKER = 2, 4
+TOPIC, BROKER, GROUP = 2, 4, 32
 """Types of resources."""
-OWN, STATIC, DEFAULT = 1, 4, 5
+OWN, STATIC, DEFAULT, OF_GROUP = 1, 4, 5, 8
 """Sources of a value."""
 BOOLEAN, STRING, INT, LONG, DOUBLE, LIST = 1, 2, 3, 5, 6, 7
 """Types of values."""
@@ -84,18 +84,13 @@ def items(text: str) -> list[str]:
     return [item.strip() for item in text.split(",") if item.strip()]
 
 
-def setting(name: str) -> Setting:
-    """A setting by name. Raises KafkaError."""
-    if name not in SETTINGS:
-        raise KafkaError(Error.INVALID_CONFIG, f"a topic has no setting {name!r}")
-    return SETTINGS[name]
-
-
-def checked(given: Mapping[str, str | None]) -> dict[str, str]:
-    """Validate all settings of a topic. Raises KafkaError."""
+def checked(given: Mapping[str, str | None], known: Mapping[str, Setting] = SETTINGS) -> dict[str, str]:
+    """Validate all settings of a topic, or those of another table. Raises KafkaError."""
     settings = {}
     for name, text in given.items():
-        kind, default, values = setting(name)
+        if name not in known:
+            raise KafkaError(Error.INVALID_CONFIG, f"there is no setting {name!r}. DescribeConfigs lists all")
+        kind, default, values = known[name]
         bits = {INT: 31, LONG: 63}.get(kind)
         if text is None or not re.fullmatch(values, text := text.strip()) or (bits and int(text).bit_length() > bits):
             form = f"a whole number without a unit, of at most {bits} bits" if bits else f"a value such as {default!r}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from typing import TypeVar
 
 from openmessaging.broker.engine import Engine
@@ -20,7 +20,7 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.kafka import stored
 from openmessaging.model.kafka.batch import CheckedBatch
 from openmessaging.model.kafka.errors import Error, KafkaError
-from openmessaging.server.kafka import names
+from openmessaging.server.kafka import names, patterns
 from openmessaging.storage.log import Log
 from openmessaging.storage.segment.format import KAFKA_FORMAT
 from openmessaging.system.loops import settle
@@ -40,6 +40,7 @@ class Topics:
         self.scanning = asyncio.Lock()
         """Held by the one thread that may search by time or count bytes."""
         self.queue_name = partial(names.queue_name, runner.engine)
+        self._matching = lru_cache(100)(lambda pattern, _: patterns.matching(pattern, self.all()))
         self._outdated_nodes = outdated_nodes
         self._confirming = asyncio.Lock()
         self._asked = self._confirmed = 0
@@ -51,9 +52,16 @@ class Topics:
         named = [(names.topic_name(self.engine, queue), queue) for queue in list(self.engine.queues.values())]
         return {topic: queue for topic, queue in named if topic is not None}
 
-    def by_id(self) -> dict[bytes, str]:
-        """The names of the topics by their ids."""
-        return {names.topic_id(queue): topic for topic, queue in self.all().items()}
+    def matching(self, pattern: str) -> list[str]:
+        """The topics that match a regular expression, and perhaps deleted ones. Raises KafkaError."""
+        return self._matching(pattern, self.engine.next_queue_id)
+
+    def name_of(self, topic_id: bytes) -> str:
+        """A topic's name by its id. Raises KafkaError."""
+        queue = self.engine.queues_by_id.get(names.queue_id(topic_id))
+        if queue is None or (topic := names.topic_name(self.engine, queue)) is None:
+            raise KafkaError(Error.UNKNOWN_TOPIC_ID)
+        return topic
 
     def wrap(self, batch: CheckedBatch, now_ms: int) -> Batch:
         """A producer's batch as it is stored, with new message ids."""

@@ -1,5 +1,6 @@
 """confluent-kafka and aiokafka, with their stock settings, beside native clients."""
 
+import sys
 from contextlib import closing
 
 import pytest
@@ -8,6 +9,9 @@ from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewPartitions, NewTopic
 
 from openmessaging.model.kafka.batch import header_of
+from openmessaging.model.kafka.errors import Error
+from openmessaging.server.kafka import messages as m
+from openmessaging.server.kafka.settings import GROUP
 from openmessaging.testing.servers.plugin import oms_kafka  # noqa: F401
 from tests.server.kafka.wire import batch, batches_in
 from tests.waiting import PATIENCE, until
@@ -57,10 +61,13 @@ def test_kafkas_consumer_receives_native_messages(address, native):
     assert dict(found.headers())["oms"].startswith(result.message_id.encode())
 
 
-@pytest.mark.parametrize("strategy", ["range", "cooperative-sticky"])
+@pytest.mark.parametrize("strategy", ["range", "cooperative-sticky", "by the server"])
 def test_consumers_share_the_partitions_and_take_over(address, wire, strategy):
     wire.create("four", 4)
     settings = {"partition_assignment_strategy": strategy, "heartbeat_interval_ms": 50}
+    if strategy == "by the server":
+        settings = {"group_protocol": "consumer"}
+        wire.alter("g", "consumer.heartbeat.interval.ms", "50", kind=GROUP)
 
     def shares(*consumers):
         assert [each.poll(0) for each in consumers] == [None] * len(consumers)
@@ -121,11 +128,34 @@ async def test_aiokafka_reads_only_what_was_committed(address):
         assert (await consumer.getone()).value == b"committed"
 
 
-def test_a_consumer_of_the_newer_group_protocol_is_refused(address, wire, caplog):
+def test_the_newer_protocol_goes_on_from_the_classic_one_and_follows_a_pattern(address, wire):
+    wire.alter("g", "consumer.heartbeat.interval.ms", "50", kind=GROUP)
+    wire.produce("t", batch(b"done", b"next"))
+    wire.commit("g", "t", 1)
+    admin = AdminClient({"bootstrap.servers": address})
     with consumer_of(address, group_protocol="consumer") as consumer:
-        consumer.subscribe(["t"])
-        assert "not supported" in consumer.poll(PATIENCE).error().str()
-    assert "group.protocol=classic" in caplog.text
+        consumer.subscribe(["^t[0-9]*"])
+        assert consumer.poll(PATIENCE).value() == b"next"
+        for topic in ("tea", "t2"):
+            wire.create(topic)
+            wire.produce(topic, batch(b"x"))
+        assert consumer.poll(PATIENCE).topic() == "t2"
+        (member,) = only(admin.describe_consumer_groups(["g"])).members
+        assert [each.topic for each in member.assignment.topic_partitions] == ["t", "t2"]
+    found = only(admin.describe_consumer_groups(["g"]))
+    assert (found.type.name, found.state.name, wire.committed("g", "t").committed_offset) == ("CONSUMER", "EMPTY", 2)
+
+
+def test_a_member_of_the_newer_protocol_is_told_why_it_cannot_join(wire, monkeypatch):
+    def join(group="g", **fields):
+        return wire.call(m.ConsumerGroupHeartbeatRequest(group, **fields))
+
+    wire.join_alone("old")
+    assert "has members of the classic protocol" in join("old").error_message
+    assert join(server_assignor="sticky").error_code == Error.UNSUPPORTED_ASSIGNOR
+    assert join(subscribed_topic_regex="(").error_code == Error.INVALID_REGULAR_EXPRESSION
+    monkeypatch.setitem(sys.modules, "re2", None)
+    assert "pip install google-re2" in join(subscribed_topic_regex="t").error_message
 
 
 async def test_aiokafka_goes_on_from_its_commit_after_a_kill(oms_kafka):  # noqa: F811

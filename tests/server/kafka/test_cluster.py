@@ -5,17 +5,19 @@ from contextlib import closing
 import pytest
 from confluent_kafka import Producer
 
+from openmessaging.ledger.raft.progress import Progress
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.kafka.errors import Error
 from openmessaging.server.cluster.file import read_cluster_file
 from openmessaging.server.cluster.node import ClusterNode
 from openmessaging.server.config import ClusterSection, Config, KafkaSection
+from openmessaging.server.kafka import brokers
 from openmessaging.server.kafka import messages as m
 from openmessaging.testing.servers import LocalCluster
 from tests.server.cluster.nodes import Nodes
 from tests.server.kafka.test_clients import consumer_of
 from tests.server.kafka.test_security import sign_in
-from tests.server.kafka.wire import Transacting, Wire, batch, fetch, join, produce
+from tests.server.kafka.wire import Sharing, Transacting, Wire, batch, fetch, join, produce
 from tests.serving.security.helpers import add_user
 from tests.waiting import PATIENCE, until
 
@@ -69,6 +71,20 @@ def test_transactions_sequences_and_members_outlast_a_change_of_leader(nodes):
     assert (wire.read_committed("t"), wire.committed("g", "t").committed_offset) == ({0: b"before", 1: b"after"}, 2)
 
 
+def test_a_share_group_keeps_its_acknowledgements_and_gets_the_rest_again(nodes):
+    old, successor = nodes.connect(nodes.leader()), nodes.follower()
+    old.create("t")
+    consumer = Sharing(old)
+    old.produce("t", batch(b"held", b"accepted"))
+    assert (len(consumer.fetch()), consumer.acknowledge(1, 1, 1)) == (2, 0)
+    consumer.wire, consumer.epoch = nodes.connect(successor), 0
+    assert consumer.results()[0].error_code == Error.NOT_LEADER_OR_FOLLOWER
+    nodes.transfer(successor)
+    assert consumer.wire.call(m.ShareGroupHeartbeatRequest("g", consumer.name, 1)).error_code == 0
+    consumer.epoch = 0
+    assert consumer.fetch() == {0: (b"held", 2)}
+
+
 def test_a_leader_without_a_majority_gives_no_final_answer(nodes, monkeypatch):
     leader = nodes.leader()
     wires = [nodes.connect(leader) for _ in range(4)]
@@ -82,6 +98,17 @@ def test_a_leader_without_a_majority_gives_no_final_answer(nodes, monkeypatch):
     offsets = m.OffsetFetchRequest(groups=[m.OffsetFetchRequestGroup("g")])
     requests = produce("t", batch(b"x", producer_id=1, epoch=0, sequence=7)), fetch("t", 9), end, offsets
     assert [wire.call(request) for wire, request in zip(wires, requests, strict=True)] == [None] * 4
+
+
+def test_a_dead_broker_is_listed_for_a_while_but_not_as_in_sync(nodes, monkeypatch):
+    wire, core = nodes.connect(nodes.leader()), nodes[nodes.leader()].leadership.replica.core
+    wire.create("t")
+    nodes.stop(dead := nodes.follower())
+    monkeypatch.setattr(Progress, "reachable", property(lambda progress: progress is not core.progress.get(dead)))
+    for seconds, listed in ((1e6, 3), (0, 2)):
+        monkeypatch.setattr(brokers, "_LINGER", seconds)
+        found = wire.call(m.MetadataRequest(None))
+        assert (len(found.brokers), len(found.topics[0].partitions[0].isr_nodes)) == (listed, 2)
 
 
 def test_a_forwarded_request_has_its_users_rights(tmp_path):

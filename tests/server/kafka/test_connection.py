@@ -9,6 +9,7 @@ import pytest
 from openmessaging.model.kafka.errors import Error
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.codec import Reader, encode, wires
+from openmessaging.server.kafka.names import topic_id
 from openmessaging.serving.native.settings import Limits
 from tests.released import ROOT
 from tests.server.kafka.conftest import KAFKA
@@ -19,11 +20,11 @@ from tests.waiting import until
 VERSIONS = [(api, version) for api in m.APIS for version in range(api.oldest, api.newest + 1)]
 VALUES = {
     "bool": [False, True],
-    "int8": [-1, 0, 1, 2, 2, 2, 3, 4],
+    "int8": [-1, 0, 1, 2, 2, 2, 3, 4, 32],
     "int16": [-1, 1, 1, 5],
     "int32": [-1, 0, 0, 0, 1, 2, (1 << 31) - 1],
     "int64": [-(1 << 63), -3, -1, 0, 1, (1 << 63) - 1],
-    "uuid": [bytes(16), b"x" * 16],
+    "uuid": [bytes(16), b"x" * 16, *map(topic_id, range(1, 4))],
     "string": ["t"] * 6 + ["", "1", "retention.ms", "cleanup.policy", "consumer", "\0/ü", "x" * 32767],
     "bytes": [b"", bytes(9), b"\xff" * 9],
     "records": [(b"",), (batch(b"x"),)],

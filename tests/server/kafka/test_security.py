@@ -11,7 +11,7 @@ from openmessaging.serving.native.settings import Limits
 from openmessaging.serving.security.quotas import Quota
 from openmessaging.serving.security.users import changing
 from tests.server.kafka.conftest import KAFKA
-from tests.server.kafka.wire import LONG_MS, Transacting, Wire, batch, fetch, produce, sized
+from tests.server.kafka.wire import LONG_MS, Sharing, Transacting, Wire, batch, fetch, produce, sized
 from tests.servers import memory, serving
 from tests.serving.security.helpers import add_user
 from tests.serving.security.test_tls import Files
@@ -215,3 +215,13 @@ def test_a_transactional_id_is_for_those_who_may_send_to_its_topics(secured):
         assert producer.abort() == producer.init() == Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
     assert producer.wire.call(m.ListTransactionsRequest()).transaction_states == []
     assert Transacting(secured.user("successor", "send default://t")).refusal == 0
+
+
+def test_the_newer_groups_need_receive_for_the_group(secured):
+    wire = secured.user("alice", "receive default://t/g", "receive default://t/other", "look default://secret")
+    joined = wire.call(m.ConsumerGroupHeartbeatRequest("other", subscribed_topic_regex=".*"))
+    assert [each.topic_id for each in joined.assignment.topic_partitions] == [wire.topics()["t"].topic_id]
+    assert wire.call(m.ShareGroupHeartbeatRequest("g", subscribed_topic_names=["secret"])).error_code == GROUP
+    consumer = Sharing(wire)
+    consumer.topic_id = wire.topics()["secret"].topic_id
+    assert consumer.results()[0].error_code == wire.alter("g", "share.delivery.count.limit", "1", kind=32) == GROUP

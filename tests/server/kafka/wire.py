@@ -185,9 +185,9 @@ class Wire:
         found = self.call(m.DescribeConfigsRequest([m.DescribeConfigsResource(2, topic, None)])).results[0]
         return {each.name: each.value for each in found.configs}
 
-    def alter(self, topic, name, value, operation=0):
+    def alter(self, topic, name, value, operation=0, kind=2):
         change = m.IncrementalAlterConfigsAlterableConfig(name, operation, value)
-        request = m.IncrementalAlterConfigsRequest([m.IncrementalAlterConfigsResource(2, topic, [change])])
+        request = m.IncrementalAlterConfigsRequest([m.IncrementalAlterConfigsResource(kind, topic, [change])])
         return self.call(request).responses[0].error_code
 
 
@@ -231,3 +231,37 @@ class Transacting:
 
     def abort(self):
         return self.commit(committed=False)
+
+
+class Sharing:
+    """A member of the share group `g` that reads a topic's first partition."""
+
+    def __init__(self, wire, name="member", topic="t"):
+        self.wire, self.name, self.epoch = wire, name, 0
+        joined = wire.call(m.ShareGroupHeartbeatRequest("g", name, 0, None, [topic]))
+        self.topic_id = joined.assignment.topic_partitions[0].topic_id
+
+    def _call(self, kind, **fields):
+        self.epoch += 1
+        return self.wire.call(kind("g", self.name, self.epoch - 1, **fields))
+
+    def results(self, count=500, wait_ms=0):
+        topics = [m.ShareFetchFetchTopic(self.topic_id, [m.ShareFetchFetchPartition(0)])]
+        return (
+            self._call(m.ShareFetchRequest, topics=topics, max_records=count, max_wait_ms=wait_ms)
+            .responses[0]
+            .partitions
+        )
+
+    def fetch(self, *arguments, **more):
+        """The value and the delivery count of each acquired record, by offset."""
+        (found,) = self.results(*arguments, **more)
+        assert found.error_code == 0
+        records = records_in(found.records)
+        runs = [(range(x.first_offset, x.last_offset + 1), x.delivery_count) for x in found.acquired_records]
+        return {offset: (records[offset].value, count) for offsets, count in runs for offset in offsets}
+
+    def acknowledge(self, first, last, *types):
+        partition = m.AcknowledgePartition(0, [m.ShareAcknowledgeAcknowledgementBatch(first, last, types)])
+        response = self._call(m.ShareAcknowledgeRequest, topics=[m.AcknowledgeTopic(self.topic_id, [partition])])
+        return response.error_code or response.responses[0].partitions[0].error_code

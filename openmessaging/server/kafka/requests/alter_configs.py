@@ -1,4 +1,4 @@
-"""AlterConfigs and IncrementalAlterConfigs: replace all settings of a topic, or change some."""
+"""AlterConfigs and IncrementalAlterConfigs: replace all settings of a topic or a group, or change some."""
 
 from __future__ import annotations
 
@@ -6,22 +6,24 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 from openmessaging.broker.engine import Engine
-from openmessaging.broker.entry import Entry
+from openmessaging.broker.entry import Entry, PutGroupSettings, UpdateGroup
 from openmessaging.broker.topics import decisions
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.kafka.errors import Error, KafkaError
+from openmessaging.server.kafka import group_settings, settings
 from openmessaging.server.kafka import messages as m
-from openmessaging.server.kafka import settings
 from openmessaging.server.kafka.client import Client
+from openmessaging.server.kafka.names import EVERY_QUEUE
 from openmessaging.server.kafka.refusals import kafka_error
 from openmessaging.serving.security.grants import Action
 
 _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
+_LISTS = {name for name, each in settings.SETTINGS.items() if each.kind == settings.LIST}
 _Edit = Callable[[dict[str, str]], Mapping[str, str | None]]
 
 
 async def replace(client: Client, request: m.AlterConfigsRequest) -> m.AlterConfigsResponse:
-    """Give topics exactly these settings."""
+    """Give resources exactly these settings."""
     response = m.AlterConfigsResponse()
     for each in request.resources:
         result = m.AlterConfigsResourceResponse(0, None, each.resource_type, each.resource_name)
@@ -54,7 +56,7 @@ def _changed(resource: m.IncrementalAlterConfigsResource, before: dict[str, str]
             after[each.name] = each.value
         elif operation == _DELETE:
             after.pop(each.name, None)
-        elif operation in (_APPEND, _SUBTRACT) and settings.setting(each.name).kind == settings.LIST:
+        elif operation in (_APPEND, _SUBTRACT) and each.name in _LISTS:
             given = settings.items(each.value or "")
             others = [item for item in settings.items(settings.value(before, each.name)) if item not in given]
             after[each.name] = ",".join(others + given if operation == _APPEND else others)
@@ -63,9 +65,29 @@ def _changed(resource: m.IncrementalAlterConfigsResource, before: dict[str, str]
     return after
 
 
-def _alter(client: Client, kind: int, topic: str, edit: _Edit, dry: bool) -> None:
-    if kind != settings.TOPIC:
-        raise KafkaError(Error.INVALID_REQUEST, "only a topic's settings can be changed. The server's are in its file")
+def _alter(client: Client, kind: int, name: str, edit: _Edit, dry: bool) -> None:
+    if kind not in (settings.TOPIC, settings.GROUP):
+        raise KafkaError(Error.INVALID_REQUEST, "only topics and groups can be changed. The server has a settings file")
+    (_alter_topic if kind == settings.TOPIC else _alter_group)(client, name, edit, dry)
+
+
+def _alter_group(client: Client, group_id: str, edit: _Edit, dry: bool) -> None:
+    groups = client.coordinator.stored().get(group_id, [])
+    client.need_group(Action.MANAGE, group_id, [EVERY_QUEUE, *(each.queue.name for each in groups)])
+
+    def decide(engine: Engine, now_ms: int) -> Entry:
+        before = engine.group_settings.get(group_id, {})
+        if not before and len(engine.group_settings) >= group_settings.MAX_GROUPS:
+            reason = f"{group_settings.MAX_GROUPS:,} groups have settings. Delete those that are not needed"
+            raise KafkaError(Error.POLICY_VIOLATION, reason)
+        after = group_settings.checked(edit(before))
+        updates = [UpdateGroup(each.id, group_settings.config_changes(before, after, each.config)) for each in groups]
+        return Entry(now_ms, [*updates, PutGroupSettings(group_id, after)])
+
+    client.change(None, decide, dry=dry)
+
+
+def _alter_topic(client: Client, topic: str, edit: _Edit, dry: bool) -> None:
     queue = client.queue(topic, Action.MANAGE)
 
     def decide(engine: Engine, now_ms: int) -> Entry:

@@ -46,7 +46,7 @@ def _create(client: Client, topic: m.CreatableTopic, result: m.CreatableTopicRes
 
     client.change(None, decide, dry=dry)
     if not dry:
-        result.topic_id = names.topic_id(client.topics.engine.queue(name))
+        result.topic_id = names.topic_id(client.topics.engine.queue(name).id)
     result.num_partitions, result.replication_factor = count, len(brokers.replicas)
     result.configs = [
         m.CreatableTopicConfigs(key, text, False, source) for key, text, source, _ in settings.described(own)

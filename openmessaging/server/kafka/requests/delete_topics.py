@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka import names
 from openmessaging.server.kafka.client import Client
@@ -13,12 +12,10 @@ async def handle(client: Client, request: m.DeleteTopicsRequest) -> m.DeleteTopi
     """Delete the topics."""
     results = [m.DeletableTopicResult(name) for name in request.topic_names]
     results += [m.DeletableTopicResult(each.name, each.topic_id) for each in request.topics]
-    by_id = client.topics.by_id()
     for result in results:
         with client.reporting(result):
-            if (topic := by_id.get(result.topic_id) if result.name is None else result.name) is None:
-                raise KafkaError(Error.UNKNOWN_TOPIC_ID)
+            topic = client.topics.name_of(result.topic_id) if result.name is None else result.name
             queue = client.queue(topic, Action.MANAGE)
-            result.name, result.topic_id = topic, names.topic_id(queue)
+            result.name, result.topic_id = topic, names.topic_id(queue.id)
             await client.node.driver.delete_queue(queue.name)
     return m.DeleteTopicsResponse(responses=results)

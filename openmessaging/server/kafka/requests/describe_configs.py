@@ -1,4 +1,4 @@
-"""DescribeConfigs: the settings of a topic, or those of a broker that clients and tools ask for."""
+"""DescribeConfigs: the settings of a topic or a group, or those of a broker that clients and tools ask for."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from openmessaging.broker.membership.classic import INITIAL_DELAY
 from openmessaging.broker.topics.transactions import MAX_TIMEOUT_MS
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.config import join_address
+from openmessaging.server.kafka import group_settings, settings
 from openmessaging.server.kafka import messages as m
-from openmessaging.server.kafka import settings
 from openmessaging.server.kafka.client import Client
 from openmessaging.serving.security.grants import Action
 
@@ -23,7 +23,7 @@ async def handle(client: Client, request: m.DescribeConfigsRequest) -> m.Describ
             for key, text, source, value_type in _settings(client, kind, name):
                 if not keys or key in keys:
                     synonyms = [m.DescribeConfigsSynonym(key, text, source)] if request.include_synonyms else []
-                    fixed = kind != settings.TOPIC
+                    fixed = kind == settings.BROKER
                     found = m.DescribeConfigsResourceResult(key, text, fixed, source, False, synonyms, value_type)
                     result.configs.append(found)
     return response
@@ -33,10 +33,15 @@ def _settings(client: Client, kind: int, name: str) -> list[tuple[str, str, int,
     if kind == settings.TOPIC:
         queue = client.queue(name, Action.LOOK)
         return settings.described(settings.own_settings(queue), queue)
+    if kind == settings.GROUP:
+        client.need_group(Action.LOOK, name, client.coordinator.subscribed(name))
+        return group_settings.described(client.topics.engine.group_settings.get(name, {}))
     brokers = client.brokers()
     online = {str(broker_id): at for broker_id, at in brokers.online.items()}
     if kind != settings.BROKER or (name and name not in online):
-        raise KafkaError(Error.INVALID_REQUEST, f"only topics and these brokers have settings: {', '.join(online)}")
+        raise KafkaError(
+            Error.INVALID_REQUEST, f"only topics, groups and these brokers have settings: {', '.join(online)}"
+        )
     if not name:
         return []
     limits = client.topics.engine.limits

@@ -1,8 +1,8 @@
-"""DescribeGroups: a group's state and members. One of native consumers is `Empty`, an unknown one `Dead`."""
+"""DescribeGroups: a classic group's state and members. Any without members is `Empty`, and all others are `Dead`."""
 
 from __future__ import annotations
 
-from openmessaging.broker.membership.classic import Phase
+from openmessaging.broker.membership.classic import ClassicGroup, Phase
 from openmessaging.server.kafka import authorized
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.client import Client
@@ -12,17 +12,16 @@ from openmessaging.serving.security.grants import Action
 
 async def handle(client: Client, request: m.DescribeGroupsRequest) -> m.DescribeGroupsResponse:
     """Describe the groups."""
-    response, stored = m.DescribeGroupsResponse(), client.coordinator.stored() if client.listener.leads else {}
+    response, known = m.DescribeGroupsResponse(), client.visible_groups()
     for group_id in dict.fromkeys(request.groups):
         response.groups.append(result := m.DescribedGroup(group_id=group_id))
         with client.reporting(result):
             client.need_group(Action.LOOK, group_id, client.coordinator.subscribed(group_id))
-            group = client.coordinator.group(group_id)
-            queues = [*client.coordinator.subscribed(group_id), *(each.queue.name for each in stored.get(group_id, ()))]
+            group, queues = known.get(group_id, (None, []))
             if request.include_authorized_operations:
                 result.authorized_operations = authorized.on_group(client, group_id, queues)
-            if not group.members and not any(client.may(Action.LOOK, queue) for queue in queues):
-                result.group_state = "Dead"
+            if not isinstance(group, ClassicGroup):
+                result.group_state = "Dead" if group is None or group.members else Phase.EMPTY
                 continue
             result.group_state, result.protocol_type = group.phase, group.protocol_type or CONSUMER
             for each in group.members.values():

@@ -15,14 +15,14 @@ from openmessaging.serving.security.grants import Action
 
 async def handle(client: Client, request: m.DescribeTransactionsRequest) -> m.DescribeTransactionsResponse:
     """Describe the ids."""
-    results = [m.DescribeTransactionsTransactionState(0, name) for name in dict.fromkeys(request.transactional_ids)]
+    results = [m.TransactionState(0, name) for name in dict.fromkeys(request.transactional_ids)]
     for result in results:
         with client.reporting(result):
             client.topics.look(partial(_describe, client, result))
     return m.DescribeTransactionsResponse(0, results)
 
 
-def _describe(client: Client, result: m.DescribeTransactionsTransactionState, engine: Engine) -> None:
+def _describe(client: Client, result: m.TransactionState, engine: Engine) -> None:
     if (found := engine.transactions.get(result.transactional_id)) is None:
         raise KafkaError(Error.TRANSACTIONAL_ID_NOT_FOUND)
     if not transacting.may_use(client, found, Action.LOOK):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from openmessaging.broker.membership.classic import ClassicGroup
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.client import Client
 from openmessaging.serving.security.grants import Action
@@ -10,7 +11,7 @@ from openmessaging.serving.security.grants import Action
 async def handle(client: Client, request: m.HeartbeatRequest) -> m.HeartbeatResponse:
     """Note that the member is alive."""
     with client.reporting(response := m.HeartbeatResponse()):
-        group = client.coordinator.group(request.group_id)
+        group = client.coordinator.typed(request.group_id, ClassicGroup)
         member = group.member(request.member_id, request.group_instance_id, request.generation_id)
         client.need_group(Action.RECEIVE, request.group_id, member.queues)
         group.heartbeat(client.coordinator.now(), member)

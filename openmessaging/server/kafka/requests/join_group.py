@@ -9,19 +9,16 @@ import asyncio
 import uuid
 from contextlib import suppress
 
-from openmessaging.broker.membership.classic import Joined, Member
-from openmessaging.model.destination import DEFAULT_NAMESPACE
+from openmessaging.broker.membership.classic import ClassicGroup, Joined, Member
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.client import Client
 from openmessaging.server.kafka.codec import Reader
 from openmessaging.server.kafka.coordinator import CONSUMER
-from openmessaging.server.kafka.names import group_name
+from openmessaging.server.kafka.names import EVERY_QUEUE, group_name
 from openmessaging.serving.security.grants import Action
 
 MAX_SESSION_MS = 1_800_000
-_EVERY_QUEUE = frozenset((f"{DEFAULT_NAMESPACE}://*",))
-"""Stands for the queues of a member that is no consumer. Only a grant for all queues matches it."""
 
 
 async def handle(client: Client, request: m.JoinGroupRequest) -> m.JoinGroupResponse:
@@ -35,7 +32,7 @@ async def handle(client: Client, request: m.JoinGroupRequest) -> m.JoinGroupResp
         client.need_group(Action.RECEIVE, group_id, member.queues | coordinator.subscribed(group_id))
         for queue in member.queues:
             coordinator.check_no_natives(queue, group_id, Error.INCONSISTENT_GROUP_PROTOCOL)
-        with coordinator.changing(group_id) as group:
+        with client.changing_group(group_id, ClassicGroup) as group:
             if not request.member_id and member.instance_id is None and client.version >= 4:
                 group.invite(coordinator.now(), member, request.protocol_type)
                 response.member_id = member.id
@@ -80,12 +77,12 @@ def _member(client: Client, request: m.JoinGroupRequest) -> Member:
 def _subscribed(client: Client, request: m.JoinGroupRequest) -> frozenset[str]:
     """The queues of a member. Every version of a consumer's subscription has its topics after the version number."""
     if request.protocol_type != CONSUMER or not request.protocols:
-        return _EVERY_QUEUE
+        return frozenset((EVERY_QUEUE,))
     reader, queues = Reader(request.protocols[0].metadata, 2), set()
     try:
         for _ in reader.counted(int.from_bytes(reader.take(4))):
             with suppress(KafkaError):  # Metadata tells the consumer of an invalid name
                 queues.add(client.topics.queue_name(reader.take(int.from_bytes(reader.take(2))).decode()))
     except ValueError:
-        return _EVERY_QUEUE
+        return frozenset((EVERY_QUEUE,))
     return frozenset(queues)

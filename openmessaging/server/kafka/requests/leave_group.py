@@ -9,14 +9,14 @@ from openmessaging.serving.security.grants import Action
 
 async def handle(client: Client, request: m.LeaveGroupRequest) -> m.LeaveGroupResponse:
     """Remove the members. Up to version 2 there is one."""
-    response = m.LeaveGroupResponse()
-    with client.reporting(response), client.coordinator.changing(request.group_id) as group:
-        coordinator = client.coordinator
-        client.need_group(Action.RECEIVE, request.group_id, coordinator.subscribed(request.group_id))
-        if client.version < 3:
-            group.leave(coordinator.now(), request.member_id, None)
-        for each in request.members:
-            response.members.append(result := m.MemberResponse(each.member_id, each.group_instance_id))
-            with client.reporting(result):
-                group.leave(coordinator.now(), each.member_id, each.group_instance_id)
+    with client.reporting(response := m.LeaveGroupResponse()):
+        coordinator, group_id = client.coordinator, request.group_id
+        client.need_group(Action.RECEIVE, group_id, coordinator.subscribed(group_id))
+        with client.changing_group(group_id, type(coordinator.group(group_id))) as group:
+            if client.version < 3:
+                group.leave(coordinator.now(), request.member_id, None)
+            for each in request.members:
+                response.members.append(result := m.MemberResponse(each.member_id, each.group_instance_id))
+                with client.reporting(result):
+                    group.leave(coordinator.now(), each.member_id, each.group_instance_id)
     return response

@@ -1,27 +1,18 @@
-"""ListGroups: the groups with members or offsets, native ones too, on queues that the user may see."""
+"""ListGroups: the groups with members or offsets, native ones too. Clients ask every broker; a follower has none."""
 
 from __future__ import annotations
 
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.client import Client
 from openmessaging.server.kafka.coordinator import CONSUMER
-from openmessaging.serving.security.grants import Action
-
-_TYPE = "classic"
 
 
 async def handle(client: Client, request: m.ListGroupsRequest) -> m.ListGroupsResponse:
-    """List the groups of the given states, or all."""
-    if not client.listener.leads:  # clients ask every broker
-        return m.ListGroupsResponse()
-    response, coordinator = m.ListGroupsResponse(), client.coordinator
-    if request.types_filter and _TYPE not in map(str.lower, request.types_filter):
-        return response
-    stored, states = coordinator.stored(), {state.lower() for state in request.states_filter}
-    for group_id in sorted({*stored, *coordinator.groups}):
-        group = coordinator.group(group_id)
-        queues = [*coordinator.subscribed(group_id), *(each.queue.name for each in stored.get(group_id, ()))]
-        visible = not queues or any(client.may(Action.LOOK, queue) for queue in queues)
-        if visible and (not states or group.phase.lower() in states):
-            response.groups.append(m.ListedGroup(group_id, group.protocol_type or CONSUMER, group.phase, _TYPE))
-    return response
+    """List the groups of the given states and types, or all."""
+    states, kinds = set(map(str.lower, request.states_filter)), set(map(str.lower, request.types_filter))
+    found = [
+        m.ListedGroup(group_id, group.protocol_type or CONSUMER, group.phase, group.kind)
+        for group_id, (group, _) in sorted(client.visible_groups().items())
+        if (not states or group.phase.lower() in states) and (not kinds or group.kind in kinds)
+    ]
+    return m.ListGroupsResponse(groups=found)

@@ -12,7 +12,6 @@ from openmessaging.broker.entry import Entry
 from openmessaging.broker.queue import Queue
 from openmessaging.broker.topics import decisions
 from openmessaging.broker.topics.reader import LEADER_EPOCH
-from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka import authorized, names
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.brokers import CLUSTER_ID, Brokers
@@ -33,15 +32,13 @@ async def handle(client: Client, request: m.MetadataRequest) -> m.MetadataRespon
             if client.may(Action.LOOK, queue.name):
                 response.topics.append(describe(m.MetadataResponseTopic(name=topic), queue))
         return response
-    by_id = client.topics.by_id() if any(any(each.topic_id) for each in request.topics) else {}
     for wanted in dict.fromkeys(each.topic_id if any(each.topic_id) else each.name or "" for each in request.topics):
         response.topics.append(result := m.MetadataResponseTopic())
         with client.reporting(result):
             if isinstance(wanted, bytes):
                 result.topic_id = wanted
-                if wanted not in by_id:
-                    raise KafkaError(Error.UNKNOWN_TOPIC_ID)
-                describe(result, client.queue(by_id[wanted], Action.LOOK)).name = by_id[wanted]
+                topic = client.topics.name_of(wanted)
+                describe(result, client.queue(topic, Action.LOOK)).name = topic
             else:
                 result.name = wanted
                 if request.allow_auto_topic_creation:
@@ -67,8 +64,8 @@ def _describe(
 ) -> m.MetadataResponseTopic:
     if request.include_topic_authorized_operations:
         result.topic_authorized_operations = authorized.on_topic(client, queue.name)
-    result.topic_id = names.topic_id(queue)
-    replicas = brokers.replicas, list(brokers.online), [each for each in brokers.replicas if each not in brokers.online]
+    result.topic_id = names.topic_id(queue.id)
+    replicas = brokers.replicas, brokers.in_sync, [each for each in brokers.replicas if each not in brokers.online]
     result.partitions = [
         m.MetadataResponsePartition(0, number, brokers.leader, LEADER_EPOCH, *replicas) for number in range(queue.count)
     ]

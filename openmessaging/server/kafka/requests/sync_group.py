@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from openmessaging.broker.membership.classic import ClassicGroup
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.client import Client
@@ -15,7 +16,7 @@ async def handle(client: Client, request: m.SyncGroupRequest) -> m.SyncGroupResp
     response = m.SyncGroupResponse()
     answer: asyncio.Future[bytes | KafkaError] = asyncio.get_running_loop().create_future()
     with client.reporting(response):
-        with client.coordinator.changing(request.group_id) as group:
+        with client.changing_group(request.group_id, ClassicGroup) as group:
             member = group.member(request.member_id, request.group_instance_id, request.generation_id)
             client.need_group(Action.RECEIVE, request.group_id, member.queues)
             kind, protocol = group.protocol_type, group.protocol

@@ -13,12 +13,15 @@ from openmessaging.server.kafka.requests import (
     add_offsets_to_txn,
     add_partitions_to_txn,
     alter_configs,
+    alter_share_group_offsets,
     api_versions,
+    consumer_group_describe,
     consumer_group_heartbeat,
     create_partitions,
     create_topics,
     delete_groups,
     delete_records,
+    delete_share_group_offsets,
     delete_topics,
     describe_acls,
     describe_cluster,
@@ -26,6 +29,7 @@ from openmessaging.server.kafka.requests import (
     describe_groups,
     describe_log_dirs,
     describe_producers,
+    describe_share_group_offsets,
     describe_transactions,
     end_txn,
     fetch,
@@ -44,6 +48,9 @@ from openmessaging.server.kafka.requests import (
     offset_for_leader_epoch,
     produce,
     sasl,
+    share_acknowledge,
+    share_fetch,
+    share_group_heartbeat,
     sync_group,
     txn_offset_commit,
 )
@@ -87,9 +94,24 @@ HANDLERS: dict[type[Message], Callable[[Client, Any], Awaitable[Message | None]]
     m.DescribeTransactionsRequest: describe_transactions.handle,
     m.ListTransactionsRequest: list_transactions.handle,
     m.ConsumerGroupHeartbeatRequest: consumer_group_heartbeat.handle,
+    m.ConsumerGroupDescribeRequest: consumer_group_describe.consumer_groups,
+    m.ShareGroupDescribeRequest: consumer_group_describe.share_groups,
+    m.ShareGroupHeartbeatRequest: share_group_heartbeat.handle,
+    m.ShareFetchRequest: share_fetch.handle,
+    m.ShareAcknowledgeRequest: share_acknowledge.handle,
+    m.DescribeShareGroupOffsetsRequest: describe_share_group_offsets.handle,
+    m.AlterShareGroupOffsetsRequest: alter_share_group_offsets.handle,
+    m.DeleteShareGroupOffsetsRequest: delete_share_group_offsets.handle,
 }
 BEFORE_SIGN_IN = (m.ApiVersionsRequest, m.SaslHandshakeRequest, m.SaslAuthenticateRequest)
-_MAY_BE_STALE = (*BEFORE_SIGN_IN, m.FetchRequest, m.HeartbeatRequest)
+_MAY_BE_STALE = (
+    *BEFORE_SIGN_IN,
+    m.FetchRequest,
+    m.ShareFetchRequest,
+    m.HeartbeatRequest,
+    m.ConsumerGroupHeartbeatRequest,
+    m.ShareGroupHeartbeatRequest,
+)
 """Frequent requests that a replaced leader may answer without harm, unless it refuses them."""
 
 
