@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from openmessaging.server.config import join_address
@@ -12,6 +13,7 @@ from openmessaging.server.kafka.coordinator import Coordinator
 from openmessaging.server.kafka.forwarding import Forwarder
 from openmessaging.server.kafka.refusals import RefusalLog
 from openmessaging.server.kafka.topics import Topics
+from openmessaging.serving.exposition import Family, single
 from openmessaging.serving.listener import Listener
 from openmessaging.serving.spi import Driver
 from openmessaging.system.heap import keep_buffers_on_heap
@@ -45,6 +47,13 @@ class KafkaListener(Listener):
         self.draining = False
         self._address, self._tls = address, tls
         self._server: asyncio.Server | None = None
+        node.metrics.gauges.append(self._gauges)
+
+    def _gauges(self) -> Iterable[Family]:
+        found = {} if self.coordinator is None else self.coordinator.topics.engine.transactions.open.copy()
+        age = max([0, *(self.node.now_ms() - each.started_ms for each in found.values())]) / 1000
+        yield single("oms_kafka_open_transactions", "gauge", "Open transactions of Kafka's producers", len(found))
+        yield single("oms_kafka_transaction_age_seconds", "gauge", "Age of the oldest open one", age)
 
     def _coordinator_of(self, store: Driver) -> Coordinator | None:
         outdated = tuple if self.node.cluster is None else self.node.cluster.outdated_nodes

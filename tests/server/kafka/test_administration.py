@@ -9,7 +9,7 @@ from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.configure import configure
 from openmessaging.serving.security import Security
 from tests.server.kafka.conftest import KAFKA
-from tests.server.kafka.wire import Wire, batch, join
+from tests.server.kafka.wire import Transacting, Wire, batch, join
 from tests.servers import config_of, memory, serving
 from tests.waiting import PATIENCE, until
 
@@ -114,10 +114,12 @@ def test_operators_see_the_client_and_its_group():
         joined = wire.join_alone("g")
         for offset in (0, 2):
             wire.commit("g", "t", offset, joined=joined)
+        Transacting(wire).add("t")
         (client,) = http.get("/v1/connections").json()["connections"]
         assert (client["client"], client["groups"]) == ("test (Kafka)", [["default://t", "g"]])
         assert set(http.get("/metrics").text.splitlines()) > {
             'oms_connections{protocol="kafka"} 1',
+            "oms_kafka_open_transactions 1",
             'oms_group_lag_messages{queue="default://t",group="g"} 1',
             'oms_group_acknowledged_messages_total{queue="default://t",group="g"} 2',
         }
