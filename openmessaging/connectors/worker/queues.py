@@ -18,6 +18,8 @@ from openmessaging.runtime.aio.consuming.pull import PullConsumer
 SOURCE = "source"
 LEASE = 86_400.0
 """Seconds. No lease needs to expire: a task that starts takes back what its predecessor held."""
+_SEEKS_BY_PARTITION = ("memory", "embedded", "oms", "http", "https", "redis")
+"""The systems on which a task can move its group in one partition without disturbing the others."""
 KAFKA_SESSION = 10.0
 NEVER_DEAD = Backoff(initial=0.0, max_delivery=1_000_000_000)
 """Crashes and outages say nothing about a record, so the broker must not make a dead letter of it."""
@@ -41,16 +43,16 @@ def sink_tasks(mq: AccessPoint, pipeline: Pipeline) -> int:
 
 def assigns_partitions(mq: AccessPoint) -> bool:
     """Whether a consumer group gives each partition to one connection, as Kafka's do."""
-    return Capability.ATOMIC_BATCH in mq.capabilities and Capability.SHARE not in mq.capabilities
+    return mq.system == "kafka"
 
 
 def reads_by_offset(mq: AccessPoint, pipeline: Pipeline) -> bool:
     """Whether sinks read partitions directly, and use their group only to store the position."""
     if not {Capability.BROWSE, Capability.SEEK, Capability.SHARE} <= mq.capabilities:
         return False
-    if Capability.ATOMIC_BATCH in mq.capabilities:  # our own store and Redis
-        return pipeline.tasks > 1
-    return Capability.PREPARE in mq.capabilities  # RocketMQ redelivers out of order even to a single consumer
+    if mq.system == "rocketmq":  # it redelivers out of order even to a single consumer
+        return True
+    return pipeline.tasks > 1 and mq.system in _SEEKS_BY_PARTITION and Capability.ATOMIC_BATCH in mq.capabilities
 
 
 def group_of(pipeline: Pipeline, sink: str) -> str:

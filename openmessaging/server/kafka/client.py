@@ -18,6 +18,7 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka import brokers
 from openmessaging.server.kafka import messages as m
+from openmessaging.server.kafka.addressees import TO_ANY_BROKER
 from openmessaging.server.kafka.codec import Message
 from openmessaging.server.kafka.coordinator import AnyGroup, Coordinator, G
 from openmessaging.server.kafka.frames import Request
@@ -92,7 +93,7 @@ class Client:
         """The groups. Raises KafkaError on a follower."""
         if self.listener.coordinator is None or not self.listener.leads:
             self._has_lost_batch |= self.request is m.ProduceRequest
-            raise KafkaError(Error.NOT_LEADER_OR_FOLLOWER)
+            raise Hangup if self.request in TO_ANY_BROKER else KafkaError(Error.NOT_LEADER_OR_FOLLOWER)
         if self._has_lost_batch:  # the next batch on this connection would overtake it
             raise Hangup
         self.uses_store = True
@@ -210,6 +211,14 @@ class Client:
         """As `Coordinator.changing`. The answer waits until the change is stored."""
         self.needs_confirmation = True
         return self.coordinator.changing(group_id, kind)
+
+    def coordinates(self) -> bool:
+        """Whether this node has the groups and transactions to list. Raises KafkaError while no node may have them."""
+        if self.node.cluster is None or self.listener.leads:
+            return True
+        if self.node.cluster.leadership.other_leader is None:
+            raise KafkaError(Error.COORDINATOR_LOAD_IN_PROGRESS)
+        return False
 
     def visible_groups(self) -> dict[str, tuple[AnyGroup, list[str]]]:
         """As `Coordinator.all`, those with a queue that the user may see; none on a follower."""

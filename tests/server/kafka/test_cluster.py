@@ -100,6 +100,13 @@ def test_a_leader_without_a_majority_gives_no_final_answer(nodes, monkeypatch):
     assert [wire.call(request) for wire, request in zip(wires, requests, strict=True)] == [None] * 4
 
 
+def test_a_node_without_a_leader_does_not_say_that_there_are_no_groups_or_transactions(tmp_path):
+    with Brokers(tmp_path) as nodes:
+        nodes.start("a")
+        for request in (m.ListGroupsRequest(), m.ListTransactionsRequest()):
+            assert nodes.connect("a").call(request).error_code == Error.COORDINATOR_LOAD_IN_PROGRESS
+
+
 def test_a_dead_broker_is_listed_for_a_while_but_not_as_in_sync(nodes, monkeypatch):
     wire, core = nodes.connect(nodes.leader()), nodes[nodes.leader()].leadership.replica.core
     wire.create("t")

@@ -18,7 +18,9 @@ from msgspec.structs import replace
 
 from openmessaging.broker import snapshot, store
 from openmessaging.broker.leader import LeaderRunner
+from openmessaging.broker.queue import Partition
 from openmessaging.broker.replicated import ReplicatedStore
+from openmessaging.broker.topics import transactions
 from openmessaging.drivers.oms.binding import Binding
 from openmessaging.ledger import replica
 from openmessaging.ledger.leader_storage import LeaderStorage
@@ -251,6 +253,15 @@ MISTAKES = {
     ),
     "follower's index ignores moved batches": Mistake(
         "broker", ReplicatedStore, "apply", _without(PartitionIndexes, "relocate")
+    ),
+    # Kafka's protocol
+    "aborted batches not hidden": Mistake("kafka", Partition, "hides", _returns(False)),
+    "batch stored outside its transaction": Mistake("kafka", transactions, "check_batch", _returns(None)),
+    "open and aborted transactions not in the snapshot": Mistake(
+        "kafka", snapshot, "_load_kafka", lambda right, state, kafka: right(state, replace(kafka, indexes={}))
+    ),
+    "members not in the snapshot": Mistake(
+        "kafka", snapshot, "_load_kafka", lambda right, state, kafka: right(state, replace(kafka, memberships={}))
     ),
 }
 

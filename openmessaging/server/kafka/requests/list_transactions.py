@@ -14,12 +14,13 @@ _STATES = {*Status, "PrepareCommit", "PrepareAbort", "PrepareEpochFence", "Dead"
 async def handle(client: Client, request: m.ListTransactionsRequest) -> m.ListTransactionsResponse:
     """List the ids that pass all filters."""
     states, producers, now_ms = set(request.state_filters), set(request.producer_id_filters), client.node.now_ms()
-    found = [
-        m.ListTransactionsTransactionState(each.id, each.producer_id, each.status)
-        for each in (client.topics.look(lambda engine: engine.transactions.all()) if client.listener.leads else ())
-        if (not states or each.status in states)
-        and (not producers or each.producer_id in producers)
-        and (request.duration_filter < 0 or now_ms - each.started_ms > request.duration_filter)
-        and transacting.may_use(client, each, Action.LOOK)
-    ]
-    return m.ListTransactionsResponse(0, 0, sorted(states - _STATES), found)
+    with client.reporting(response := m.ListTransactionsResponse(0, 0, sorted(states - _STATES))):
+        response.transaction_states = [
+            m.ListTransactionsTransactionState(each.id, each.producer_id, each.status)
+            for each in (client.topics.look(lambda engine: engine.transactions.all()) if client.coordinates() else ())
+            if (not states or each.status in states)
+            and (not producers or each.producer_id in producers)
+            and (request.duration_filter < 0 or now_ms - each.started_ms > request.duration_filter)
+            and transacting.may_use(client, each, Action.LOOK)
+        ]
+    return response

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from openmessaging.model.kafka.errors import KafkaError
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.client import Client
 from openmessaging.server.kafka.codec import Message, Parts
 from openmessaging.server.kafka.frames import Request
+from openmessaging.server.kafka.refusals import Hangup
 from openmessaging.server.kafka.requests import (
     add_offsets_to_txn,
     add_partitions_to_txn,
@@ -119,6 +121,9 @@ async def respond(client: Client, request: Request) -> Parts:
     """Handle a request, and return the response's frame, if any. Send it after `Client.settle`."""
     if request.body is None:
         return request.answer(api_versions.unsupported())
-    response = await HANDLERS[client.request](client, request.body)
+    try:
+        response = await HANDLERS[client.request](client, request.body)
+    except KafkaError as refusal:  # the leadership ended just after the handler had checked it
+        raise Hangup(refusal.reason) from refusal
     client.needs_confirmation |= not client.has_written and client.request not in _MAY_BE_STALE
     return [] if response is None else request.answer(response)
