@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -101,7 +102,7 @@ class Mirror:
         OMSRuntimeException 1418 if the saved positions do not match the source or the target.
         """
         source, target = await self._from.get_driver(), await self._to.get_driver()
-        state = State(self._state_path)
+        state, producers = State(self._state_path), _Producers(target, self.name)
         copied = 0
 
         def count(queue: str, more: int) -> None:
@@ -112,12 +113,28 @@ class Mirror:
         try:
             async with asyncio.TaskGroup() as group:
                 for step in plan.steps:
-                    run = _Run(source, target, step, self.name, state, self._start, self._follow, count)
+                    run = _Run(source, target, step, self.name, state, producers, self._start, self._follow, count)
                     await run.prepare()
                     group.create_task(run.copy())
         except BaseExceptionGroup as failures:
             raise _first(failures) from failures
         return copied
+
+
+class _Producers:
+    """A mirror's named producers, one per partition number. Its queues share them: opening one again would fence it."""
+
+    def __init__(self, target: Driver, name: str) -> None:
+        self._target, self._name = target, name
+        self._opened: dict[int, ProducerEpoch] = {}
+        self.locks: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
+        """Held while a producer is opened or used."""
+
+    async def open(self, number: int) -> ProducerEpoch:
+        async with self.locks[number]:
+            if number not in self._opened:
+                self._opened[number] = await self._target.open_producer(f"mirror.{self._name}.{number}")
+        return self._opened[number]
 
 
 class _Run:
@@ -130,6 +147,7 @@ class _Run:
         step: Step,
         name: str,
         state: State,
+        producers: _Producers,
         start: str,
         follow: bool,
         progress: Progress,
@@ -140,6 +158,7 @@ class _Run:
         self._queue = step.queue
         self._name = name
         self._state = state
+        self._producers = producers
         self._start = start
         self._follow = follow
         self._was_there = step.is_there
@@ -198,7 +217,8 @@ class _Run:
 
         async def store(left: list[Taken], position: int, count: int) -> None:
             if left:
-                await self._writer.write(left, producer)
+                async with self._producers.locks[number] if producer else nullcontext():
+                    await self._writer.write(left, producer)
             if producer is None:
                 self._state.save(self._queue, number, position)
             self._progress(self._queue, count)
@@ -236,7 +256,7 @@ class _Run:
         first, end = info.offsets[number]
         producer = mark = None
         if self._numbers:
-            producer = await self._target.open_producer(f"mirror.{self._name}.{number}")
+            producer = await self._producers.open(number)
             last = producer.sequences.get(self._queue)
             reached = None if last is None else last + 1
         else:

@@ -327,3 +327,13 @@ async def test_a_batch_that_is_stored_as_the_mirror_is_stopped_is_counted(tmp_pa
         with pytest.raises(asyncio.CancelledError):
             await running
     assert counts == [1]
+
+
+async def test_several_queues_are_mirrored_together_and_resumed() -> None:
+    async with access_point("oms:embedded://./here") as here, access_point("oms:embedded://./there") as there:
+        for _ in range(2):
+            async with here.create_producer() as producer:
+                await producer.send([producer.create_message(queue, b"x") for queue in "abc" * 2_500])
+            copying = Mirror(here, there, name="all", state=Path("state.json"))
+            assert await copying.run(await copying.plan(), lambda *_: None) == 7_500
+        assert [(await compare(here, there, queue)).is_none for queue in "abc"] == [True] * 3
