@@ -299,6 +299,11 @@ def describe_queue(queue: Queue) -> QueueInfo:
         priority_partitions,
         delayed,
         expired,
+        [
+            (each.number, each.unstable_end - each.visible)
+            for each in queue.partitions
+            if each.unstable_end > each.visible
+        ],
     )
 
 

@@ -728,7 +728,7 @@ class FetchPlan:
         deadline_ms = self.now_ms + self._lifetime_ms
         while self.open and start < end:
             holes: list[tuple[int, int]] = []
-            if cursor.partition.may_have_holes(start):
+            if start < cursor.partition.compacted or start < cursor.partition.transactions.end:
                 stop, holes = self._contents.live(partition_id, start, end, self.messages)
             else:
                 stop = min(end, start + self.messages)

@@ -107,10 +107,6 @@ class Partition:
         """What `visible` will be once the log is synced."""
         return next(iter(self.transactions.open.values()), self.end)
 
-    def may_have_holes(self, start: int) -> bool:
-        """Whether offsets from `start` on may lack a message, because of compaction or a transaction."""
-        return start < self.compacted or start < self.transactions.end
-
     def hides(self, head: bytes, last: int) -> bool:
         """Whether the stored batch whose last offset is given is a marker, or was aborted. Needs no lock."""
         if (header := transactional_header(head)) is None:

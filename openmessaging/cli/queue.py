@@ -18,6 +18,7 @@ from openmessaging.cli.output import as_text, escape_controls, print_fields, pri
 from openmessaging.model.access_point import resolve
 from openmessaging.model.replay import CopyInfo
 from openmessaging.model.settings import NATIVE_SETTINGS
+from openmessaging.model.spi import QueueInfo
 from openmessaging.model.url_options import typed
 
 
@@ -167,6 +168,8 @@ def describe(queue: str, url: str | None, as_json: bool) -> None:
         if at >= info.partitions:
             base, priority = info.priority_partitions[at - info.partitions]
             fields[f"partition {at}"] = f"offsets {first} to {end}, priority {priority} of partition {base}"
+    for at, count in info.held_back:
+        fields[f"partition {at}"] = f"{fields[f'partition {at}']}, and {count:,} held back by an open transaction"
     print_fields(fields)
 
 
@@ -221,7 +224,13 @@ def purge(queue: str, yes: bool, url: str | None, as_json: bool) -> None:
         info = manager.describe_queue(queue)
         confirm(f"Drop all {info.messages:,} messages of {info.name}?", yes)
         dropped = manager.purge_queue(queue)
+    _note_held_back(info)
     _print_result(as_json, {"queue": info.name, "purged": dropped}, f"dropped {dropped:,} messages of {info.name}")
+
+
+def _note_held_back(info: QueueInfo) -> None:
+    if held := sum(count for _, count in info.held_back):
+        click.echo(f"{held:,} messages of {info.name} are left out: an open transaction holds them back", err=True)
 
 
 def _print_result(as_json: bool, document: dict[str, Any], text: str) -> None:
@@ -252,6 +261,7 @@ def copy(source: str, target: str, start: str, until: str, name: str | None, url
     with connected(url) as access_point, _bar() as show:
         manager = access_point.resource_manager()
         manager.describe_queue(target)
+        _note_held_back(manager.describe_queue(source))
         info = manager.copy_queue(source, target, position(start), position(until), name=name, progress=show)
     if as_json:
         print_json(info)

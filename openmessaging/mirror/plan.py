@@ -74,6 +74,8 @@ async def step_of(source: Driver, target: Driver, queue: str) -> Step:
         losses.append("messages keep their priority as a header, and none overtakes another there")
     if info.delayed:
         losses.append(f"{info.delayed:,} messages are not due yet: they are copied once they are, with --follow")
+    if held := sum(count for _, count in info.held_back):
+        losses.append(f"an open transaction holds back {held:,} messages: they are copied once it ends, with --follow")
     settings = _settings(info.config)
     if settings:
         losses.append(f"its settings are not copied: {', '.join(f'{k}={v!r}' for k, v in sorted(settings.items()))}")

@@ -194,6 +194,8 @@ class QueueInfo(msgspec.Struct, frozen=True):
     """Messages that are not due yet."""
     expired: int = 0
     """Messages that expired before delivery, over all groups."""
+    held_back: list[tuple[int, int]] = []
+    """(partition, messages) for those that cannot be read until a Kafka producer ends its transaction on our store."""
 
     @property
     def priority_partitions(self) -> list[tuple[int, int]]:

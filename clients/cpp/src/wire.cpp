@@ -117,7 +117,7 @@ void get(Reader& in, GroupInfo& value) {
 }
 
 void put(Writer& out, const QueueInfo& value) {
-    out.map(9);
+    out.map(10);
     out.text("name"); put(out, value.name);
     out.text("partitions"); put(out, value.partitions);
     out.text("messages"); put(out, value.messages);
@@ -127,10 +127,11 @@ void put(Writer& out, const QueueInfo& value) {
     out.text("lanes"); put(out, value.lanes);
     out.text("delayed"); put(out, value.delayed);
     out.text("expired"); put(out, value.expired);
+    out.text("held_back"); put(out, value.held_back);
 }
 
 void get(Reader& in, QueueInfo& value) {
-    static constexpr std::string_view names[] = {"name", "partitions", "messages", "offsets", "groups", "config", "lanes", "delayed", "expired"};
+    static constexpr std::string_view names[] = {"name", "partitions", "messages", "offsets", "groups", "config", "lanes", "delayed", "expired", "held_back"};
     MapFields fields(in, names, 0b111111);
     while (fields.next()) {
         switch (fields.place()) {
@@ -143,6 +144,7 @@ void get(Reader& in, QueueInfo& value) {
             case 6: get(in, value.lanes); break;
             case 7: get(in, value.delayed); break;
             case 8: get(in, value.expired); break;
+            case 9: get(in, value.held_back); break;
             default: in.skip();
         }
     }

@@ -34,7 +34,7 @@ class Browser:
                 found = self._partition(destination, partition)
                 start = max(offset, found.start)
                 end = min(found.visible, start + max_messages)
-                if found.may_have_holes(start):
+                if start < max(found.compacted, found.transactions.end):
                     end, holes = runner.contents.live(found.id, start, found.visible, max_messages)
                     if holes == [(start, end)]:
                         offset = end

@@ -64,6 +64,7 @@ class ShareConsumer:
         runner = self._runner
         batches: dict[tuple[int, int], tuple[IndexEntry, list[Run]]] = {}
         with runner.lock:
+            count = 1 if _nears_dead_letters(group, runner.tick_locked(), count) else count
             found = runner.lease_locked(group, count, budget.max_bytes - budget.bytes, wake, numbers=numbers)
             if found == []:
                 return None
@@ -144,3 +145,10 @@ class ShareConsumer:
                 else:
                     stage(engine.decide_nack(now_ms, *ids, offsets, None, "released by a Kafka consumer"))
                 offsets = [each for each in offsets if ranges.holds(lease.left, each, each + 1)]
+
+
+def _nears_dead_letters(group: Group, now_ms: int, count: int) -> bool:
+    """Whether a record is due for one of its last two deliveries. Those are made alone, so that a record which crashes
+    its consumer does not take its neighbours to the dead letters."""
+    least = max(group.config.backoff.max_delivery - 2, 1)
+    return any(span.attempt >= least for cursor in group.cursors for span in cursor.waiting.due(now_ms, count))

@@ -33,6 +33,8 @@ def checked(given: Mapping[str, str | None]) -> dict[str, str]:
     """Validate all settings of a group. Raises KafkaError."""
     own = settings.checked(given, SETTINGS)
     start_ms(own, 0)
+    if _number(own, _LOCK) < 1000:  # seconds were meant, and every record would become a dead letter
+        raise KafkaError(Error.INVALID_CONFIG, f"{_LOCK} is in milliseconds, and must be at least 1000")
     for kind in ("consumer", "share"):
         interval_ms, timeout_ms = heartbeats(own, kind)
         if interval_ms >= timeout_ms:

@@ -94,8 +94,11 @@ def checked(given: Mapping[str, str | None], known: Mapping[str, Setting] = SETT
         bits = {INT: 31, LONG: 63}.get(kind)
         if text is None or not re.fullmatch(values, text := text.strip()) or (bits and int(text).bit_length() > bits):
             form = f"a whole number without a unit, of at most {bits} bits" if bits else f"a value such as {default!r}"
+            form += ", above 0" if bits and not re.fullmatch(values, "0") else ""
             raise KafkaError(Error.INVALID_CONFIG, f"{name} cannot be {text!r}. Give {form}")
         settings[name] = text
+    if int(value(settings, "min.compaction.lag.ms")) > int(value(settings, "max.compaction.lag.ms")):
+        raise KafkaError(Error.INVALID_CONFIG, "min.compaction.lag.ms must not exceed max.compaction.lag.ms")
     return settings
 
 

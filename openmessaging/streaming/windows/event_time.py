@@ -27,6 +27,8 @@ class Activity(msgspec.Struct):
     """The monotonic time of its last accepted message, or else of the first look at it."""
     at_end: bool = False
     """Whether the current step found nothing more to read."""
+    is_held_back: bool = False
+    """Whether messages wait for the end of a Kafka transaction."""
 
     @property
     def time(self) -> int:
@@ -73,7 +75,7 @@ class EventTime:
 
     def is_idle(self, partition: Activity, now: int) -> bool:
         """Whether a partition is idle, and so no longer holds back the watermark."""
-        if self._idle is None or partition.heard_at is None:
+        if self._idle is None or partition.heard_at is None or partition.is_held_back:
             return False
         return partition.at_end and now - partition.heard_at >= self._idle
 

@@ -91,14 +91,14 @@ class Source:
         """Find new partitions and the end of each. Raises OMSRuntimeException 1501 if unread messages are gone."""
         info = self._driver.describe_queue(self.queue)
         offsets, may_lose = info.offsets, not self._is_described and info.config.get("retention") != "consumed"
-        self._is_described = True
+        self._is_described, held_back = True, dict(info.held_back)
         if len(offsets) < len(self.partitions):
             raise self._gone(f"{self.queue} was made anew: it has fewer partitions than before")
         for number, (first, end) in enumerate(offsets):
             if number == len(self.partitions):
                 self.partitions.append(Partition(number, PartitionState(first, first)))
             partition = self.partitions[number]
-            partition.end = end
+            partition.end, partition.activity.is_held_back = end, number in held_back
             if partition.position > end:
                 raise self._gone(f"{self.queue} was made anew: partition {number} ends before {partition.position}")
             self._check_is_kept(partition, first)

@@ -68,7 +68,7 @@ def test_a_new_group_starts_where_its_setting_says(wire, start, offsets):
 def test_a_lock_that_ends_counts_as_a_delivery(wire, consumer, native):
     wire.produce("t", batch(b"slow"))
     assert consumer.fetch() == {0: (b"slow", 1)}
-    wire.alter("g", "share.record.lock.duration.ms", "1", kind=GROUP)
+    wire.alter("g", "share.record.lock.duration.ms", "1000", kind=GROUP)
     wire.alter("g", "share.delivery.count.limit", "1", kind=GROUP)
     assert consumer.acknowledge(0, 0, RENEW) == 0
     until(lambda: dead_letters(native) == [b"slow"])
@@ -83,6 +83,16 @@ def test_records_come_back_when_a_consumer_ends_and_only_a_crash_counts(address,
         leaving.epoch = -1
         assert (leaving.fetch(), crashing.fetch()) == ({}, {0: (b"x", 1)})
     assert consumer.fetch(wait_ms=LONG_MS) == {0: (b"x", 2)}
+
+
+def test_a_record_that_crashes_its_consumer_becomes_the_only_dead_letter(address, wire, consumer, native):
+    wire.produce("t", batch(b"good", b"poison", b"good"))
+    for attempt in range(5):
+        with Wire(address) as connection:
+            crashing = Sharing(connection, str(attempt))
+            while 1 not in (found := crashing.fetch(wait_ms=LONG_MS)):
+                crashing.acknowledge(min(found), max(found), ACCEPT)
+    assert until(lambda: dead_letters(native)) == [b"poison"]
 
 
 def test_only_committed_records_are_acquired_and_a_gap_loses_none(wire, consumer):
@@ -124,6 +134,7 @@ def test_wrong_epochs_acknowledgements_and_settings_are_refused(wire, consumer):
     consumer.name = "unknown"
     assert consumer.acknowledge(0, 0, ACCEPT) == Error.SHARE_SESSION_NOT_FOUND
     settings = {"share.auto.offset.reset": "by_duration:PTT", "share.session.timeout.ms": "5", "retention.ms": "1"}
+    settings["share.record.lock.duration.ms"] = "30"
     assert {wire.alter("g", *each, kind=GROUP) for each in settings.items()} == {Error.INVALID_CONFIG}
     assert wire.call(join("g")).error_code == Error.INCONSISTENT_GROUP_PROTOCOL
 

@@ -5,6 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from openmessaging.broker.maintenance import compaction
 from openmessaging.broker.maintenance.statistics import StoredBytes
 from openmessaging.broker.maintenance.verify import verify
 from openmessaging.broker.queue import TOPIC_RETENTION_MS
@@ -140,13 +141,15 @@ def test_compaction_lets_neither_aborted_nor_open_records_replace_a_value(tmp_pa
         assert {each.key: each.data for each in native.table("t")} == {"a": b"2", "b": b"1", "c": b"1"}
 
 
-def test_a_compacted_topic_waits_for_its_minimum_lag_and_deletes_by_age(tmp_path):
-    times = {"min.compaction.lag.ms": "600000", "max.compaction.lag.ms": "1", "retention.ms": "3600000"}
+def test_a_compacted_topic_waits_for_its_minimum_lag_and_deletes_by_age(tmp_path, monkeypatch):
+    times = {"min.compaction.lag.ms": "600000", "max.compaction.lag.ms": "600000", "retention.ms": "3600000"}
     with opened(tmp_path) as (wire, _):
         wire.create("t", settings={"cleanup.policy": "compact,delete", **times})
         for each in keyed(b"a1", b"a2", b"b1", b"b2", b"c1"):
             wire.produce("t", batch(each))
-    maintain(tmp_path, 0)
+    with monkeypatch.context() as patch:
+        patch.setattr(compaction, "MIN_DIRTY", 1)
+        maintain(tmp_path, 0)
     with opened(tmp_path) as (wire, _):
         assert [*wire.values("t")] == [0, 1, 2, 3, 4]
         assert wire.settings("t").items() > {"cleanup.policy": "compact,delete", **times}.items()

@@ -7,6 +7,7 @@ import pytest
 from openmessaging.broker.topics import transactions
 from openmessaging.model.kafka.errors import Error
 from openmessaging.server.kafka import messages as m
+from tests.cli.conftest import Oms
 from tests.server.kafka.wire import LONG_MS, Transacting, Wire, batch, fetch, record, records_in
 from tests.waiting import PATIENCE, until
 
@@ -24,6 +25,7 @@ def test_read_committed_ends_at_the_oldest_open_transaction(wire, producer, nati
     found = wire.fetch("t")
     assert (found.last_stable_offset, found.high_watermark, len(records_in(found.records))) == (1, 5, 5)
     assert wire.read_committed("t") == {0: b"before"}
+    assert native.resource_manager().describe_queue("t").held_back == [(0, 4)]
     assert [wire.offset_at("t", time, level)[0] for time in (-1, 2) for level in (0, 1)] == [5, 1, 1, -1]
     producer.abort()
     assert wire.read_committed("t") == {0: b"before", 2: b"done", 4: b"native"}
@@ -183,3 +185,11 @@ def test_an_open_transaction_can_be_found(wire, producer):
     assert (found.topics, missing.error_code) == ([m.TopicData("t", [0])], Error.TRANSACTIONAL_ID_NOT_FOUND)
     (partition,) = wire.call(m.DescribeProducersRequest([m.TopicRequest("t", [0])])).topics[0].partitions
     assert [(x.producer_id, x.current_txn_start_offset) for x in partition.active_producers] == [(producer.id, 0)]
+
+
+def test_commands_say_what_an_open_transaction_holds_back(served, producer, tmp_path):
+    producer.send("t", b"one", b"two")
+    oms = Oms(tmp_path)
+    oms.env["OMS_URL"] = served.url
+    assert "2 held back" in oms("queue", "describe", "t").output
+    assert "2 messages of default://t are left out" in oms("queue", "purge", "t", "--yes").output

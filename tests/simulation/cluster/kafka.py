@@ -49,7 +49,7 @@ class Counting:
             self.workload.driver.runner.confirm()
             self.workload._answered("transactions that timed out")
             if refusal.code is not Error.PRODUCER_FENCED:
-                raise
+                raise AssertionError(f"transactions: {refusal}") from refusal
             self.restart()
 
     def _init(self) -> None:

@@ -4,6 +4,10 @@ import time
 
 import pytest
 
+from openmessaging import blocking
+from tests.server.kafka.conftest import KAFKA
+from tests.server.kafka.wire import Transacting, Wire
+from tests.servers import memory, serving
 from tests.streaming.conftest import fill
 from tests.streaming.windows.harness import catch_up, define, flush, messages, opened, results
 
@@ -59,6 +63,23 @@ def test_a_partition_that_never_had_a_message_holds_windows_back_only_for_idle(m
         for now, wanted in ((0, []), (4.9, []), (5, [(0, 2)])):
             catch_up(job, now)
             assert counts(mq) == wanted
+
+
+def test_a_partition_behind_an_open_kafka_transaction_is_not_idle():
+    with (
+        serving(memory(), kafka=KAFKA) as served,
+        Wire(served.node.kafka.bootstrap_servers) as wire,
+        blocking.connect(served.url) as mq,
+        opened(mq, define("q", size=60, sql=COUNT)) as job,
+    ):
+        send(mq, 1, 2)
+        producer = Transacting(wire).send("q", b'{"t": 3000}')
+        for now in (0, 100, 200):
+            catch_up(job, now)
+        producer.commit()
+        for now in (300, 400, 500):
+            catch_up(job, now)
+        assert counts(mq) == [(0, 3)]
 
 
 def test_after_a_pause_the_first_partition_does_not_make_the_second_late(mq):

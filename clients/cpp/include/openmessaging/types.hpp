@@ -87,6 +87,8 @@ struct QueueInfo {
     std::int64_t delayed{};
     /// Messages that expired before delivery, over all groups.
     std::int64_t expired{};
+    /// (partition, messages) for those that cannot be read until a Kafka producer ends its transaction on our store.
+    std::vector<std::tuple<std::int64_t, std::int64_t>> held_back{};
 };
 
 /// A delayed message that is not due yet: an item of `list_delayed`.

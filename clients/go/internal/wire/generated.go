@@ -1229,11 +1229,12 @@ type QueueInfo struct {
 	Lanes      []Pair[int64, int64]
 	Delayed    int64
 	Expired    int64
+	HeldBack   []Pair[int64, int64]
 }
 
 // Encode writes v.
 func (v QueueInfo) Encode(w *Writer) {
-	w.Map(9)
+	w.Map(10)
 	w.Text("name")
 	w.Text(v.Name)
 	w.Text("partitions")
@@ -1252,6 +1253,8 @@ func (v QueueInfo) Encode(w *Writer) {
 	w.Int(v.Delayed)
 	w.Text("expired")
 	w.Int(v.Expired)
+	w.Text("held_back")
+	writeList(writePair((*Writer).Int, (*Writer).Int))(w, v.HeldBack)
 }
 
 // Decode reads v.
@@ -1284,6 +1287,8 @@ func (v *QueueInfo) Decode(r *Reader) {
 			v.Delayed = r.Int()
 		case "expired":
 			v.Expired = r.Int()
+		case "held_back":
+			v.HeldBack = readList(readPair((*Reader).Int, (*Reader).Int))(r)
 		default:
 			r.Skip(1)
 		}
