@@ -11,7 +11,7 @@ import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.header.Headers;
 import org.apache.kafka.common.serialization.*;
 
-/** Takes a topic through its life with Kafka's own client, and prints what it sees. The argument is host:port. */
+/** Takes topics through their lives with Kafka's own client, and prints what it sees. The argument is host:port. */
 public class Client {
     static final String TOPIC = "orders", GROUP = "kitchen";
     static final TopicPartition COMPRESSED = new TopicPartition(TOPIC, 0), NULLS = new TopicPartition(TOPIC, 1);
@@ -27,6 +27,8 @@ public class Client {
             consumeAndCommit(admin, values);
             resumeAndSearch();
             delete(admin);
+            transact(admin);
+            share(admin);
         }
     }
 
@@ -108,6 +110,59 @@ public class Client {
         print("offsets", offset(admin, OffsetSpec.earliest()), offset(admin, OffsetSpec.latest()));
         admin.deleteTopics(List.of(TOPIC)).all().get();
         print("still listed", admin.listTopics().names().get().contains(TOPIC));
+    }
+
+    /** Commits, aborts and commits, each time with an offset for a member of a KIP-848 group. */
+    static void transact(AdminClient admin) throws Exception {
+        var bills = new TopicPartition("bills", 0);
+        admin.createTopics(List.of(new NewTopic(bills.topic(), 1, (short) 1))).all().get();
+        var reading = settings(Map.of("group.id", "till", "group.protocol", "consumer", "enable.auto.commit", false,
+            "auto.offset.reset", "earliest", "isolation.level", "read_committed", "fetch.max.wait.ms", 50));
+        var writing = settings(Map.of("transactional.id", "till"));
+        try (var consumer = new KafkaConsumer<>(reading, new StringDeserializer(), new StringDeserializer());
+             var producer = new KafkaProducer<>(writing, new StringSerializer(), new StringSerializer());
+             var plain = producer("none")) {
+            plain.send(new ProducerRecord<>(bills.topic(), "plain"));
+            plain.flush();
+            consumer.subscribe(List.of(bills.topic()));
+            print("read", poll(consumer, 1).get(0).value());
+            var group = admin.describeConsumerGroups(List.of("till")).all().get().get("till");
+            for (var member : group.members()) print("member", group.type(), member.assignment().topicPartitions());
+            producer.initTransactions();
+            for (var value : List.of("first", "aborted", "last")) {
+                producer.beginTransaction();
+                long offset = producer.send(new ProducerRecord<>(bills.topic(), value)).get().offset();
+                producer.sendOffsetsToTransaction(Map.of(bills, new OffsetAndMetadata(offset)), consumer.groupMetadata());
+                if (value.equals("aborted")) producer.abortTransaction();
+                else producer.commitTransaction();
+                print(value + " transaction", "at", offset, "group at", consumer.committed(Set.of(bills)).get(bills).offset());
+            }
+            print("read committed", poll(consumer, 2).stream().map(ConsumerRecord::value).toList());
+        }
+    }
+
+    /** Answers each record at first as its value says. Only the released one may come again. */
+    static void share(AdminClient admin) throws Exception {
+        admin.createTopics(List.of(new NewTopic("jobs", 1, (short) 1))).all().get();
+        var earliest = new AlterConfigOp(new ConfigEntry("share.auto.offset.reset", "earliest"), AlterConfigOp.OpType.SET);
+        var group = new ConfigResource(ConfigResource.Type.GROUP, "cooks");
+        admin.incrementalAlterConfigs(Map.of(group, List.of(earliest))).all().get();
+        var settings = settings(Map.of("group.id", "cooks", "share.acknowledgement.mode", "explicit", "fetch.max.wait.ms", 50));
+        try (var consumer = new KafkaShareConsumer<>(settings, new StringDeserializer(), new StringDeserializer());
+             var producer = producer("none")) {
+            for (var value : List.of("ACCEPT", "REJECT", "RELEASE")) producer.send(new ProducerRecord<>("jobs", value));
+            producer.flush();
+            consumer.subscribe(List.of("jobs"));
+            for (int deliveries = 0; deliveries < 4; ) {
+                for (var each : consumer.poll(Duration.ofMinutes(1))) {
+                    int count = each.deliveryCount().orElseThrow();
+                    print("shared", each.offset(), each.value(), "delivery", count);
+                    consumer.acknowledge(each, count == 1 ? AcknowledgeType.valueOf(each.value()) : AcknowledgeType.ACCEPT);
+                    deliveries++;
+                }
+                for (var refusal : consumer.commitSync().values()) if (refusal.isPresent()) throw refusal.get();
+            }
+        }
     }
 
     static long offset(AdminClient admin, OffsetSpec which) throws Exception {

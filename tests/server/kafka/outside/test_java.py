@@ -30,11 +30,21 @@ time 95: 10 at 100
 time 141: none
 offsets: 4 15
 still listed: false
+read: plain
+member: Consumer [bills-0]
+first transaction: at 1 group at 1
+aborted transaction: at 3 group at 1
+last transaction: at 5 group at 5
+read committed: [first, last]
+shared: 0 ACCEPT delivery 1
+shared: 1 REJECT delivery 1
+shared: 2 RELEASE delivery 1
+shared: 2 RELEASE delivery 2
 """
 
 
 @pytest.mark.system("java")
-def test_the_life_of_a_topic(bootstrap: str) -> None:
+def test_topics_groups_and_transactions(bootstrap: str) -> None:
     program("javac")
     options = [*Kafka.tuning, "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]
     jars = os.pathsep.join(Kafka.class_path())

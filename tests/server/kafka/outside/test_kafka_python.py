@@ -1,13 +1,12 @@
 """kafka-python's integration suite, from its source distribution."""
 
 import shutil
-import sys
 from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
 
-from tests.server.kafka.outside.programs import run
+from tests.server.kafka.outside.programs import KAFKA_VERSION, python_with, run
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(1800)]
 VERSION = "3.0.13"
@@ -30,18 +29,14 @@ FAILING = {
     "test_kafka_version_infer": "from the versions of the requests it infers Kafka 3.8, not 4.3",
     "test_list_config_resources": "ListConfigResources is not served",
     "test_list_partition_reassignments": "ListPartitionReassignments is not served",
-    "test_transactional_producer_messages": "there are no transactions",
-    "test_transactional_producer_offsets": "there are no transactions",
 }
 SKIPPED = {"test_kafka_consumer_offsets_for_time_old": "it is for Kafka before 0.10.1"}
 
 
 def install(folder: Path) -> tuple[Path, Path]:
     """The Python of a new environment with what the suite needs, and the unpacked sources."""
-    python, sources = folder / "venv/bin/python", folder / f"kafka_python-{VERSION}"
-    run(sys.executable, "-m", "venv", folder / "venv")
+    python, sources = python_with(folder, *NEEDS), folder / f"kafka_python-{VERSION}"
     pip = [python, "-m", "pip"]
-    run(*pip, "install", *NEEDS)
     run(*pip, "download", "--no-deps", "--no-binary=kafka-python", f"kafka-python=={VERSION}", folder=folder)
     shutil.unpack_archive(f"{sources}.tar.gz", folder, filter="data")
     (sources / "test/__init__.py").touch()
@@ -52,7 +47,7 @@ def install(folder: Path) -> tuple[Path, Path]:
 def test_integration_suite(bootstrap: str, tmp_path: Path) -> None:
     python, sources = install(tmp_path)
     report = tmp_path / "report.xml"
-    environment = {"KAFKA_ROOT": ".", "KAFKA_VERSION": "4.3.1", "KAFKA_URI": f"kafka://{bootstrap}"}
+    environment = {"KAFKA_ROOT": ".", "KAFKA_VERSION": KAFKA_VERSION, "KAFKA_URI": f"kafka://{bootstrap}"}
     suite = [python, "-m", "pytest", f"--junitxml={report}", "--log-level=WARNING", "--timeout-method=signal"]
     run(*suite, *FILES, folder=sources, environment=environment, seconds=1200, statuses=(0, 1))
     cases = ElementTree.parse(report).findall(".//testcase")
