@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from openmessaging.mirror.reader import Taken, after, base_of, taken
+from openmessaging.model.errors import error
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.spi import Capability, Driver, missing_capability
 
@@ -77,7 +78,7 @@ async def compare(
     """Read a queue on both sides and compare. Takes about 300 bytes of memory per message.
 
     Raises OMSDestinationException 1404 where a side has no such queue, OMSUnsupportException for a system that cannot
-    be read without consuming.
+    be read without consuming, OMSRuntimeException 1503 while a transaction holds messages back.
     """
     ours = await _contents(await source.get_driver(), source.full(queue), progress)
     theirs = await _contents(await target.get_driver(), target.full(queue), progress)
@@ -115,6 +116,9 @@ async def _contents(driver: Driver, queue: str, progress: Callable[[int], object
         raise missing_capability(Capability.BROWSE, "diff")
     contents = _Contents()
     info = await driver.describe_queue(queue)
+    if held := sum(count for _, count in info.held_back):
+        reason = f"an open transaction holds back {held:,} messages of {queue}"
+        raise error(1503, reason, next_step="Compare again when it has ended")
     for number, (position, end) in enumerate(info.offsets):
         while position < end:
             deliveries = await driver.read(queue, number, position, _MESSAGES, wait)

@@ -130,7 +130,11 @@ class ConsumerGroup:
     def update(self, now: float, member: Member, subscription: Subscription, owned: Set[TopicPartition] | None) -> None:
         """Take a member's subscription and what it owns, if it has told, and move it towards its target."""
         if subscription != member.subscription:
-            member.subscription = subscription
+            before, member.subscription = member.subscription, subscription
+            is_same = (before.topics, before.pattern) == (subscription.topics, subscription.pattern)
+            for each in self.members.values() if is_same and before.queues < subscription.queues else ():
+                if each.subscription == before:  # it will find the new topic too, so do not give all to the first
+                    each.subscription = msgspec.structs.replace(before, partitions=subscription.partitions)
             self._rebalance()
         self._reconcile(now, member, owned)
 

@@ -85,11 +85,19 @@ class Coordinator:
                 found.setdefault(group_id_of(group.name), []).append(group)
         return found
 
+    def _stored_in(self, queue: str, group_id: str) -> Group | None:
+        found = self._runner.engine.queues.get(queue)
+        return None if found is None else found.groups.get(group_name(group_id))
+
+    def check_may_commit(self, queue: str, group_id: str, refusal: Error) -> None:
+        """Raises KafkaError if offsets would take messages from a share group or from native consumers."""
+        if (group := self._stored_in(queue, group_id)) is not None and group.kafka_type == ShareGroup.kind:
+            raise KafkaError(refusal, f"{group_id!r} is a share group of {queue}. Delete it, or use another group")
+        self.check_no_natives(queue, group_id, refusal)
+
     def check_no_natives(self, queue: str, group_id: str, refusal: Error) -> None:
         """Raises KafkaError while native consumers of a group wait for messages or hold some."""
-        found = self._runner.engine.queues.get(queue)
-        group = None if found is None else found.groups.get(group_name(group_id))
-        if group is None:
+        if (group := self._stored_in(queue, group_id)) is None:
             return
         if group.is_route or group.id in self._runner.receivers.waiting or any(each.leases for each in group.cursors):
             reason = f"the group {group.name} of {queue} has native consumers. Stop them first, or use another group"
@@ -99,12 +107,12 @@ class Coordinator:
     def changing(self, group_id: str, kind: type[G]) -> Iterator[G]:
         """A group whose members may change. The changes are stored, and it is forgotten once it has no members."""
         group_name(group_id)
-        group = self.typed(group_id, kind)
+        group, queues = self.typed(group_id, kind), self.subscribed(group_id)
         try:
             yield group
         finally:
             self._track(group_id, group)
-            self._store(group_id, group)
+            self._store(group_id, group, queues)
 
     def _track(self, group_id: str, group: AnyGroup) -> None:
         name, before = group_name(group_id), self._subscribed.pop(group_id, frozenset())
@@ -120,12 +128,13 @@ class Coordinator:
             self.groups[group_id], self._subscribed[group_id] = group, after
             self._timers[group_id] = self._loop.call_at(deadline + 0.001, self._expire, group_id)
 
-    def _store(self, group_id: str, group: AnyGroup) -> None:
+    def _store(self, group_id: str, group: AnyGroup, queues: frozenset[str]) -> None:
         if (current := group.records()) is None:
             return
         fits = sum(len(key) + len(record) for key, record in current.items()) <= _MAX_STORED_BYTES
         if changes := records.changes(self.topics.engine.memberships.get(group_id, {}), current if fits else {}):
-            marks = [MarkGroup(each.id, group.kind) for each in (() if current else self.stored().get(group_id, ()))]
+            left = [self._stored_in(queue, group_id) for queue in sorted(queues - self.subscribed(group_id))]
+            marks = [MarkGroup(each.id, group.kind) for each in left if each is not None]
             self.topics.change(None, lambda _, now_ms: Entry(now_ms, [*marks, PutMembers(group_id, changes)]))
 
     def _expire(self, group_id: str) -> None:

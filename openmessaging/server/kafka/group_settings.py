@@ -20,7 +20,7 @@ _START, _LOCK, _LIMIT = "share.auto.offset.reset", "share.record.lock.duration.m
 SETTINGS = {
     "consumer.heartbeat.interval.ms": Setting(INT, "1000", _POSITIVE),
     "consumer.session.timeout.ms": Setting(INT, "45000", _POSITIVE),
-    _START: Setting(STRING, "latest", r"latest|earliest|by_duration:P[0-9DTHMS.]{2,30}"),
+    _START: Setting(STRING, "latest", r"latest|earliest|by_duration:.{1,30}"),
     _LIMIT: Setting(INT, "5", _POSITIVE),
     "share.heartbeat.interval.ms": Setting(INT, "1000", _POSITIVE),
     "share.isolation.level": Setting(STRING, "read_committed", "read_committed"),
@@ -53,7 +53,7 @@ def start_ms(own: Mapping[str, str], now_ms: int) -> int | None:
     if not duration:
         return 0 if start == "earliest" else None
     try:
-        return now_ms - msgspec.convert(duration, timedelta) // timedelta(milliseconds=1)
+        return now_ms - abs(msgspec.convert(duration, timedelta)) // timedelta(milliseconds=1)
     except msgspec.ValidationError:
         raise KafkaError(Error.INVALID_CONFIG, f"{_START}: give a duration such as by_duration:PT1H") from None
 

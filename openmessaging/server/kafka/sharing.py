@@ -32,6 +32,9 @@ def group_of(client: Client, group_id: str, topic: str, action: Action = Action.
         client.change(queue, lambda engine, now_ms: _create(client, engine, now_ms, queue, group_id))
     group = client.topics.engine.group(queue.name, name)
     client.topics.engine.routes.check_free(group.id)
+    if group.kafka_type not in ("", ShareGroup.kind):
+        reason = f"{group_id!r} is a consumer group of {queue.name}. Delete it, or use another group"
+        raise KafkaError(Error.GROUP_ID_NOT_FOUND, reason)
     return group
 
 

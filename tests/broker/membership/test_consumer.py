@@ -3,6 +3,7 @@
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from openmessaging.broker.membership.assignors import by_range, uniform
 from openmessaging.broker.membership.consumer import ConsumerGroup, Member, Subscription
@@ -93,6 +94,13 @@ def test_uniform_is_even_and_moves_only_what_a_new_member_needs():
 
 def test_range_keeps_equal_partitions_of_two_topics_together():
     assert by_range({each: {1: 3, 2: 3} for each in "ab"}, {})["b"] == {(1, 2), (2, 2)}
+
+
+def test_a_new_topic_is_divided_when_the_first_member_finds_it():
+    first, second = join(group := ConsumerGroup(), "first"), join(group, "second")
+    beat(group, first, first, second)
+    group.update(0, first, replace(subscription({1: 4, 2: 4}), queues=frozenset("n")), None)
+    assert (len(first.assigned), first.revoking, len(second.assigned)) == (4, set(), 2)
 
 
 def test_a_member_that_keeps_its_partitions_too_long_is_removed():

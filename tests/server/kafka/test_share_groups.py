@@ -157,3 +157,16 @@ def test_an_empty_group_is_listed_moved_and_deleted(wire, consumer):
     assert (wire.call(move).error_code, offsets()) == (0, [(2, 1)])
     wire.call(m.DeleteShareGroupOffsetsRequest("g", [m.DeleteShareGroupOffsetsRequestTopic("t")]))
     assert offsets() == []
+
+
+def test_an_idle_group_is_not_taken_by_the_other_kind_of_consumer(wire, consumer):
+    wire.call(m.ShareGroupHeartbeatRequest("g", consumer.name, -1))
+    assert (wire.join_alone("g").error_code, wire.commit("g", "t", 0)) == (
+        Error.INCONSISTENT_GROUP_PROTOCOL,
+        Error.UNKNOWN_MEMBER_ID,
+    )
+    wire.commit("offsets", "t", 0, joined=(joined := wire.join_alone("offsets")))
+    wire.call(m.LeaveGroupRequest("offsets", joined.member_id), 2)
+    assert (
+        "is a consumer group" in wire.call(m.ShareGroupHeartbeatRequest("offsets", "a", 0, None, ["t"])).error_message
+    )

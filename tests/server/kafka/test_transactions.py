@@ -193,3 +193,4 @@ def test_commands_say_what_an_open_transaction_holds_back(served, producer, tmp_
     oms.env["OMS_URL"] = served.url
     assert "2 held back" in oms("queue", "describe", "t").output
     assert "2 messages of default://t are left out" in oms("queue", "purge", "t", "--yes").output
+    assert "holds back 2" in oms("diff", served.url, served.url, code=1).output

@@ -99,7 +99,7 @@ def _subscription(
         if kind is ShareGroup:
             sharing.group_of(client, request.group_id, topic)
         elif queue.name not in before.queues:
-            client.coordinator.check_no_natives(queue.name, request.group_id, Error.INVALID_REQUEST)
+            client.coordinator.check_may_commit(queue.name, request.group_id, Error.INVALID_REQUEST)
     return Subscription(
         topics,
         pattern,

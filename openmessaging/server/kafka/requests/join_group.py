@@ -31,7 +31,7 @@ async def handle(client: Client, request: m.JoinGroupRequest) -> m.JoinGroupResp
         member.on_joined = answer.set_result
         client.need_group(Action.RECEIVE, group_id, member.queues | coordinator.subscribed(group_id))
         for queue in member.queues:
-            coordinator.check_no_natives(queue, group_id, Error.INCONSISTENT_GROUP_PROTOCOL)
+            coordinator.check_may_commit(queue, group_id, Error.INCONSISTENT_GROUP_PROTOCOL)
         with client.changing_group(group_id, ClassicGroup) as group:
             if not request.member_id and member.instance_id is None and client.version >= 4:
                 group.invite(coordinator.now(), member, request.protocol_type)

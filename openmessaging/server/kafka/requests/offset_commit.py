@@ -50,7 +50,7 @@ def _commit(
     offsets = valid_offsets(queue, topic.partitions, results)
 
     def decide(engine: Engine, now_ms: int) -> Entry:
-        coordinator.check_no_natives(queue.name, group_id, Error.UNKNOWN_MEMBER_ID)
+        coordinator.check_may_commit(queue.name, group_id, Error.UNKNOWN_MEMBER_ID)
         return decisions.commit(engine, now_ms, queue, name, offsets)
 
     if offsets:

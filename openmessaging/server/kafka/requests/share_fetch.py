@@ -43,7 +43,7 @@ async def handle(client: Client, request: m.ShareFetchRequest) -> m.ShareFetchRe
         else:
             _update(client, request, session := sharing.enter(client, request), results)
             sharing.leave(client, request)
-            if not request.is_renew_ack and request.max_records > 0:
+            if not request.is_renew_ack and min(request.max_records, request.max_bytes) > 0:
                 await _fetch(client, request, session, results)
             response.acquisition_lock_timeout_ms = session.lock_ms
     topics: dict[bytes, list[m.ShareFetchPartitionData]] = {}
@@ -77,7 +77,7 @@ async def _fetch(client: Client, request: m.ShareFetchRequest, session: ShareSes
         await throttle.acquire()
         woken: asyncio.Future[None] = loop.create_future()
         wake = partial(call_in, loop, settle, woken, None, None)
-        budget = Budget(min(max(request.max_bytes, 1), READ_BYTES))
+        budget = Budget(min(request.max_bytes, READ_BYTES))
         waits_in = [] if client.listener.draining else _acquire(client, request, session, results, budget, wake)
         try:
             throttle.charge(budget.batches, budget.bytes)

@@ -40,7 +40,7 @@ def _add(
     client.need_group(Action.RECEIVE, group_id, (queue.name,))
     if request.member_id or request.generation_id >= 0:
         coordinator.group(group_id).member(request.member_id, request.group_instance_id, request.generation_id)
-    coordinator.check_no_natives(queue.name, group_id, Error.UNKNOWN_MEMBER_ID)
+    coordinator.check_may_commit(queue.name, group_id, Error.UNKNOWN_MEMBER_ID)
     client.adopt(queue, topic)
     client.change(queue, lambda engine, now_ms: decisions.commit(engine, now_ms, queue, name, {}))
 
