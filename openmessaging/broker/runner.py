@@ -425,6 +425,8 @@ class Runner:
                     self._retry_damaged(damaged)
                 if deliveries:  # otherwise all were compacted away or damaged
                     return deliveries
+                if group.queue.topic is not None:  # or aborted, of which there may be too many for one turn
+                    return None
         except OMSRuntimeException:
             raise
         except BaseException:  # never delivered: release them instead of waiting for the leases to expire
