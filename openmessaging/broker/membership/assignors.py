@@ -26,25 +26,25 @@ def uniform(subscriptions: Subscriptions, before: Mapping[str, Set[TopicPartitio
                 member = min(members, key=load.__getitem__)
                 assigned[member].add((queue, number))
                 load[member] += 1
-    while move := _next_move(subscriptions, assigned):
-        giver, taker, partition = move
-        assigned[giver].remove(partition)
-        assigned[taker].add(partition)
-    return assigned
+    ordered = {member: sorted(owned) for member, owned in assigned.items()}
+    while _move_one(subscriptions, ordered):
+        pass
+    return {member: set(owned) for member, owned in ordered.items()}
 
 
-def _next_move(subscriptions: Subscriptions, assigned: Assignment) -> tuple[str, str, TopicPartition] | None:
-    """A partition whose owner has at least two more than a member that could take it."""
+def _move_one(subscriptions: Subscriptions, assigned: Mapping[str, list[TopicPartition]]) -> bool:
+    """Move a member's last possible partition to one that has at least two fewer; False if there is none."""
     ranked = sorted(assigned, key=lambda member: len(assigned[member]))
     for giver in reversed(ranked):
         for taker in ranked:
             if len(assigned[giver]) - len(assigned[taker]) < 2:
                 break
             if not subscriptions[giver].keys().isdisjoint(wanted := subscriptions[taker]):
-                for partition in assigned[giver]:
-                    if partition[0] in wanted:
-                        return giver, taker, partition
-    return None
+                for at in reversed(range(len(assigned[giver]))):
+                    if assigned[giver][at][0] in wanted:
+                        assigned[taker].append(assigned[giver].pop(at))
+                        return True
+    return False
 
 
 def by_range(subscriptions: Subscriptions, _: Mapping[str, Set[TopicPartition]]) -> Assignment:
