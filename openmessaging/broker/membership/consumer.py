@@ -132,8 +132,8 @@ class ConsumerGroup:
         if subscription != member.subscription:
             before, member.subscription = member.subscription, subscription
             is_same = (before.topics, before.pattern) == (subscription.topics, subscription.pattern)
-            for each in self.members.values() if is_same and before.queues < subscription.queues else ():
-                if each.subscription == before:  # it will find the new topic too, so do not give all to the first
+            for each in self.members.values() if is_same and before.queues != subscription.queues else ():
+                if each.subscription == before:  # it will notice the new or deleted topic too: spare it a second move
                     each.subscription = msgspec.structs.replace(before, partitions=subscription.partitions)
             self._rebalance()
         self._reconcile(now, member, owned)

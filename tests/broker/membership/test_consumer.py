@@ -96,11 +96,14 @@ def test_range_keeps_equal_partitions_of_two_topics_together():
     assert by_range({each: {1: 3, 2: 3} for each in "ab"}, {})["b"] == {(1, 2), (2, 2)}
 
 
-def test_a_new_topic_is_divided_when_the_first_member_finds_it():
+def test_a_new_or_deleted_topic_moves_no_other_partitions():
     first, second = join(group := ConsumerGroup(), "first"), join(group, "second")
     beat(group, first, first, second)
     group.update(0, first, replace(subscription({1: 4, 2: 4}), queues=frozenset("n")), None)
     assert (len(first.assigned), first.revoking, len(second.assigned)) == (4, set(), 2)
+    group.update(0, second, first.subscription, None)
+    group.update(0, first, subscription({1: 4}), None)
+    assert (first.target, second.target) == ({(1, 0), (1, 1)}, {(1, 2), (1, 3)})
 
 
 def test_a_member_that_keeps_its_partitions_too_long_is_removed():
