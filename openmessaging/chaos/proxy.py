@@ -52,6 +52,7 @@ class Proxy:
         self._flowing = asyncio.Event()
         self._flowing.set()
         self._refusing = False
+        self._cuts = 0
         self.connections = 0
         """Number of connections so far."""
         self.delays: list[Callable[[], float]] = []
@@ -122,6 +123,7 @@ class Proxy:
         return self._call(self._cut)
 
     def _cut(self) -> int:
+        self._cuts += 1
         for connection in self._open:
             connection.abort()
         return len(self._open)
@@ -156,18 +158,18 @@ class Proxy:
             writer.transport.abort()
             return
         self.connections += 1
-        task = self._loop.create_task(self._serve(reader, writer))
+        task = self._loop.create_task(self._serve(reader, writer, self._cuts))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         task.add_done_callback(lambda _: writer.close())
 
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, cuts: int) -> None:
         try:
             far_reader, far_writer = await asyncio.open_connection(*self._target)
         except OSError:
             return
         connection = _Connection(writer, far_writer, self.byte_limit() if self.byte_limit else sys.maxsize)
-        if self._refusing:  # it began while the server was being dialled
+        if self._cuts != cuts:  # it was cut while the server was being dialled
             connection.abort()
             return
         self._open.add(connection)

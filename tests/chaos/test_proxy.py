@@ -125,3 +125,22 @@ def test_in_a_thread_of_its_own_it_passes_all_that_a_server_sent_before_it_close
             assert connection.recv(1) == b"x"
             assert proxy.cut() == 1
             assert client.recv(1) == b""
+
+
+async def test_a_cut_breaks_a_connection_whose_server_is_still_being_dialled(monkeypatch) -> None:
+    def greet(_, writer):
+        writer.write(b"not cut")
+        writer.close()
+
+    async def cut_and_dial(*address):
+        proxy.cut()
+        return await dial(*address)
+
+    dial = asyncio.open_connection
+    monkeypatch.setattr(asyncio, "open_connection", cut_and_dial)
+    server = await asyncio.start_server(greet, "127.0.0.1", 0)
+    async with server, Proxy(*server.sockets[0].getsockname()) as proxy:
+        reader, writer = await dial("127.0.0.1", proxy.port)
+        received = await reader.read()
+        writer.close()
+    assert received == b""
