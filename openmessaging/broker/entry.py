@@ -531,7 +531,7 @@ class PutGroupSettings(Operation, tag=99, frozen=True):
 
 
 class MarkGroup(Operation, tag=100, frozen=True):
-    """Record the type of Kafka group that has used a group, by which it is listed while it has no members."""
+    """Store a group's Kafka type (classic, consumer or share), which it keeps while it is empty."""
 
     group_id: int
     kafka_type: str

@@ -104,7 +104,7 @@ class Partition:
 
     @property
     def stable_end(self) -> int:
-        """What `visible` will be once the log is synced."""
+        """The last stable offset, including entries that are not synced yet."""
         return next(iter(self.transactions.open.values()), self.end)
 
     def hides(self, head: bytes, last: int) -> bool:
@@ -115,7 +115,7 @@ class Partition:
         return aborted or bool(header.attributes & CONTROL) or last < self.start  # a trim forgets what was aborted
 
     def clamp(self, offset: int) -> int:
-        """The nearest offset at which a group can stand."""
+        """Limit an offset to the range from the log start offset to the last stable offset."""
         return min(max(offset, self.start), self.visible)
 
     def consumed_before(self) -> int:
@@ -202,7 +202,7 @@ class Queue:
         return self.name.partition("://")[0]
 
     def retention(self) -> tuple[int | None, int | None]:
-        """The age in ms and the bytes per partition beyond which messages are deleted; None: no limit."""
+        """The retention time in ms and the retention size in bytes per partition; None: no limit."""
         if not self.compact:
             age, size = self.config.get("retention_age"), self.config.get("retention_bytes")
             return None if age is None else int(age * 1000), None if size is None else int(size)

@@ -68,7 +68,7 @@ class State:
         self.sequences = Sequences()
         self.transactions = TransactionalIds()
         self.memberships: dict[str, dict[str, bytes]] = {}
-        """The records of the Kafka groups that have members, by group id."""
+        """The stored member metadata of each active Kafka group, by group id."""
         self.group_settings: dict[str, dict[str, str]] = {}
         """By Kafka group id."""
         self.timetable = Timetable()

@@ -1,4 +1,4 @@
-"""The ways in which a server divides partitions among the members of a group."""
+"""The server-side partition assignors: uniform and range."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from collections.abc import Mapping, Set
 TopicPartition = tuple[int, int]
 """A queue's id and a partition's number."""
 Subscriptions = Mapping[str, Mapping[int, int]]
-"""For each member, the number of partitions of its queues by id."""
+"""Each member's subscribed topics, as partition counts by queue id."""
 Assignment = dict[str, set[TopicPartition]]
 
 
 def uniform(subscriptions: Subscriptions, before: Mapping[str, Set[TopicPartition]]) -> Assignment:
-    """Give all members about as many partitions, and leave as many as possible where they are."""
+    """Assign partitions evenly, moving as few as possible."""
     topics = _topics(subscriptions)
     assigned = {
         member: {(queue, number) for queue, number in before[member] if queue in wanted and number < topics[queue][0]}
@@ -33,7 +33,7 @@ def uniform(subscriptions: Subscriptions, before: Mapping[str, Set[TopicPartitio
 
 
 def _move_one(subscriptions: Subscriptions, assigned: Mapping[str, list[TopicPartition]]) -> bool:
-    """Move a member's last possible partition to one that has at least two fewer; False if there is none."""
+    """Move one partition from a more loaded member to a less loaded one; False if the assignment is balanced."""
     ranked = sorted(assigned, key=lambda member: len(assigned[member]))
     for giver in reversed(ranked):
         for taker in ranked:

@@ -65,7 +65,7 @@ class Member(msgspec.Struct, eq=False):
     on_synced: Callable[[bytes | KafkaError], object] | None = None
 
     def stored(self) -> _StoredMember:
-        """The part of it that outlasts a restart."""
+        """The member's metadata to store."""
         fields = {name: getattr(self, name) for name in _StoredMember._fields}
         return _StoredMember(**fields)._replace(protocols=list(self.protocols.items()))  # a map would lose their order
 
@@ -103,7 +103,7 @@ class ClassicGroup:
 
     @classmethod
     def restored(cls, now: float, stored: Mapping[str, bytes]) -> Self:
-        """The group that `records` described. The sessions begin anew."""
+        """Load a group from its stored metadata, and restart its session timeouts."""
         group = cls()
         group.phase = Phase.STABLE
         group.generation, group.protocol_type, group.protocol, group.leader = msgspec.msgpack.decode(stored[cls.kind])
@@ -112,7 +112,7 @@ class ClassicGroup:
         return group
 
     def records(self) -> dict[str, bytes] | None:
-        """What to store; None during a rebalance."""
+        """The group's metadata to store; None during a rebalance."""
         if self.phase in (Phase.JOINING, Phase.SYNCING):
             return None
         members = {key: each.stored() for key, each in self.members.items()}

@@ -19,11 +19,11 @@ from openmessaging.broker.membership.records import MAX_MEMBERS
 from openmessaging.model.kafka.errors import Error, KafkaError
 
 JOIN, LEAVE, AWAY = 0, -1, -2
-"""Epochs with a meaning. A static member that is away keeps its partitions for its session timeout."""
+"""The special member epochs. A static member that is away keeps its partitions for its session timeout."""
 
 
 class Subscription(msgspec.Struct, array_like=True, frozen=True):
-    """A member's settings, and the queues that they currently stand for."""
+    """A member's subscription and timeouts, with the topics that currently match."""
 
     topics: list[str] = []
     pattern: str = ""
@@ -51,7 +51,7 @@ class Member(msgspec.Struct, array_like=True, eq=False):
     target: set[TopicPartition] = set()
     assigned: set[TopicPartition] = set()
     revoking: set[TopicPartition] = set()
-    """What it was told to give up, and may still be reading."""
+    """The partitions pending revocation."""
 
     @property
     def queues(self) -> frozenset[str]:
@@ -72,7 +72,7 @@ class ConsumerGroup:
 
     @classmethod
     def restored(cls, now: float, stored: Mapping[str, bytes]) -> Self:
-        """The group that `records` described. The sessions begin anew."""
+        """Load a group from its stored metadata, and restart its session timeouts."""
         group = cls()
         (group.epoch,) = msgspec.msgpack.decode(stored[cls.kind])
         group.members = {each.id: each for each in records.members(stored, Member)}
@@ -80,7 +80,7 @@ class ConsumerGroup:
         return group
 
     def records(self) -> dict[str, bytes]:
-        """What to store."""
+        """The group's metadata to store."""
         return records.encode(self.kind, (self.epoch,), self.members)
 
     @property
@@ -123,12 +123,12 @@ class ConsumerGroup:
             raise KafkaError(Error.FENCED_MEMBER_EPOCH)
 
     def keep_alive(self, now: float, member: Member, subscription: Subscription) -> bool:
-        """Note a heartbeat; return whether that is all there is to do."""
+        """Record a heartbeat; return whether the member's subscription and assignment are up to date."""
         self._heard[member.id] = now
         return self._is_settled(member) and subscription == member.subscription
 
     def update(self, now: float, member: Member, subscription: Subscription, owned: Set[TopicPartition] | None) -> None:
-        """Take a member's subscription and what it owns, if it has told, and move it towards its target."""
+        """Update a member's subscription, and reconcile its partitions with its target assignment."""
         if subscription != member.subscription:
             before, member.subscription = member.subscription, subscription
             is_same = (before.topics, before.pattern) == (subscription.topics, subscription.pattern)

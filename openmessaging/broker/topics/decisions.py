@@ -98,7 +98,7 @@ def commit(engine: Engine, now_ms: int, queue: Queue, name: str, offsets: Mappin
 
 
 def commit_operations(queue: Queue, group_id: int, offsets: Mapping[int, Committed]) -> list[ops.CommitOffset]:
-    """Offsets by partition number as operations."""
+    """Build the log operations that commit a group's offsets."""
     places = [(queue.partitions[number], each) for number, each in offsets.items()]
     return [ops.CommitOffset(group_id, partition.id, partition.clamp(each.offset), *each) for partition, each in places]
 

@@ -19,7 +19,7 @@ from openmessaging.model.kafka.batch import TRANSACTIONAL, Header
 from openmessaging.model.kafka.errors import Error, KafkaError
 
 MAX_TIMEOUT_MS = 86_400_000
-"""More than Kafka's 15 minutes, which Flink's default of an hour exceeds."""
+"""The maximum transaction timeout. Kafka's 15 minutes would refuse Flink's default of an hour."""
 MAX_ID_BYTES = 1_000
 MAX_OPEN = 10_000
 MAX_PARTITIONS = 10_000
@@ -49,7 +49,7 @@ def init(state: State, now_ms: int, wanted: ops.InitTransactions) -> Entry | Non
 
 
 def current(found: Transaction | None, producer_id: int, epoch: int) -> Transaction:
-    """Return a transactional id if this is its current producer."""
+    """Validate a request's producer id and epoch, and return its transaction."""
     if found is None or found.producer_id != producer_id:
         reason = "the producer's transactional.id has expired, or the store was restored without it. Start it again"
         raise KafkaError(Error.INVALID_PRODUCER_ID_MAPPING, reason)

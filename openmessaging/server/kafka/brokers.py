@@ -52,5 +52,5 @@ def of_cluster(leadership: Leadership) -> Brokers:
 
 
 def _broker_id(node: str) -> int:
-    """A number for a node that stays as others come and go. Java's client uses the upper half of 31 bits itself."""
+    """A node's broker id: a hash of its name. Java's client uses the upper half of 31 bits itself."""
     return zlib.crc32(node.encode()) % 1_000_000_000

@@ -53,7 +53,7 @@ class Client:
     ) -> None:
         self.listener, self.node, self.credentials = listener, listener.node, credentials
         self.number = next(_numbers)
-        """Higher for a later connection."""
+        """The connection's sequence number."""
         self.id = ""
         self.request: type[Message] = m.ApiVersionsRequest
         self.version = 0
@@ -90,7 +90,7 @@ class Client:
 
     @cached_property
     def coordinator(self) -> Coordinator:
-        """The groups. Raises KafkaError on a follower."""
+        """The group coordinator. Raises KafkaError on a follower."""
         if self.listener.coordinator is None or not self.listener.leads:
             self._has_lost_batch |= self.request is m.ProduceRequest
             raise Hangup if self.request in TO_ANY_BROKER else KafkaError(Error.NOT_LEADER_OR_FOLLOWER)
@@ -106,7 +106,7 @@ class Client:
 
     @property
     def user(self) -> str:
-        """The name of its user; empty until it has signed in."""
+        """The authenticated user's name; empty before authentication."""
         return "" if self.identity is None else self.identity.name
 
     def brokers(self) -> brokers.Brokers:
@@ -208,7 +208,7 @@ class Client:
         self.has_written = True
 
     def changing_group(self, group_id: str, kind: type[G]) -> AbstractContextManager[G]:
-        """As `Coordinator.changing`. The answer waits until the change is stored."""
+        """Change a group's members. The answer waits until the change is stored."""
         self.needs_confirmation = True
         return self.coordinator.changing(group_id, kind)
 
@@ -221,7 +221,7 @@ class Client:
         return False
 
     def visible_groups(self) -> dict[str, tuple[AnyGroup, list[str]]]:
-        """As `Coordinator.all`, those with a queue that the user may see; none on a follower."""
+        """The groups that the user may describe, each with its queues; none on a follower."""
         return {
             group_id: (group, queues)
             for group_id, (group, queues) in (self.coordinator.all() if self.listener.leads else {}).items()

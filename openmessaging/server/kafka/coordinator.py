@@ -47,16 +47,15 @@ class Coordinator:
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._subscribed: dict[str, frozenset[str]] = {}
         for group_id, stored in topics.engine.memberships.items():
-            self._track(
-                group_id, next(kind for name, kind in _KINDS.items() if name in stored).restored(self.now(), stored)
-            )
+            kind = next(kind for name, kind in _KINDS.items() if name in stored)
+            self._track(group_id, kind.restored(self.now(), stored))
 
     def group(self, group_id: str) -> AnyGroup:
         """A group of any type, to look at; an empty one if it is unknown."""
         return self.groups.get(group_id) or ClassicGroup()
 
     def typed(self, group_id: str, kind: type[G]) -> G:
-        """As `group`, of one type. Raises KafkaError while its members use another protocol."""
+        """Get or create a group of a given type. Raises KafkaError while its members use another protocol."""
         group = self.groups.get(group_id) or kind()
         if not isinstance(group, kind) or group.kind != kind.kind:
             code = Error.INCONSISTENT_GROUP_PROTOCOL if kind is ClassicGroup else Error.GROUP_ID_NOT_FOUND
@@ -106,7 +105,7 @@ class Coordinator:
     @contextmanager
     def changing(self, group_id: str, kind: type[G]) -> Iterator[G]:
         """A group whose members may change. The changes are stored, and it is forgotten once it has no members."""
-        group_name(group_id)
+        group_name(group_id)  # refuses an id that is too long, before anything changes
         group, queues = self.typed(group_id, kind), self.subscribed(group_id)
         try:
             yield group

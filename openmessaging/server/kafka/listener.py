@@ -39,7 +39,7 @@ class KafkaListener(Listener):
     ) -> None:
         self.node = node
         self.coordinator = self._coordinator_of(node.driver)
-        """The groups, and through them the store; None on a follower."""
+        """The group coordinator; None on a follower."""
         self.forwarder = None if node.cluster is None else Forwarder(self, node.cluster)
         self.refusals = RefusalLog()
         self.advertised = advertised
@@ -102,7 +102,7 @@ class KafkaListener(Listener):
         await _finish([each.finish() for each in list(self.open) if each.client.uses_store], grace)
 
     async def switch_to(self, store: Driver) -> None:
-        """Serve another term's store, with the groups' members that it has."""
+        """Switch to a new term's store, and load its groups."""
         await self.dismiss(0)
         if self.coordinator is not None:
             self.coordinator.close()

@@ -15,7 +15,7 @@ from openmessaging.model.kafka.errors import Error, KafkaError
 _NAMING = Naming(".")
 _is_topic = re.compile(r"(?!\.\.?\Z)[A-Za-z0-9._-]{1,249}").fullmatch
 EVERY_QUEUE = f"{DEFAULT_NAMESPACE}://*"
-"""Stands for queues that are not known. Only a grant for all queues matches it."""
+"""The resource to authorize when a group's topics are unknown. Only a grant for all queues matches it."""
 _ID_PREFIX = b"omstopic"
 _ESCAPED = "%"
 """Ends the name of a group whose id is no valid name."""

@@ -10,7 +10,7 @@ from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka.topics import Topics
 
 OPEN, CLOSE = 0, -1
-"""Epochs with a meaning. Other requests count up from 1."""
+"""The special session epochs. Other requests count up from 1."""
 MAX_SESSIONS = 10_000
 Key = tuple[str, str, str]
 """A user, a group id and a member id."""
@@ -22,11 +22,11 @@ class ShareSession:
     def __init__(self, consumer: ShareConsumer, connection: int) -> None:
         self.consumer, self.connection = consumer, connection
         self.epoch = 1
-        """That of the next request."""
+        """The session epoch that the next request must have."""
         self.lock_ms = 0
-        """For how long its latest records were leased."""
+        """The acquisition lock timeout of its latest fetch."""
         self.partitions: dict[bytes, set[int]] = {}
-        """Numbers by topic id, the topic whose turn it is first."""
+        """The partitions to fetch by topic id, in round-robin order."""
 
 
 class ShareSessions:

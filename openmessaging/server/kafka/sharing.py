@@ -24,7 +24,7 @@ _Batches = Sequence[m.AcknowledgementBatch | m.ShareAcknowledgeAcknowledgementBa
 
 
 def group_of(client: Client, group_id: str, topic: str, action: Action = Action.RECEIVE) -> Group:
-    """A share group's group in a topic, which this may create. Raises KafkaError."""
+    """Get or create the store's group for a share group and a topic. Raises KafkaError."""
     queue, name = client.queue(topic, Action.LOOK), group_name(group_id)
     client.need_group(action, group_id, (queue.name,))
     client.adopt(queue, topic)

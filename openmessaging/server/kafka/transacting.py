@@ -30,7 +30,7 @@ def authorize(client: Client, found: Transaction | None) -> None:
 def change(
     client: Client, name: str, producer_id: int, epoch: int, decide: Callable[[Engine, int, Transaction], Entry | None]
 ) -> None:
-    """As `Client.change`, for the current producer of a transactional id."""
+    """Change a transaction, after checking the user's rights and the producer's epoch."""
 
     def as_producer(engine: Engine, now_ms: int) -> Entry | None:
         authorize(client, found := engine.transactions.get(name))

@@ -1,4 +1,4 @@
-"""The broker with Kafka's transactional producers and a group, through crashes and changes of leader."""
+"""Simulation of Kafka transactions and a consumer group under crashes and fail-overs."""
 
 from __future__ import annotations
 
