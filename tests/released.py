@@ -9,14 +9,27 @@ import sys
 import tarfile
 import tempfile
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from openmessaging.testing.servers import OmsServer
 
 ROOT = Path(__file__).parent.parent
-FIRST, SECOND = RELEASES = ("eed657d", "8a04210c")
-"""The commits whose programs and stores keep working."""
+VERSIONS = {"eed657d": "0.1.0", "8a04210c": "0.2.0", "39473fe9": "0.3.0"}
+"""The commits whose programs and stores keep working, and their versions."""
+FIRST, SECOND, THIRD = RELEASES = tuple(VERSIONS)
+UP_TO_SECOND = (FIRST, SECOND)
+"""For tests of what only 0.1.0 and 0.2.0 do."""
+NEWEST = RELEASES[-1]
+
+
+def since(oldest: str, *, costly: bool = False) -> list[Any]:
+    """Parameters of a test: a release and all later ones. If it is `costly`, all but the newest are marked `soak`."""
+    return [
+        pytest.param(commit, id=VERSIONS[commit], marks=[pytest.mark.soak] if costly and commit != NEWEST else [])
+        for commit in RELEASES[RELEASES.index(oldest) :]
+    ]
 
 
 def released(commit: str = FIRST) -> Path:
@@ -64,6 +77,6 @@ def oms(sources: Path, *arguments: str, directory: Path | None = None) -> str:
     return run(sources, "-m", "openmessaging.cli", *arguments, directory=directory)
 
 
-def server(sources: Path, folder: Path, *arguments: str) -> OmsServer:
+def server(sources: Path, folder: Path, *arguments: str, kafka: bool = False) -> OmsServer:
     """`oms serve` of the package in `sources`, with HTTP. It is not started yet."""
-    return OmsServer(folder, http=True, arguments=arguments, environment={"PYTHONPATH": str(sources)})
+    return OmsServer(folder, http=True, kafka=kafka, arguments=arguments, environment={"PYTHONPATH": str(sources)})

@@ -14,12 +14,12 @@ from openmessaging.storage.files import write_whole
 from openmessaging.storage.readable import log_once
 from tests.broker.cluster import DIRECTORY, Cluster
 from tests.broker.spoil import SLIPS
-from tests.released import RELEASES, SECOND, released, run
+from tests.released import SECOND, UP_TO_SECOND, released, run
 
 QUICK = ["jitter-false", "key-int", "partitions-float"]
 CASES = [
     pytest.param(commit, slip, marks=() if commit == SECOND and slip in QUICK else pytest.mark.slow)
-    for commit in RELEASES
+    for commit in UP_TO_SECOND
     for slip in SLIPS
 ]
 

@@ -25,7 +25,7 @@ with oms.connect(url) as mq, mq.create_producer() as producer:
 """
 
 
-@pytest.mark.parametrize("commit", released.RELEASES)
+@pytest.mark.parametrize("commit", released.UP_TO_SECOND)
 @connected
 async def test_a_rolling_deploy_keeps_queues_groups_and_partitions(server, mq, queue, commit) -> None:
     name, group, sources = f"{queue}:a__b.c", "billing@eu", released.released(commit)

@@ -32,7 +32,7 @@ asyncio.run(main(*sys.argv[1:4], sys.argv[4:]))
 """
 
 
-@pytest.mark.parametrize("commit", released.RELEASES)
+@pytest.mark.parametrize("commit", released.UP_TO_SECOND)
 async def test_what_a_release_has_in_use_goes_on(pulsar_server, queue, commit):
     ours, theirs = f"{queue}__x:y", f"{queue}-theirs"
     pulsar_server.admin("PUT", f"{topic(theirs)}/partitions", 3)

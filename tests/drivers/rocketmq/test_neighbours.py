@@ -156,7 +156,7 @@ asyncio.run(main(*sys.argv[1:]))
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("commit", released.RELEASES)
+@pytest.mark.parametrize("commit", released.UP_TO_SECOND)
 async def test_a_release_and_today_keep_one_order_of_keys(server: Rocketmq, queue: str, commit: str) -> None:
     queue += "__eu"
     run = [released.released(commit), "-c", RELEASE, server.url, json.dumps(server.attributes), queue]

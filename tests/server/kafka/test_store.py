@@ -16,7 +16,7 @@ from openmessaging.simulation.clock import SimulatedClock
 from openmessaging.storage.inspect import info
 from openmessaging.system import SystemClock
 from openmessaging.testing.servers import OmsServer
-from tests.released import RELEASES, ROOT, oms, released
+from tests.released import RELEASES, ROOT, UP_TO_SECOND, oms, released
 from tests.runtime.threads.quick import connect
 from tests.server.kafka.conftest import KAFKA
 from tests.server.kafka.wire import LONG_MS, Transacting, Wire, batch, record
@@ -196,7 +196,7 @@ def test_a_backup_a_dump_and_sql_have_the_records_and_releases_read_them_only_as
         oms(ROOT, "backup", *at, str(tmp_path / "backup"))
         for commit in RELEASES:
             assert oms(released(commit), "receive", *at, "t", "--group", commit, "--max", "1") == '{"n":20}\n'
-    for commit in RELEASES:
+    for commit in UP_TO_SECOND:
         with pytest.raises(AssertionError, match="has format 3"):
             oms(released(commit), "send", "--url", f"oms:embedded://{server.store}", "t", "x")
     assert ":22}" in oms(ROOT, "store", "dump", str(server.store))
