@@ -4,10 +4,14 @@ import asyncio
 import inspect
 import time
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from typing import Any
+from unittest import mock
 
 PATIENCE = 60.0
 """The timeout of a test's waits, in seconds. It is long, since only a failing test reaches it."""
+ENDLESS = 3600.0
+"""Longer than a test may run. What returns from a wait of this length did not wait to its end."""
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.001, 0.05
 
 
@@ -30,6 +34,11 @@ async def until_async(
         pause = _next_pause(pause, deadline, seconds, value)
         await asyncio.sleep(pause)
     return value
+
+
+def calls_of(owner: object, name: str) -> AbstractContextManager[mock.Mock]:
+    """Record the calls of a method, which still runs, so that a test can wait until a call has got that far."""
+    return mock.patch.object(owner, name, autospec=True, side_effect=getattr(owner, name))
 
 
 def _next_pause(pause: float, deadline: float, seconds: float, value: object) -> float:

@@ -133,7 +133,7 @@ def test_a_driver_that_fails_or_hangs_fails_the_run() -> None:
     class Failing(Broker().driver()):
         async def create_consumer(self, topic, subscription):
             async def deliveries():
-                await asyncio.sleep(1)
+                await asyncio.sleep(1)  # virtual time
                 raise KeyError("gone")
                 yield
 
@@ -315,7 +315,7 @@ def test_a_backlog_that_does_not_fit_is_unread_and_not_lost() -> None:
 def test_the_start_of_consumers_is_no_part_of_the_drain() -> None:
     class Joining(Broker):
         async def consume(self, waiting, arrived):
-            await asyncio.sleep(2)
+            await asyncio.sleep(2)  # virtual time
             async for bodies in super().consume(waiting, arrived):
                 yield bodies
 

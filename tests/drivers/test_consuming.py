@@ -11,8 +11,8 @@ from openmessaging.drivers.partial import check_spec
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, error
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Backoff, GroupConfig, SubscriptionSpec
-from tests.drivers.clock import hurried, skip
-from tests.waiting import until_async
+from tests.drivers.clock import elapse, hurried
+from tests.waiting import PATIENCE, until_async
 
 
 class Script:
@@ -83,7 +83,7 @@ async def test_a_source_is_probed_only_while_nothing_arrives(monkeypatch: pytest
     monkeypatch.setattr(Script, "probe", probe, raising=False)
     it = Fixture()
     it.arrive(1, 1)
-    await it.subscription.fetch(1, 1 << 20, 1.0)
+    await it.subscription.fetch(1, 1 << 20, PATIENCE)
     await it.subscription.probe()
     assert not probes
     it.source.failure = error(1503, "away")
@@ -97,7 +97,7 @@ async def test_a_source_is_probed_only_while_nothing_arrives(monkeypatch: pytest
 async def settling() -> None:
     it = Fixture()
     it.arrive(1, 1, 2, 1)
-    deliveries = await it.subscription.fetch(10, 1 << 20, 1.0)
+    deliveries = await it.subscription.fetch(10, 1 << 20, PATIENCE)
     assert [(each.first, each.last, each.attempt) for each in deliveries] == [(0, 2, 1), (0, 1, 2), (0, 1, 1)]
     assert len({each.lease_id for each in deliveries}) == 1
     lease, base = deliveries[0].lease_id, deliveries[0].base_offset
@@ -119,7 +119,7 @@ def test_messages_are_settled_under_leases() -> None:
 async def dying() -> None:
     it = Fixture()
     it.arrive(3, 1)
-    last, first = await it.subscription.fetch(10, 1 << 20, 1.0)
+    last, first = await it.subscription.fetch(10, 1 << 20, PATIENCE)
     it.subscription.nack(last.lease_id, [last.base_offset], None, "broken")
     it.subscription.reject(first.lease_id, [first.base_offset], "never")
     await it.subscription.flush()
@@ -137,7 +137,7 @@ def test_the_last_delivery_makes_a_dead_letter() -> None:
 async def failing() -> None:
     it = Fixture()
     it.arrive(1)
-    (delivery,) = await it.subscription.fetch(10, 1 << 20, 1.0)
+    (delivery,) = await it.subscription.fetch(10, 1 << 20, PATIENCE)
     it.source.failure = error(1503, "gone")
     it.subscription.ack(delivery.lease_id, None)
     with pytest.raises(OMSRuntimeException, match="1503"):
@@ -157,7 +157,7 @@ async def cancelling() -> None:
     await asyncio.sleep(0)
     fetching.cancel()
     it.arrive(1, 1)
-    (delivery,) = await it.subscription.fetch(1, 1 << 20, 1.0)
+    (delivery,) = await it.subscription.fetch(1, 1 << 20, PATIENCE)
     assert delivery.last == 1
     await it.subscription.close()
     assert it.source.told in ([("back", ([1], 0.0, False))], [])
@@ -170,10 +170,9 @@ def test_a_cancelled_fetch_loses_nothing() -> None:
 async def expiring(redelivers: bool) -> list[tuple[str, Any]]:
     it = Fixture(redelivers, invisible_time=50.0)
     it.arrive(1)
-    (delivery,) = await it.subscription.fetch(1, 1 << 20, 1.0)
+    (delivery,) = await it.subscription.fetch(1, 1 << 20, PATIENCE)
     assert it.subscription.extend(delivery.lease_id, 20.0)
-    skip(100.0)
-    await asyncio.sleep(0.001)
+    await elapse(100.0)
     with pytest.raises(OMSRuntimeException, match="1418"):
         it.subscription.ack(delivery.lease_id, None)
     await it.subscription.flush()
@@ -196,7 +195,7 @@ def test_what_a_driver_cannot_do_is_refused() -> None:
 async def wearing_out() -> None:
     it = Fixture()
     it.arrive(4, 3)
-    (delivery,) = await it.subscription.fetch(10, 1 << 20, 1.0)
+    (delivery,) = await it.subscription.fetch(10, 1 << 20, PATIENCE)
     assert (delivery.attempt, delivery.last) == (3, 1)
     await it.subscription.flush()
     ((queue, (dead,)),) = it.buried
@@ -213,9 +212,8 @@ def test_what_takes_down_every_consumer_becomes_a_dead_letter() -> None:
 async def waiting_too_long(redelivers: bool) -> list[tuple[str, Any]]:
     it = Fixture(redelivers, invisible_time=50.0)
     it.arrive(1, 1)
-    await it.subscription.fetch(10, 1, 1.0)
-    skip(100.0)
-    await asyncio.sleep(0.001)
+    await it.subscription.fetch(10, 1, PATIENCE)
+    await elapse(100.0)
     assert await it.subscription.fetch(1, 1 << 20, 0.0) == []
     await it.subscription.close()
     return it.source.told
@@ -229,12 +227,12 @@ def test_what_was_not_asked_for_within_its_lease_is_another_consumers() -> None:
 async def losing() -> None:
     it = Fixture(redelivers=False)
     it.arrive(1, 1, 1)
-    (delivery,) = await it.subscription.fetch(10, 1 << 20, 1.0)
+    (delivery,) = await it.subscription.fetch(10, 1 << 20, PATIENCE)
     lease, base = delivery.lease_id, delivery.base_offset
     it.arrive(1)
-    (other,) = await it.subscription.fetch(10, 1 << 20, 1.0)
+    (other,) = await it.subscription.fetch(10, 1 << 20, PATIENCE)
     it.arrive(1, 1)
-    (third,) = await it.subscription.fetch(1, 1 << 20, 1.0)  # the second waits
+    (third,) = await it.subscription.fetch(1, 1 << 20, PATIENCE)  # the second waits
     it.subscription.lose(lambda message: message.receipt == 1 and message.record.data == b"1")
     it.subscription.ack(lease, [base])
     for offsets in ([base + 1], [base + 1, base + 2], None):
@@ -259,7 +257,7 @@ async def having_no_grave(redelivers: bool) -> list[tuple[str, Any]]:
     it = Fixture(redelivers)
     it.no_grave = True
     it.arrive(1)
-    (delivery,) = await it.subscription.fetch(1, 1 << 20, 1.0)
+    (delivery,) = await it.subscription.fetch(1, 1 << 20, PATIENCE)
     it.subscription.reject(delivery.lease_id, None, "never")
     with pytest.raises(OMSRuntimeException, match="1404"):
         await it.subscription.flush()
@@ -276,7 +274,7 @@ async def test_a_refused_dead_letter_waits_in_plain_sight_until_it_can_be_stored
     it = Fixture(redelivers=False)
     it.no_grave = True
     it.arrive(3)
-    (delivery,) = await it.subscription.fetch(1, 1 << 20, 1.0)
+    (delivery,) = await it.subscription.fetch(1, 1 << 20, PATIENCE)
     it.subscription.nack(delivery.lease_id, None, None, "never")
     with pytest.raises(OMSRuntimeException, match="1404"):
         await it.subscription.flush()
@@ -285,7 +283,7 @@ async def test_a_refused_dead_letter_waits_in_plain_sight_until_it_can_be_stored
     assert "q.g.dead-letter" in it.subscription.obstacle()
     assert caplog.text.count("nobody takes dead letters") == 1
     it.no_grave = False
-    await hurried(asyncio.sleep(10))
+    await hurried(asyncio.sleep(10))  # virtual time
     await it.subscription.flush()
     assert (len(it.buried), it.source.told[-1], it.subscription.obstacle()) == (1, ("ack", [0]), None)
     await it.subscription.close()
@@ -295,7 +293,7 @@ async def test_a_failed_acknowledgement_is_logged_at_once_and_can_be_forgotten(c
     it = Fixture()
     it.source.failure = error(1503, "the node is gone")
     it.arrive(1)
-    (delivery,) = await it.subscription.fetch(1, 1 << 20, 1.0)
+    (delivery,) = await it.subscription.fetch(1, 1 << 20, PATIENCE)
     it.subscription.ack(delivery.lease_id, None)
     await until_async(lambda: "the node is gone" in caplog.text)
     it.subscription.forget_failures()
@@ -307,7 +305,7 @@ async def going_steady() -> None:
     it = Fixture()
     it.arrive(*[1] * 700)
     for taken in (100, 200, 300):
-        assert sum(each.last - each.first for each in await it.subscription.fetch(100, 1 << 20, 1.0)) == 100
+        assert sum(each.last - each.first for each in await it.subscription.fetch(100, 1 << 20, PATIENCE)) == 100
         assert it.source.incoming.qsize() == 700 - taken
     await it.subscription.close()
     assert it.source.incoming.qsize() == 300  # the next hundred had come by itself
@@ -382,6 +380,6 @@ async def test_a_redrive_for_another_group_is_skipped_only_in_its_own_queue(grou
     properties = {"dead-letter.redriven-for": group, "dead-letter.redriven-to": queue}
     it.source.incoming.put_nowait(Received(Record(b"", None, properties), 0))
     it.source.incoming.put_nowait(Received(Record(b"next"), 1))
-    (delivery,) = await it.subscription.fetch(2, 1 << 20, 1.0)
+    (delivery,) = await it.subscription.fetch(2, 1 << 20, PATIENCE)
     assert [each.properties for each in delivery.records] == ([{}, None] if delivered else [None])
     await it.subscription.close()

@@ -74,7 +74,7 @@ class Journey:
                     except oms.OMSRuntimeException as failure:
                         if not self.node_killed or not (failure.retryable or failure.indefinite):
                             raise
-                        await asyncio.sleep(0.5)
+                        await asyncio.sleep(0.5)  # the pause between retries
 
             part = self._ahead // 2
             for begin in range(0, len(self.flights), part):

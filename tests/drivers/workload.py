@@ -104,9 +104,19 @@ class Workload:
                 self.settled.add(int(message.data))
 
 
+class Loss:
+    """For a proxy's `drops_requests` or `drops_responses`, which it reads for each block: true, and counts them."""
+
+    blocks = 0
+
+    def __bool__(self):
+        self.blocks += 1
+        return True
+
+
 async def cut_after_lost_responses(proxy):
     """Cut all connections after the server has confirmed something that the client does not hear of."""
     proxy.drops_responses = True
-    await asyncio.sleep(0.02)
+    await asyncio.sleep(0.02)  # the length of the outage
     proxy.cut()
     proxy.drops_responses = False

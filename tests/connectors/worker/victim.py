@@ -25,10 +25,10 @@ async def source(context):
     first = context.offsets.get("", 0)
     for start in range(first, first + 10 * BATCH, BATCH) if sys.argv[4] == "nowhere" else count(first, BATCH):
         yield [Record({"n": n}, key=str(n % 7), offset=n + 1) for n in range(start, start + BATCH)]
-        await asyncio.sleep(0.001)
+        await asyncio.sleep(0.001)  # the worker gets on with the batch, so that the kill meets it at work
         passing("source")
         await context.committed(lambda offsets, start=start: offsets.get("", 0) > start)
-        await asyncio.sleep(0.01)
+        await asyncio.sleep(0.01)  # paces the endless source
 
 
 def append(records):

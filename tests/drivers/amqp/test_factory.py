@@ -2,7 +2,6 @@
 
 import asyncio
 import sys
-import time
 
 import pytest
 
@@ -12,6 +11,7 @@ from openmessaging.model.access_point import parse
 from openmessaging.testing.servers import Artemis, free_port
 from openmessaging.testing.servers.rabbitmq import Rabbitmq
 from tests.drivers.amqp.conftest import send
+from tests.drivers.clock import no_timer_fires
 
 
 def test_without_the_client_it_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -36,12 +36,10 @@ async def test_where_nobody_speaks_amqp_it_is_said_at_once() -> None:
         lambda _, writer: writer.write(b"HTTP/1.1 400 Bad Request\r\n\r\n"), "127.0.0.1", 0
     )
     for port in (free_port(), server.sockets[0].getsockname()[1]):
-        began = time.monotonic()
-        with pytest.raises(oms.OMSRuntimeException, match=r"10000.*Start it") as caught:
+        with no_timer_fires(), pytest.raises(oms.OMSRuntimeException, match=r"10000.*Start it") as caught:
             async with oms.connect(f"oms:amqp://127.0.0.1:{port}/local"):
                 pass
         assert caught.value.code == 10000
-        assert time.monotonic() - began < 5
     server.close()
 
 

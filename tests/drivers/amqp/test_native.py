@@ -12,11 +12,12 @@ from proton.utils import BlockingConnection
 import openmessaging as oms
 from openmessaging.testing.servers import Artemis
 from tests.drivers.amqp.conftest import send, take
+from tests.waiting import PATIENCE
 
 
 @contextmanager
 def native(artemis: Artemis) -> Iterator[BlockingConnection]:
-    connection = BlockingConnection(f"amqp://127.0.0.1:{artemis.port}", timeout=10)
+    connection = BlockingConnection(f"amqp://127.0.0.1:{artemis.port}", timeout=PATIENCE)
     yield connection
     connection.close()
 

@@ -12,7 +12,7 @@ from openmessaging.drivers.embedded import EmbeddedFactory
 from openmessaging.model.access_point import parse
 from tests.broker.stores import code_of, failure_of
 from tests.drivers.embedded.test_threads import QUEUE, bodies, outgoing
-from tests.waiting import until
+from tests.waiting import PATIENCE, until
 
 
 @pytest.fixture
@@ -90,7 +90,7 @@ def test_an_opening_that_was_cancelled_is_closed(factory, tmp_path):
 
     def slow(*arguments):
         started.set()
-        assert go_on.wait(10)
+        assert go_on.wait(PATIENCE)
         return enter(*arguments)
 
     factory._enter = slow

@@ -112,7 +112,7 @@ def test_a_queue_has_a_filter_and_an_expired_queue(url, queue):
         await mq.send(queue, "filtered", properties={"n": 0})
         await mq.send(queue, "old", properties={"n": 1}, ttl=0.5)
         await mq.send(queue, "fresh", properties={"n": 1}, ttl=1000)
-        await asyncio.sleep(0.5)
+        await asyncio.sleep(0.5)  # its time to live runs out
         async with oms.connect(url, emulate="all") as other, other.create_pull_consumer(queue, group="g") as consumer:
             [fresh] = await taken(consumer, 1)
             assert (fresh.text, fresh.properties) == ("fresh", {"n": 1})

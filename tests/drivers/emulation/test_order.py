@@ -46,7 +46,7 @@ def test_three_consumers_keep_the_order_through_retries(url, queue):
                 if (message := await consumer.receive(timeout=0.2)) is not None:
                     assert message.key not in busy
                     busy.add(message.key)
-                    await asyncio.sleep(0.002)
+                    await asyncio.sleep(0.002)  # the work, during which no other consumer may get the key
                     busy.remove(message.key)
                     if int(message.text) % 5 == 2 and message.delivery_count == 1:
                         await message.nack()

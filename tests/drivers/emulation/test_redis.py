@@ -27,7 +27,7 @@ def test_delay_filter_and_expiry_over_redis(redis_server: Server, queue: str) ->
             for body, headers in ((b"late", {"delay": 4.0}), (b"old", {"ttl": 0.001}), (b"now", {}), (b"other", {})):
                 colour = "blue" if body == b"other" else "red"
                 producer.send(producer.create_message(queue, body, properties={"colour": colour}, **headers))
-            time.sleep(0.01)
+            time.sleep(0.01)  # the time to live of "old" runs out
         with access_point.create_pull_consumer(
             queue, group="g", filter="colour = 'red'", invisible_time=2.0
         ) as consumer:

@@ -22,7 +22,7 @@ from openmessaging.server.http.listener import HttpListener
 from openmessaging.server.node import Node
 from openmessaging.serving.security.passwords import hash_password
 from openmessaging.testing.servers import OmsServer, free_port
-from tests.drivers.clock import skip
+from tests.drivers.clock import no_timer_fires, skip
 from tests.drivers.oms.test_channel import through_restarts, through_tearing_connections
 from tests.servers import serving
 from tests.serving.security.helpers import add_user
@@ -243,7 +243,7 @@ def test_a_server_that_stops_waits_for_nobody(tmp_path: Path, websockets: bool) 
             await access_point.startup()
             await access_point.resource_manager().create_queue("orders")
             assert node.server.connections == 1
-            async with asyncio.timeout(5):
+            with no_timer_fires(longer_than=4):
                 await node.server.close()
                 await listener.close()
                 await until_async(lambda: not node.server.connections)

@@ -107,7 +107,7 @@ async def test_results_are_sent_once_though_a_node_is_killed(cluster, queue):
     @app.listener(queue, group=queue, sends_to=f"{queue}-out", concurrency=1, invisible_time=120)
     async def copy(number: int) -> int:
         handled.append(number)
-        await asyncio.sleep(0.002)
+        await asyncio.sleep(0.002)  # paces the work, so that the kill falls into it
         return number
 
     async with app, app.access_point.create_pull_consumer(f"{queue}-out", f"{queue}-out") as consumer:

@@ -3,16 +3,17 @@
 import asyncio
 import builtins
 import sys
-import time
 from typing import Any
 
 import pytest
+from confluent_kafka.admin import AdminClient
 
 import openmessaging as oms
 from openmessaging.drivers.kafka.factory import settings_of
 from openmessaging.model.access_point import parse
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.testing.servers import free_port
+from tests.waiting import calls_of
 
 HERE = parse("oms:kafka://alice@127.0.0.1,[::1]:19092/eu")
 
@@ -57,12 +58,12 @@ def failing(url: str, attributes: dict[str, Any]) -> OMSRuntimeException:
 
 
 def test_a_port_where_nobody_is_fails_in_time() -> None:
-    began = time.monotonic()
-    failure = failing(f"oms:kafka://127.0.0.1:{free_port()}/eu", {})
+    with calls_of(AdminClient, "list_topics") as asked:
+        failure = failing(f"oms:kafka://127.0.0.1:{free_port()}/eu", {})
     assert failure.code == 10000
     assert "Connection refused" in failure.reason
     assert failure.next_step == "Check the address and that Kafka is running"
-    assert time.monotonic() - began < 20
+    assert 0 < sum(call.kwargs["timeout"] for call in asked.call_args_list) < 20
 
 
 def test_a_setting_that_the_client_does_not_know_is_named() -> None:

@@ -11,7 +11,7 @@ from openmessaging.drivers.kafka.feed import Feed
 from openmessaging.drivers.kafka.groups import committed
 from openmessaging.drivers.kafka.membership import Broadcast, Membership, instance_id
 from tests.drivers.kafka.conftest import opened, run, send
-from tests.waiting import until
+from tests.waiting import PATIENCE, until
 
 
 class GroupMember:
@@ -90,11 +90,11 @@ def test_a_broadcast_has_all_partitions_and_nothing_to_tell(kafka: Any, queue: s
     broadcast = Broadcast(2, {1: 5}, feed, lambda *_: None)
     assert feed.trackers.keys() == {0, 1}
     before = feed.trackers[0]
-    broadcast.seek({0: 1}).result(1)
+    broadcast.seek({0: 1}).result(PATIENCE)
     assert before.lost
     broadcast.resize(3)
     assert feed.trackers.keys() == {0, 1, 2}
-    broadcast.close().result(1)
+    broadcast.close().result(PATIENCE)
     feed.close().result(20)
 
 

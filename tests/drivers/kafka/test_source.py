@@ -7,12 +7,26 @@ import time
 from typing import Any
 
 import pytest
+from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
 import openmessaging as oms
+from openmessaging.drivers.kafka.offsets import OffsetTracker
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Backoff
 from tests.drivers.kafka.conftest import opened, receive, run, send
+from tests.waiting import PATIENCE, until
+
+
+async def until_committed(kafka: Any, queue: str, attempts: dict[int, int]) -> None:
+    """Wait for the periodic commit by which these are the next attempts, by offset."""
+
+    def stored() -> list[int]:
+        (found,) = client.committed([TopicPartition(queue, 0)], PATIENCE)
+        return OffsetTracker(0, found.offset, found.metadata).take(list(attempts))
+
+    with contextlib.closing(Consumer({"bootstrap.servers": f"127.0.0.1:{kafka.port}", "group.id": queue})) as client:
+        await asyncio.to_thread(until, stored, lambda found: found == list(attempts.values()))
 
 
 async def settling(kafka: Any, queue: str) -> None:
@@ -30,7 +44,7 @@ async def settling(kafka: Any, queue: str) -> None:
             assert (again.data, again.delivery_count, again.offset) == (b"1", 2, 1)
             await again.nack(delay=600)
             await consumer.flush()
-            await asyncio.sleep(3.0)  # attempts are kept within a second
+            await until_committed(kafka, queue, {1: 3, 3: 2, 4: 2})
         async with point.create_pull_consumer(queue, group=queue) as consumer:
             # What was out of order is known, and how often the others came.
             left = {message.data: message.delivery_count for message in await receive(consumer, 3)}
@@ -149,7 +163,6 @@ async def main(url, queue):
                 if number < 3:
                     await message.ack()
             await consumer.flush()
-            await asyncio.sleep(3.0)
             print("held", flush=True)
             await asyncio.sleep(600)
 asyncio.run(main(*sys.argv[1:]))
@@ -164,8 +177,11 @@ async def killing(kafka: Any, queue: str) -> None:
         )
         assert victim.stdout is not None
         assert await victim.stdout.readline() == b"held\n"
-        victim.kill()
-        await victim.wait()
+        try:
+            await until_committed(kafka, queue, dict.fromkeys(range(3, 10), 2))
+        finally:
+            victim.kill()
+            await victim.wait()
         async with point.create_pull_consumer(queue, group=queue, invisible_time=6.0) as consumer:
             found = await receive(consumer, 7)
             assert sorted(message.data for message in found) == [b"%d" % number for number in range(3, 10)]

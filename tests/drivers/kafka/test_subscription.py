@@ -57,7 +57,7 @@ async def test_apps_that_come_and_go_handle_each_message_once(kafka, queue, sett
             async def work(number: int) -> int:
                 handled[number] += 1
                 workers.add(app)
-                await asyncio.sleep(0.01)
+                await asyncio.sleep(0.01)  # the work, so that partitions move while some is under way
                 return number
 
         listen(app)

@@ -162,7 +162,7 @@ async def test_a_refusal_is_reported_although_a_later_message_was_in_flight(kafk
                 self.flush(30)
                 proxy.delays.append(lambda: latency)
             elif value != b"later":
-                time.sleep(latency)
+                time.sleep(latency)  # the next message leaves while the refusal is on its way back
 
     monkeypatch.setattr("openmessaging.drivers.kafka.transactions.Producer", Distant)
     async with (

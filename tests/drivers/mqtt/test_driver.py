@@ -140,7 +140,7 @@ def test_what_is_too_old_does_not_come(server: Server, queue: str) -> None:
                 pass  # from now on the broker keeps messages for it
             await producer.send(producer.create_message(queue, b"old", ttl=0.2))
             await producer.send(producer.create_message(queue, b"new", ttl=60))
-            await asyncio.sleep(0.3)
+            await asyncio.sleep(0.3)  # its time to live runs out
             async with access_point.create_pull_consumer(queue, group="g") as consumer:
                 got = await consumer.receive(30)
                 assert got is not None

@@ -2,7 +2,6 @@
 
 import asyncio
 import subprocess
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
@@ -19,8 +18,8 @@ from openmessaging.model.spi import OutgoingBatch
 from openmessaging.testing.servers import Server, mosquitto
 from openmessaging.testing.servers.mosquitto import Mosquitto
 from openmessaging.testing.servers.server import free_port, listens
-from tests.drivers.clock import hurried
-from tests.drivers.workload import Workload
+from tests.drivers.clock import hurried, no_timer_fires
+from tests.drivers.workload import Loss, Workload
 from tests.waiting import until_async
 
 COUNT = 1_200
@@ -73,7 +72,7 @@ async def test_nothing_is_lost_over_torn_connections(server: Server, queue: str)
     async def cut() -> None:
         for _ in range(3):
             proxy.cut()
-            await asyncio.sleep(0.3)
+            await asyncio.sleep(0.3)  # the pace of the cuts
 
     async with Proxy("127.0.0.1", server.port) as proxy:
         await through_a_fault(f"oms:mqtt://127.0.0.1:{proxy.port}/local", queue, cut)
@@ -81,11 +80,9 @@ async def test_nothing_is_lost_over_torn_connections(server: Server, queue: str)
 
 def test_a_port_without_a_broker_is_told_at_once(server: Server, queue: str) -> None:
     async def work() -> None:
-        began = time.monotonic()
-        with pytest.raises(OMSRuntimeException, match=r"10000.*Start the broker"):
+        with no_timer_fires(), pytest.raises(OMSRuntimeException, match=r"10000.*Start the broker"):
             async with oms.connect(f"oms:mqtt://127.0.0.1:{free_port()}/local"):
                 pass
-        assert time.monotonic() - began < session.CONNECT_TIMEOUT + 1
         url = f"oms:mqtt://127.0.0.1:{free_port()},127.0.0.1:{server.port}/local"
         async with oms.connect(url) as access_point, access_point.create_pull_consumer(queue, group="g"):
             pass
@@ -137,10 +134,10 @@ def test_what_was_done_does_not_come_again_when_the_broker_did_not_hear_so(serve
         ):
             await producer.send(producer.create_message(queue, b"done"))
             message = await consumer.receive(30)
-            proxy.drops_requests = True
+            proxy.drops_requests = lost = Loss()
             await message.ack()
             await consumer.flush()
-            await asyncio.sleep(0.05)  # the acknowledgement is on its way, and gets lost
+            await until_async(lambda: lost.blocks)
             proxy.drops_requests = False
             proxy.cut()
             await producer.send(producer.create_message(queue, b"next"))

@@ -9,6 +9,7 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.testing.servers import Nats
 from tests.drivers.nats.test_driver import connect
 from tests.drivers.nats.test_source import taken
+from tests.waiting import ENDLESS
 
 
 async def delaying(server: Nats, queue: str) -> None:
@@ -20,7 +21,7 @@ async def delaying(server: Nats, queue: str) -> None:
         )
         assert later.offset is None or later.offset < 0
         cancelled = await producer.send(producer.create_message(queue, b"cancelled", delay=5.0))
-        moved = await producer.send(producer.create_message(queue, b"moved", delay=60, properties={"q": 2.5}))
+        moved = await producer.send(producer.create_message(queue, b"moved", delay=ENDLESS, properties={"q": 2.5}))
         manager = access_point.resource_manager()
         assert (await manager.describe_queue(queue)).delayed == 3
         waiting = {each.message_id: each for each in await manager.list_delayed(queue)}
@@ -36,11 +37,11 @@ async def delaying(server: Nats, queue: str) -> None:
         async with access_point.create_pull_consumer(queue, group="g") as consumer:
             await (await taken(consumer)).ack()
             first = await taken(consumer)
-            assert 0 <= time.time() - due < 20.0
+            assert time.time() >= due
             assert (first.data, first.message_key, first.properties["p"]) == (b"later", "k", 1)
             assert first.message_id == later.message_id
             second = await taken(consumer)
-            assert 0.3 <= time.time() - due < 20.0
+            assert time.time() >= due + 0.3
             assert (second.data, second.message_id, second.properties["q"]) == (b"moved", moved.message_id, 2.5)
             await consumer.ack([first, second])
             assert await consumer.receive(timeout=0.3) is None

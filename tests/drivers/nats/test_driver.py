@@ -8,11 +8,12 @@ from typing import Any
 import pytest
 
 import openmessaging as oms
+from openmessaging.drivers.nats.tails import Tails
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.spi import Capability, Durability
 from openmessaging.testing.servers import Nats
 from tests.drivers.nats.conftest import SYNCED
-from tests.waiting import until_async
+from tests.waiting import ENDLESS, PATIENCE, calls_of, until_async
 
 PROPERTIES: dict[str, Any] = {
     "s": "größe",
@@ -173,12 +174,11 @@ async def walking(server: Nats, queue: str) -> None:
             assert [(await begin.next()).data for _ in range(3)] == [b"0", b"1", b"2"]
             assert not await begin.has_next()
         async with access_point.create_pull_consumer(queue, group="g") as consumer:
-            waiting = asyncio.ensure_future(consumer.receive_from(queue, 0, 4, timeout=60.0))
-            await asyncio.sleep(0.1)
-            begun = time.monotonic()
+            with calls_of(Tails, "wait") as waits:
+                waiting = asyncio.ensure_future(consumer.receive_from(queue, 0, 4, timeout=ENDLESS))
+                await until_async(lambda: waits.called)
             await producer.send(producer.create_message(queue, b"new"))
             assert [message.data for message in await waiting] == [b"new"]
-            assert time.monotonic() - begun < 20.0
             assert await consumer.receive_from(queue, 0, 99, timeout=0.2) == []
             with pytest.raises(OMSRuntimeException, match="1418"):
                 await consumer.receive_from(queue, 3, 1)
@@ -213,7 +213,7 @@ async def expiring(server: Nats, queue: str) -> None:
         async with access_point.create_producer() as producer:
             await producer.send(producer.create_message(queue, b"short", ttl=0.2))
             await producer.send(producer.create_message(queue, b"long", ttl=60))
-        await asyncio.sleep(0.3)
+        await asyncio.sleep(0.3)  # its time to live runs out
         async with access_point.create_pull_consumer(queue, group="g") as consumer:
             message = await consumer.receive(timeout=30)
             assert message is not None
@@ -236,7 +236,7 @@ async def asking(server: Nats, queue: str) -> None:
 
         async with access_point.create_service(queue, answer, group="s"):
             for _ in range(3):
-                reply = await producer.request(producer.create_message(queue, b"hello"), timeout=10)
+                reply = await producer.request(producer.create_message(queue, b"hello"), timeout=PATIENCE)
                 assert reply.data == b"HELLO"
 
 

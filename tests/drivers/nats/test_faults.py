@@ -9,6 +9,7 @@ import openmessaging as oms
 from openmessaging.chaos.proxy import Proxy
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.testing.servers import Nats, free_port
+from tests.drivers.clock import no_timer_fires
 from tests.drivers.nats.conftest import SYNCED
 from tests.drivers.nats.test_driver import connect
 from tests.drivers.workload import Workload, cut_after_lost_responses
@@ -70,19 +71,16 @@ def test_what_a_killed_consumer_held_goes_to_another(server: Nats, queue: str) -
 
 
 async def unreachable() -> None:
-    loop = asyncio.get_running_loop()
-    begun = loop.time()
-    with pytest.raises(OMSRuntimeException, match="nats-server") as caught:
+    with no_timer_fires(), pytest.raises(OMSRuntimeException, match="nats-server") as caught:
         async with oms.connect(f"oms:nats://127.0.0.1:{free_port()}/local"):
             pass
     assert caught.value.code == 10000
     async with Proxy("127.0.0.1", free_port()) as silent:
         silent.drops_requests = True
-        with pytest.raises(OMSRuntimeException) as caught:
+        with no_timer_fires(), pytest.raises(OMSRuntimeException) as caught:
             async with oms.connect(f"oms:nats://127.0.0.1:{silent.port}/local"):
                 pass
         assert caught.value.code == 10000
-    assert loop.time() - begun < 12
 
 
 def test_a_server_that_is_not_there_is_told_soon() -> None:

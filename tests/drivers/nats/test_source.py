@@ -12,6 +12,7 @@ from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportExceptio
 from openmessaging.model.spi import Backoff, GroupConfig, SubscriptionSpec
 from openmessaging.testing.servers import Nats
 from tests.drivers.nats.test_driver import connect
+from tests.waiting import calls_of, until_async
 
 
 async def taken(consumer: oms.PullConsumer, timeout: float = 30.0) -> oms.ReceivedMessage:
@@ -141,8 +142,9 @@ def test_a_group_keeps_its_settings_until_they_are_changed(server: Nats, queue: 
 
 async def vanishing(server: Nats, queue: str) -> None:
     async with connect(server) as access_point, access_point.create_pull_consumer(queue, group="g") as consumer:
-        waiting = asyncio.ensure_future(consumer.receive(timeout=30))
-        await asyncio.sleep(0.1)
+        with calls_of(pulling.Puller, "_wait") as waits:
+            waiting = asyncio.ensure_future(consumer.receive(timeout=30))
+            await until_async(lambda: waits.called)
         await access_point.resource_manager().delete_group(queue, "g")
         with pytest.raises(OMSRuntimeException, match="1404"):
             await waiting

@@ -1,7 +1,6 @@
 """A rejected client fails at once, and reconnects when access is restored."""
 
 import asyncio
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -12,10 +11,10 @@ import openmessaging as oms
 from openmessaging.drivers.oms import channel
 from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException
 from openmessaging.serving.security.users import changing
-from tests.drivers.clock import skip
+from tests.drivers.clock import no_timer_fires, skip
 from tests.servers import Serving, serving
 from tests.serving.security.helpers import add_user
-from tests.waiting import until_async
+from tests.waiting import ENDLESS, until_async
 
 
 @pytest.fixture
@@ -48,15 +47,13 @@ def take_back(server: Serving, users: Path) -> None:
 
 
 def test_who_is_not_known_learns_so_at_once(server: Serving) -> None:
-    began = time.monotonic()
     for key in ("", "wrong", "oms_01234567_x"):
         with (
             pytest.raises(OMSSecurityException) as caught,
-            oms.blocking.connect(server.url, {"ACCOUNT_KEY": key}) as at,
+            oms.blocking.connect(server.url, {"ACCOUNT_KEY": key, "OPERATION_TIMEOUT": ENDLESS * 1000}) as at,
         ):
             at.create_producer().start()
         assert caught.value.code == 1401
-    assert time.monotonic() - began < 20
 
 
 def test_what_is_forbidden_is_raised_to_who_asked(server: Serving, token: str) -> None:
@@ -108,21 +105,19 @@ def test_the_check_knows_the_queues_that_keep_the_state_of_jobs(server: Serving,
 
 def test_a_key_that_is_taken_back_ends_calls_at_once(server: Serving, users: Path, token: str) -> None:
     async def work() -> None:
-        connecting = oms.connect(server.url, {"ACCOUNT_KEY": token})
+        connecting = oms.connect(server.url, {"ACCOUNT_KEY": token, "OPERATION_TIMEOUT": ENDLESS * 1000})
         async with connecting as access_point, access_point.create_producer() as producer:
             await producer.send(producer.create_message("orders", b"x"))
             consumer = access_point.create_pull_consumer("orders", group="kitchen")
             await consumer.start()
             assert await consumer.receive(timeout=30) is not None
-            waiting = asyncio.ensure_future(consumer.receive(timeout=60))
-            await asyncio.sleep(0.05)
+            waiting = asyncio.ensure_future(consumer.receive(timeout=ENDLESS))
+            await access_point.resource_manager().list_queues()  # a round trip, during which it begins to wait
             await asyncio.to_thread(take_back, server, users)
-            began = time.monotonic()
-            with pytest.raises(OMSSecurityException, match="1401"):
+            with no_timer_fires(longer_than=10), pytest.raises(OMSSecurityException, match="1401"):
                 await waiting
-            with pytest.raises(OMSSecurityException, match="1401"):
+            with no_timer_fires(longer_than=10), pytest.raises(OMSSecurityException, match="1401"):
                 await producer.send(producer.create_message("orders", b"y"))
-            assert time.monotonic() - began < 20
             await consumer.stop()
 
     asyncio.run(work())
@@ -186,7 +181,7 @@ def test_a_key_that_ends_is_replaced_without_an_error(server: Serving, users: Pa
             ending = asyncio.ensure_future(asyncio.to_thread(end))
             for number in range(50):
                 await producer.send(producer.create_message("orders", str(number).encode()))
-                await asyncio.sleep(0.01)
+                await asyncio.sleep(0.01)  # paces the sends, so that the key ends among them
             await ending
 
     asyncio.run(work())

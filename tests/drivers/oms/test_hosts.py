@@ -19,6 +19,7 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.wire import FrameReader, Kind, Refusal, Welcome, encode_frame
 from openmessaging.wire.bodies import Body, ClusterView, decode_body
 from tests.drivers.clock import skip
+from tests.waiting import until_async
 
 HOUR_MS = 3_600_000
 
@@ -125,8 +126,7 @@ async def test_a_running_client_refuses_a_restored_cluster_and_says_what_to_do(c
         (await hosts(plain_link)).abort()
         a.view = ClusterView("orders", 2, True, "a", {}, "02")
         searching = asyncio.ensure_future(hosts(plain_link))
-        while "is not used" not in caplog.text:  # noqa: ASYNC110 - a log has no event
-            await asyncio.sleep(0.001)
+        await until_async(lambda: "is not used" in caplog.text)
         skip(SEARCH_TIMEOUT)
         with pytest.raises(OMSRuntimeException, match=r"with the id 02, not of .* 01.*restart the program"):
             await searching

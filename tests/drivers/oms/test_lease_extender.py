@@ -12,7 +12,7 @@ from openmessaging.drivers.oms.subscription import LeaseExtender
 from openmessaging.model.access_point import parse
 from openmessaging.model.spi import GroupConfig, SubscriptionSpec
 from tests.servers import serving
-from tests.waiting import until
+from tests.waiting import PATIENCE, until
 
 SPEC = SubscriptionSpec("default://q", "g", GroupConfig())
 
@@ -22,7 +22,7 @@ def test_another_thread_extends_leases_over_its_own_connection(caplog: pytest.Lo
         driver = await factory.open(parse(url), {})
         subscription = await driver.subscribe(SPEC)
         extender = subscription._extender = LeaseExtender(driver._channel, SPEC, idle_timeout=0.01)
-        [delivery] = await subscription.fetch(1, 1 << 20, 10)
+        [delivery] = await subscription.fetch(1, 1 << 20, PATIENCE)
         for _ in range(2):  # a thread of its own each time, for it ends when there is nothing to do
             lease = leases[delivery.lease_id]
             before = lease.deadline_ms

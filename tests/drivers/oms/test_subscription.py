@@ -212,7 +212,7 @@ def test_leases_that_are_over_are_forgotten(tmp_path: Path, monkeypatch: pytest.
         leases = set()
         while len(leases) < 6:
             leases.update(each.lease_id for each in await one.fetch(1, 1 << 20, 20))
-            await asyncio.sleep(0.06)
+            await asyncio.sleep(0.06)  # the lease runs out, by the server's clock
         assert len(one._deadlines) <= 4
         await one.close()
         await driver.close()

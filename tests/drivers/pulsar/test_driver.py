@@ -15,6 +15,7 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Durability
 from openmessaging.testing.servers import Pulsar, Server
 from tests.drivers.pulsar.conftest import SYNCED
+from tests.waiting import PATIENCE
 
 PROPERTIES: dict[str, Any] = {
     "s": "größe",
@@ -145,7 +146,7 @@ def half_made(server: Server, queue: str, group: str) -> None:
     request = urllib.request.Request(f"{server.attributes['admin']}/admin/v2/{path}", method="PUT")
     request.add_header("Content-Type", "application/json")
     request.data = json.dumps({**end, "properties": {"oms-group": group}}).encode()
-    urllib.request.urlopen(request, timeout=10).close()
+    urllib.request.urlopen(request, timeout=PATIENCE).close()
 
 
 async def finishing(server: Server, queue: str) -> None:

@@ -11,6 +11,7 @@ import openmessaging as oms
 from openmessaging.chaos.proxy import Proxy
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.testing.servers import Pulsar, Server, free_port
+from tests.drivers.clock import no_timer_fires
 from tests.drivers.pulsar.conftest import SYNCED
 from tests.drivers.pulsar.test_driver import connect, taken
 from tests.drivers.workload import PATIENT, Workload, cut_after_lost_responses
@@ -96,13 +97,10 @@ def test_two_consumers_share(pulsar_server: Server, queue: str) -> None:
 
 
 async def unreachable() -> None:
-    loop = asyncio.get_running_loop()
-    begun = loop.time()
-    with pytest.raises(OMSRuntimeException, match="brokers run") as caught:
+    with no_timer_fires(), pytest.raises(OMSRuntimeException, match="brokers run") as caught:
         async with oms.connect(f"oms:pulsar://127.0.0.1:{free_port()}/local"):
             pass
     assert caught.value.code == 10000
-    assert loop.time() - begun < 15
 
 
 def test_a_server_that_is_not_there_is_told_soon() -> None:

@@ -226,7 +226,7 @@ async def test_what_expired_is_not_delivered(rabbit: Rabbitmq, queue: str) -> No
         brief.extension_header.expire_time = 4_000_000_000_000
         gone = producer.create_message(queue, b"gone", ttl=0.2)
         await producer.send([gone, brief])
-        await asyncio.sleep(0.4)
+        await asyncio.sleep(0.4)  # its time to live runs out
         async with access_point.create_pull_consumer(queue, group="g") as consumer:
             (found,) = await take(consumer, 1)
             assert found.data == b"brief"

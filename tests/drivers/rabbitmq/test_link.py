@@ -1,8 +1,8 @@
 """Connections that fail, break, and come back."""
 
 import asyncio
-import time
 from collections.abc import Callable
+from contextlib import AsyncExitStack
 from typing import Any
 
 import pytest
@@ -12,6 +12,7 @@ from openmessaging.chaos.proxy import Proxy
 from openmessaging.drivers.rabbitmq import probes
 from openmessaging.testing.servers.rabbitmq import Rabbitmq
 from openmessaging.testing.servers.server import free_port
+from tests.drivers.clock import no_timer_fires
 from tests.drivers.rabbitmq.test_topology import control
 from tests.drivers.workload import PATIENT, Workload
 
@@ -19,13 +20,11 @@ COUNT = 1200
 
 
 async def test_a_port_that_nobody_listens_on_fails_at_once() -> None:
-    begun = time.monotonic()
-    with pytest.raises(oms.OMSRuntimeException) as caught:
+    with no_timer_fires(), pytest.raises(oms.OMSRuntimeException) as caught:
         async with oms.connect(f"oms:rabbitmq://127.0.0.1:{free_port()}/r"):
             pass
     assert caught.value.code == 10000
     assert caught.value.next_step
-    assert time.monotonic() - begun < 5
 
 
 async def test_a_server_that_says_nothing_fails_in_time() -> None:
@@ -106,6 +105,7 @@ async def test_a_queue_without_a_leader_holds_up_no_other(rabbit: Rabbitmq) -> N
     """As many messages as RabbitMQ takes from a channel before it stops reading from the whole connection, and more."""
     await create(rabbit, "sick", "healthy")
     async with (
+        AsyncExitStack() as closing,
         oms.connect(rabbit.url, {"OPERATION_TIMEOUT": 5000}) as access_point,
         access_point.create_producer() as producer,
     ):
@@ -116,10 +116,9 @@ async def test_a_queue_without_a_leader_holds_up_no_other(rabbit: Rabbitmq) -> N
         sick = [asyncio.create_task(producer.send(producer.create_message("sick", b"x"))) for _ in range(1200)]
         while not all(task.done() for task in sick):
             await producer.send(producer.create_message("healthy", b"x"))
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(0.05)  # the pace of the healthy sends
         assert {task.exception().code for task in sick} <= {1410, 1502}
-        begun = time.monotonic()
-    assert time.monotonic() - begun < 5
+        closing.enter_context(no_timer_fires(longer_than=4))  # closing gives up after 5 s
     await asyncio.to_thread(control, rabbit, "eval", f"ra:restart_server(quorum_queues, {server}).")
 
 

@@ -123,7 +123,7 @@ async def test_a_broadcast_consumer_that_does_not_fetch_keeps_its_queue(rabbit: 
             (found,) = await subscription.fetch(1, 1 << 20, 30.0)
             subscription.ack(found.lease_id, None)
             await subscription.flush()
-            await asyncio.sleep(PAUSE_AFTER * 2)
+            await asyncio.sleep(PAUSE_AFTER * 2)  # the idleness after which other consumers are cancelled
             theirs = await channel.declare_queue("everyone__group-b", passive=True)
             assert theirs.declaration_result.consumer_count == 1
         await subscription.close()

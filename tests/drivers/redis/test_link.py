@@ -3,7 +3,6 @@
 import asyncio
 import random
 import ssl
-import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 
@@ -13,15 +12,14 @@ import trustme
 
 import openmessaging as oms
 from openmessaging.chaos.proxy import Proxy
-from openmessaging.drivers.redis import node
 from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException
 from openmessaging.testing.servers import Server
 from openmessaging.testing.servers.redis import Redis
 from openmessaging.testing.servers.server import free_port, listens
-from tests.drivers.clock import hurried
+from tests.drivers.clock import hurried, no_timer_fires
 from tests.drivers.redis.test_driver import run
-from tests.drivers.workload import PATIENT, Workload
-from tests.waiting import until_async
+from tests.drivers.workload import PATIENT, Loss, Workload
+from tests.waiting import ENDLESS, PATIENCE, until_async
 
 COUNT = 2_000
 
@@ -72,20 +70,19 @@ def test_what_was_handed_out_over_a_broken_connection_comes_at_once(server: Serv
         async with (
             Proxy("127.0.0.1", server.port) as proxy,
             oms.connect(f"oms:redis://127.0.0.1:{proxy.port}/local") as access_point,
-            access_point.create_pull_consumer(queue, group="g", prefetch=1) as consumer,
+            access_point.create_pull_consumer(queue, group="g", prefetch=1, invisible_time=ENDLESS) as consumer,
+            redis.Redis(port=server.port) as client,
         ):
-            receiving = asyncio.ensure_future(consumer.receive(30))
-            await asyncio.sleep(0.3)
-            proxy.drops_responses = True
+            receiving = asyncio.ensure_future(consumer.receive(PATIENCE))
+            await until_async(lambda: client.info("clients"), lambda info: info["blocked_clients"])
+            proxy.drops_responses = lost = Loss()
             async with oms.connect(server.url) as direct, direct.create_producer() as producer:
                 await producer.send(producer.create_message(queue, b"1"))
-            await asyncio.sleep(0.1)
+            await until_async(lambda: lost.blocks)
             proxy.drops_responses = False
             proxy.cut()
-            began = time.monotonic()
             message = await receiving
-            assert message is not None
-            assert time.monotonic() - began < 20, "long before its lease of 30 s is over"
+            assert message is not None, "long before its lease is over"
             await message.ack()
 
     asyncio.run(work())
@@ -93,11 +90,9 @@ def test_what_was_handed_out_over_a_broken_connection_comes_at_once(server: Serv
 
 def test_a_port_without_a_server_is_told_at_once() -> None:
     async def work() -> None:
-        began = time.monotonic()
-        with pytest.raises(OMSRuntimeException, match=r"10000.*redis-server"):
+        with no_timer_fires(), pytest.raises(OMSRuntimeException, match=r"10000.*redis-server"):
             async with oms.connect(f"oms:redis://127.0.0.1:{free_port()}/local"):
                 pass
-        assert time.monotonic() - began < node.CONNECT_TIMEOUT + 1
 
     asyncio.run(work())
 

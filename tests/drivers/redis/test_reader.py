@@ -12,6 +12,7 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.testing.servers import Server
 from tests.drivers.redis.test_driver import run
 from tests.drivers.redis.test_source import send
+from tests.waiting import PATIENCE
 
 
 def test_a_stream_is_walked_both_ways(server: Server, queue: str) -> None:
@@ -45,7 +46,7 @@ def test_a_read_waits_for_what_comes(server: Server, queue: str) -> None:
             began = time.monotonic()
             assert await consumer.receive_from(queue, 0, 0, timeout=0.2) == []
             assert time.monotonic() - began > 0.19
-            reading = asyncio.ensure_future(consumer.receive_from(queue, 0, 0, timeout=5))
+            reading = asyncio.ensure_future(consumer.receive_from(queue, 0, 0, timeout=PATIENCE))
             await send(access_point, queue, 3)
             assert [message.data for message in await reading] == [b"0", b"1", b"2"]
             with pytest.raises(OMSRuntimeException, match="1418"):

@@ -11,6 +11,7 @@ from openmessaging.drivers.rocketmq.placing import bucket, own_group
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.spi import Backoff, Capability, Durability
 from openmessaging.testing.servers import Rocketmq, free_port
+from tests.drivers.clock import no_timer_fires
 from tests.drivers.rocketmq.conftest import connect, make_topic, taken
 from tests.waiting import until_async
 
@@ -162,12 +163,11 @@ async def code_of(attributes: dict[str, Any]) -> int:
     return 1200
 
 
-def test_attributes_and_dead_ports() -> None:
-    begun = time.monotonic()
-    assert asyncio.run(code_of({})) == 10000
-    assert time.monotonic() - begun < 10
+async def test_attributes_and_dead_ports() -> None:
+    with no_timer_fires():
+        assert await code_of({}) == 10000
     for wrong in ({"name_server": "x"}, {"sync_flush": 2}, {"ACCOUNT_KEY": "k"}, {"partitioner": "md5"}):
-        assert asyncio.run(code_of(wrong)) == 1418
+        assert await code_of(wrong) == 1418
 
 
 async def typed(server: Rocketmq, queue: str) -> None:

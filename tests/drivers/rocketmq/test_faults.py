@@ -53,7 +53,7 @@ async def outliving(server: Rocketmq, queue: str) -> None:
             proxy.refuse()
             await message.ack()
             for _ in range(6):
-                await asyncio.sleep(0.25)
+                await asyncio.sleep(0.25)  # the length of the outage; gRPC retries by a clock of its own
                 skip(factory._RETRY_TIMEOUT / 2)
             proxy.accept()
             await consumer.flush()

@@ -8,6 +8,7 @@ import pytest
 from openmessaging.drivers.rocketmq.remoting import Brokers
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.testing.servers import free_port
+from tests.waiting import PATIENCE
 
 
 class Names:
@@ -47,7 +48,7 @@ async def asking() -> None:
     waiting = asyncio.ensure_future(brokers.masters())
     await asyncio.sleep(0)
     async with await asyncio.start_server(names.answer, "127.0.0.1", names.port):
-        assert await asyncio.wait_for(waiting, 10) == {"a": f"127.0.0.1:{names.port}"}
+        assert await asyncio.wait_for(waiting, PATIENCE) == {"a": f"127.0.0.1:{names.port}"}
         with pytest.raises(OMSRuntimeException, match="no such topic") as refused:
             await brokers.ask_broker("a", 351, {"topic": "t"})
         assert refused.value.code == 1404

@@ -61,7 +61,7 @@ def gate(folder, batch):
             (folder / "held").write_text(os.getcwd())
             late = time.monotonic() + 300
             while not (folder / "open").exists() and time.monotonic() < late:
-                time.sleep(0.05)
+                time.sleep(0.05)  # polls: Spark's executors cannot import `until`
         return True
 
     return passes
