@@ -55,6 +55,7 @@ def patient(**waits: float) -> Timing:
 
 def steady(read: Callable[[], int], pause: float = 0.1) -> int:
     """Wait until a figure is above 0 and has stopped growing, and return it."""
+    # That nothing more happens has no event.
     return until(lambda: (read(), time.sleep(pause), read()), lambda seen: 0 < seen[0] == seen[2])[0]
 
 
@@ -92,5 +93,5 @@ def serving(
             asyncio.run_coroutine_threadsafe(node.close(), loop).result(120)
     finally:
         loop.call_soon_threadsafe(loop.stop)
-        thread.join(10)
+        thread.join(PATIENCE)
         loop.close()

@@ -3,6 +3,7 @@
 import uuid
 
 from openmessaging import blocking as oms
+from tests.waiting import PATIENCE
 
 
 def test_send_and_receive_without_a_with_block() -> None:
@@ -12,7 +13,7 @@ def test_send_and_receive_without_a_with_block() -> None:
     producer.send(producer.create_message("orders", b"x"))
     consumer = access_point.create_pull_consumer("orders")
     consumer.start()
-    message = consumer.receive(timeout=5)
+    message = consumer.receive(timeout=PATIENCE)
     assert isinstance(message, oms.ReceivedMessage)
     assert isinstance(message.receipt, oms.MessageReceipt)
     message.ack()

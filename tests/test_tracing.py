@@ -194,7 +194,7 @@ def test_both_faces_and_services(spans: Spans) -> None:
         with consumer, access_point.create_producer() as producer:
             consumer.bind_queue("orders", lambda message, context: done.set())
             producer.send(producer.create_message("orders", b"x"))
-            assert done.wait(5)
+            assert done.wait(PATIENCE)
     for queue in ("sums", "orders"):
         (sent,) = spans.named(f"send {queue}")
         (processed,) = spans.named(f"process {queue}")

@@ -8,7 +8,7 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
-from tests.waiting import until_async
+from tests.waiting import PATIENCE, until_async
 
 
 class Order(msgspec.Struct):
@@ -135,5 +135,5 @@ async def test_a_route_that_cannot_receive_is_told() -> None:
         [(_, consumer)] = app.running.router._running.values()
         [dispatcher] = consumer._dispatchers.values()
         dispatcher._main.cancel()
-        await dispatcher._main.join(5)
+        await dispatcher._main.join(PATIENCE)
         assert app.health().reasons == ["default://pass_on, default://in: it has stopped receiving"]

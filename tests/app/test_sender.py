@@ -13,6 +13,7 @@ import openmessaging as oms
 from openmessaging import blocking
 from openmessaging.testing import TestApp
 from tests.released import ROOT, run
+from tests.waiting import PATIENCE
 
 
 class Order(msgspec.Struct):
@@ -111,7 +112,7 @@ async def test_plain_functions_send_and_ask_without_await() -> None:
         assert await asyncio.to_thread(endpoint) == 8
         consumer = app.running.access_point.create_pull_consumer(["orders", "invoices"], "g")
         async with consumer:
-            assert sorted([(await consumer.receive(5)).data for _ in range(2)]) == [b"a", b"b"]  # type: ignore[union-attr]
+            assert sorted([(await consumer.receive(PATIENCE)).data for _ in range(2)]) == [b"a", b"b"]  # type: ignore[union-attr]
     with pytest.raises(oms.OMSRuntimeException, match="1503"):
         await asyncio.to_thread(app.send, "orders", "late")
 

@@ -190,18 +190,19 @@ async def test_what_cannot_be_a_service_is_told_when_it_is_written() -> None:
 
 async def test_services_on_a_store_stop_with_the_app(tmp_path: Any) -> None:
     app = oms.App(f"oms:embedded://{tmp_path}/store")
-    began = asyncio.Event()
+    began, go_on = asyncio.Event(), asyncio.Event()
 
     @app.service("slow", concurrency=2)
     async def slow(body: str) -> str:
         began.set()
-        await asyncio.sleep(0.05)
+        await go_on.wait()
         return body
 
     async with app:
         assert app.health().ready
         asking = asyncio.create_task(app.request("slow", "x", str))
         await began.wait()
+        go_on.set()
         assert await asking == "x"
     with pytest.raises(oms.OMSRuntimeException, match="1503"):
         await app.request("slow", "x", str)

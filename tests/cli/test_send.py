@@ -138,7 +138,7 @@ def test_delayed_and_expiring(oms_cli: Oms) -> None:
     oms_cli("send", "orders", "much later", "--at", "2099-01-01T00:00+00:00")
     oms_cli("send", "orders", "short", "--expire", "50ms")
     oms_cli("send", "orders", "long", "--expire", "1h")
-    time.sleep(0.06)
+    time.sleep(0.06)  # the time to live of "short" runs out
     assert oms_cli("receive", "orders", "--group", "g", "--max", "9").stdout == "long\n"
     assert len(oms_cli.json("delayed", "list", "orders")) == 2
     assert oms_cli.json("queue", "describe", "orders")["expired"] == 1

@@ -29,7 +29,9 @@ async def _talk() -> None:
     arguments = {"point": facts["point"], "queues": ["q"], "group": "g"}
     consumer = await child.perform("createPullConsumer", arguments)
     waiting = asyncio.ensure_future(child.perform("receive", {"consumer": consumer, "timeout": 60.0}))
-    await asyncio.sleep(0.05)
+    await asyncio.sleep(0)
+    with pytest.raises(Refusal):  # calls are read in order, so the one before has begun
+        await child.perform("noSuchThing", {})
     waiting.cancel()
     assert await asyncio.wait_for(child.perform("receive", {"consumer": consumer, "timeout": 0.01}), 30) == []
     await child.close()

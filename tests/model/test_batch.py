@@ -155,9 +155,9 @@ def test_mutated_bytes(data: bytes, changes: list[tuple[int, int]], check: bool)
     mutated = bytearray(data)
     for at, value in changes:
         mutated[at % len(data)] = value
-    started = time.perf_counter()
+    started = time.thread_time()
     check_refused(bytes(mutated), check)
-    assert time.perf_counter() - started < 5
+    assert time.thread_time() - started < 5, "CPU seconds"
 
 
 @given(samples, st.binary(max_size=30), st.integers(0, 1000))

@@ -94,7 +94,7 @@ async def test_in_flight_messages_are_settled_before_shutdown(tmp_path: Path) ->
             messages = [await consumer.receive(timeout=PATIENCE) for _ in range(3)]
             draining = asyncio.create_task(node.drain())
             await until_async(lambda: node.server.state.draining)
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(0.05)  # the work that the drain has to wait for
             assert not draining.done()
             assert node.health().reasons == ["it is stopping"]
             await node.driver.send([batch_for("default://orders")])  # it is not handed out any more

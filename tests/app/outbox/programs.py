@@ -59,7 +59,7 @@ async def relay(directory: str, outbox: Any, count: int) -> None:
                     print(info.messages, flush=True)
                     if info.messages >= count and not await outbox.pending(1):
                         return
-            await asyncio.sleep(0.002)
+            await asyncio.sleep(0.002)  # the pace of its reports
 
 
 def main() -> None:

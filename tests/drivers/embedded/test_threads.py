@@ -11,7 +11,7 @@ from openmessaging.broker.store import StoreOptions, open_memory, open_store
 from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.model.spi import OutgoingBatch, SubscriptionSpec
 from tests.broker.stores import QUEUE, SMALL, Client, bodies, code_of, config, finish, in_thread, simulated
-from tests.waiting import until
+from tests.waiting import PATIENCE, until
 
 
 @pytest.fixture(params=["always", "never", "memory"])
@@ -59,10 +59,10 @@ def test_send_fetch_ack(driver):
     (delivery,) = subscription.fetch(10, 1 << 20, 0)
     subscription.ack(delivery.lease_id, [0])
     subscription.nack(delivery.lease_id, [1], 0, "again")
-    (again,) = subscription.fetch(10, 1 << 20, 5)
+    (again,) = subscription.fetch(10, 1 << 20, PATIENCE)
     assert (bodies([again]), again.attempt) == (["b"], 2)
     subscription.release(again.lease_id, None)
-    (third,) = subscription.fetch(10, 1 << 20, 5)
+    (third,) = subscription.fetch(10, 1 << 20, PATIENCE)
     assert third.attempt == 2
     deadline = subscription.extend(third.lease_id, 300)
     assert deadline > third.deadline_ms

@@ -45,7 +45,7 @@ async def keeping(server: Nats, queue: str) -> None:
             assert (got.message_id, got.offset, got.partition, got.delivery_count) == (sent.message_id, 1, 0, 1)
             assert (got.get_header("correlationId"), got.get_header("traceId")) == ("c", "t")
             assert got.header.born_timestamp == message.header.born_timestamp
-            assert abs((got.get_header("storeTimestamp") or 0) - time.time() * 1000) < 60_000
+            assert got.header.born_timestamp - 1000 < got.get_header("storeTimestamp") < time.time() * 1000 + 1000
             await got.ack()
             await consumer.flush()
         assert (await access_point.resource_manager().describe_group(queue, "g")).lag == 0

@@ -49,7 +49,7 @@ async def keeping(server: Server, queue: str) -> None:
             assert (got.message_id, got.offset, got.partition) == (sent.message_id, sent.offset, 0)
             assert (got.get_header("correlationId"), got.get_header("traceId")) == ("c", "t")
             assert got.header.born_timestamp == message.header.born_timestamp
-            assert abs((got.get_header("storeTimestamp") or 0) - time.time() * 1000) < 60_000
+            assert got.header.born_timestamp - 1000 < got.get_header("storeTimestamp") < time.time() * 1000 + 1000
             await got.ack()
             await consumer.flush()
 

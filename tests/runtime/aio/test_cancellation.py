@@ -39,7 +39,7 @@ async def test_receivers_cancelled_at_random_moments(url: str, seed: int) -> Non
             feeding = asyncio.ensure_future(feed())
             tasks = [asyncio.ensure_future(work(consumer)) for _ in range(4)]
             while len(acknowledged) < total:
-                await asyncio.sleep(chance.choice([0, 0, 0.0005]))
+                await asyncio.sleep(chance.choice([0, 0, 0.0005]))  # the random moment
                 victim = chance.randrange(4)
                 tasks[victim].cancel()
                 tasks[victim] = asyncio.ensure_future(work(consumer))

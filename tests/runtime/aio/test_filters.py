@@ -178,7 +178,7 @@ async def test_a_filter_survives_closing(tmp_path) -> None:
         await fill(access_point, 6)
         await access_point.resource_manager().filter("orders", "weight > 0")
         async with access_point.create_pull_consumer("orders", "g", filter=RED) as consumer:
-            await consumer.receive(timeout=1)
+            await consumer.receive(timeout=PATIENCE)
     async with connect(url) as access_point:
         async with access_point.create_pull_consumer("orders", "g", filter=RED) as consumer:
             assert await all_of(consumer, 1.0) == [3]

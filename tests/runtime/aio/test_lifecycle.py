@@ -8,7 +8,7 @@ from openmessaging.runtime.aio import lifecycle
 from openmessaging.runtime.aio.lifecycle import Service, end
 from openmessaging.runtime.aio.primitives import Event, Task
 from openmessaging.runtime.state import ServiceState
-from tests.waiting import PATIENCE
+from tests.waiting import PATIENCE, calls_of
 
 
 class Probe(Service):
@@ -80,9 +80,10 @@ async def test_what_does_not_end_is_given_up_together() -> None:
 
     work = [Task(stubborn) for _ in range(20)]
     await begun.wait_within(PATIENCE)
-    since = monotonic()
-    await end(work, since)
-    assert monotonic() - since < 10 * lifecycle.CANCELLED
+    with calls_of(Task, "join") as joins:
+        await end(work, monotonic())
+    assert joins.called
+    assert sum(call.args[1] for call in joins.call_args_list) < 10 * lifecycle.CANCELLED
     go.set()
     for each in work:
         assert await each.join(PATIENCE)

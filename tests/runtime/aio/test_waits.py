@@ -145,7 +145,7 @@ async def test_values_that_are_there_let_others_in_now_and_then() -> None:
     for _ in range(YIELD_EVERY):
         slot = Slot(slots)
         slot.take("value")
-        assert await slot.wait(1) == "value"
+        assert await slot.wait(PATIENCE) == "value"
     assert others == [1]
 
 

@@ -179,7 +179,7 @@ def test_a_filter_survives_closing(tmp_path) -> None:
         fill(access_point, 6)
         access_point.resource_manager().filter("orders", "weight > 0")
         with access_point.create_pull_consumer("orders", "g", filter=RED) as consumer:
-            consumer.receive(timeout=1)
+            consumer.receive(timeout=PATIENCE)
     with connect(url) as access_point:
         with access_point.create_pull_consumer("orders", "g", filter=RED) as consumer:
             assert all_of(consumer, 1.0) == [3]

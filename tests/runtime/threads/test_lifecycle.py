@@ -9,7 +9,7 @@ from openmessaging.runtime.state import ServiceState
 from openmessaging.runtime.threads import lifecycle
 from openmessaging.runtime.threads.lifecycle import Service, end
 from openmessaging.runtime.threads.primitives import Event, Task
-from tests.waiting import PATIENCE
+from tests.waiting import PATIENCE, calls_of
 
 
 class Probe(Service):
@@ -81,9 +81,10 @@ def test_what_does_not_end_is_given_up_together() -> None:
 
     work = [Task(stubborn) for _ in range(20)]
     begun.wait_within(PATIENCE)
-    since = monotonic()
-    end(work, since)
-    assert monotonic() - since < 10 * lifecycle.CANCELLED
+    with calls_of(Task, "join") as joins:
+        end(work, monotonic())
+    assert joins.called
+    assert sum(call.args[1] for call in joins.call_args_list) < 10 * lifecycle.CANCELLED
     go.set()
     for each in work:
         assert each.join(PATIENCE)

@@ -19,7 +19,7 @@ from openmessaging.runtime.threads.primitives import (
     call_within,
     current_scope,
 )
-from tests.waiting import PATIENCE, until
+from tests.waiting import ENDLESS, PATIENCE, until
 
 DELIVERY = Delivery("q", 0, 0, 0, b"", 0, 1)
 
@@ -104,7 +104,7 @@ def test_fetching_takes_turns_and_can_be_interrupted() -> None:
 
     def empty(wait: float) -> list[Delivery]:
         waits.append(wait)
-        time.sleep(min(wait, 0.001))
+        time.sleep(min(wait, 0.001))  # a source that waits in vain
         return []
 
     def full(wait: float) -> list[Delivery]:
@@ -116,10 +116,12 @@ def test_fetching_takes_turns_and_can_be_interrupted() -> None:
     assert waits[-1] == 0.0
     fetching.run([("empty", empty), ("other", empty)], 0.01)
     assert max(waits) <= 0.02
-    began = time.monotonic()
-    threading.Timer(0.02, fetching.interrupt).start()
-    fetching.run([("empty", empty), ("other", empty)], 60)
-    assert time.monotonic() - began < 30
+
+    def interrupted(wait: float) -> list[Delivery]:
+        threading.Thread(target=fetching.interrupt).start()
+        return empty(wait)
+
+    fetching.run([("empty", empty), ("other", interrupted)], ENDLESS)
 
 
 def test_a_callback_that_exits_ends_no_thread_that_others_need(memory: str) -> None:

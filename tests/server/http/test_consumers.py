@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
-import time
 from typing import Any
 
 import httpx
@@ -14,7 +13,7 @@ import pytest
 
 from openmessaging.broker.runner import Runner
 from openmessaging.server.http.request import Body, Request
-from tests.server.http.clients import client_of
+from tests.server.http.clients import client_of, endless_polls
 from tests.servers import Serving
 from tests.waiting import PATIENCE, until
 
@@ -99,12 +98,12 @@ def test_a_long_poll_ends_when_a_message_comes(client: httpx.Client, node: Servi
             found.extend(each["text"] for each in receive(other, queue, wait=50))
 
     waiting = threading.Thread(target=wait)
-    waiting.start()
-    began = time.monotonic()
+    with endless_polls() as waits:
+        waiting.start()
+        until(lambda: 50 in waits)
     send(client, queue, "new")
     waiting.join(PATIENCE)
     assert found == ["new"]
-    assert time.monotonic() - began < 40, "it did not wait to its end"
     assert receive(client, queue, wait=0.01) == []
 
 

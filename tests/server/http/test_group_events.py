@@ -101,7 +101,7 @@ def test_max_in_flight_is_respected(node: Serving, client: httpx.Client, queue: 
     held: list[str] = []
     while len(held) < 2:
         held += [each["receipt"] for each in socket.hear()["messages"]]
-    time.sleep(0.3)
+    time.sleep(0.3)  # the client holds them, and no third may be leased meanwhile
     assert group_of(node, queue).in_flight == 2
     socket.say({"do": "ack", "receipts": [held[0]]})
     assert socket.hear()["settled"] == 1

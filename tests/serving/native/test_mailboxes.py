@@ -12,6 +12,7 @@ from openmessaging.model.message import Record
 from openmessaging.model.rpc import DirectRequest, RpcKind, RpcMessage
 from openmessaging.serving.native.mailboxes import ConnectionMailboxes
 from openmessaging.wire import Kind
+from tests.drivers.clock import elapse
 
 SERVICE, REQUESTER, QUEUE = "5" * 32, "6" * 32, "default://echo"
 
@@ -90,7 +91,7 @@ async def test_requesters_are_notified_unless_the_service_reconnects(comes_back:
         after.call("post", REQUESTER, RpcMessage(RpcKind.ANSWER, "call-1", 0, SERVICE))
     mail = await told.get()
     assert (mail.kind, mail.correlation_id) == (RpcKind.ANSWER if comes_back else RpcKind.ERROR, "call-1")
-    await asyncio.sleep(0.03)  # what must not come would have come by now
+    await elapse(1.0)  # the grace is over
     assert told.empty()
 
 

@@ -65,8 +65,8 @@ async def test_the_last_words_are_heard() -> None:
     async with asyncio.timeout(PATIENCE):
         session = Session(Echo(), None, lambda: None)
         await session.put(0, b"bye.")
-        assert await session.get(0, 5) == b"bye."
-        assert await session.get(0, 5) == b"bye.", "the answer was lost"
+        assert await session.get(0, PATIENCE) == b"bye."
+        assert await session.get(0, PATIENCE) == b"bye.", "the answer was lost"
         assert await session.get(4, 5) is None
 
 

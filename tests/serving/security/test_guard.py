@@ -25,6 +25,7 @@ from openmessaging.serving.security.guard import REFUSED_AFTER, Guard, OpenResou
 from openmessaging.serving.security.identity import Identity
 from openmessaging.serving.security.quotas import Quota, Usage
 from tests.servers import memory
+from tests.waiting import PATIENCE
 
 ORDERS, OTHER = "default://orders", "default://other"
 counter = itertools.count()
@@ -76,7 +77,7 @@ def test_sends_and_receives_where_it_may() -> None:
         guard.submit(batch(ORDERS, b"2"), lambda placed, failure: done.set_result(placed or failure))
         await done
         subscription = await guard.subscribe(SubscriptionSpec(ORDERS, "kitchen", GroupConfig()))
-        found = await subscription.fetch(10, 1 << 20, 1.0)
+        found = await subscription.fetch(10, 1 << 20, PATIENCE)
         await guard.commit([batch(ORDERS, b"3")], [Settlement(subscription, found[0].lease_id, None)])
         await subscription.close()
         await guard.close()
@@ -103,7 +104,7 @@ def test_a_right_that_is_taken_away_ends_a_fetch_that_waits() -> None:
     async def work(sink: RequestSink) -> None:
         guard = sink.guard("receive default://orders")
         subscription = await guard.subscribe(SubscriptionSpec(ORDERS, "kitchen", GroupConfig()))
-        fetching = asyncio.ensure_future(subscription.fetch(1, 1 << 20, 10.0))
+        fetching = asyncio.ensure_future(subscription.fetch(1, 1 << 20, PATIENCE))
         await asyncio.sleep(0)
         guard.identity.regrant([], [], None)
         await sink.driver.send([batch(ORDERS, b"1")])
@@ -112,7 +113,7 @@ def test_a_right_that_is_taken_away_ends_a_fetch_that_waits() -> None:
         with pytest.raises(OMSSecurityException, match="1403"):
             await subscription.fetch(1, 1 << 20, 0.0)
         allowed = await sink.driver.subscribe(SubscriptionSpec(ORDERS, "kitchen", GroupConfig()))
-        [delivery] = await allowed.fetch(1, 1 << 20, 5.0)
+        [delivery] = await allowed.fetch(1, 1 << 20, PATIENCE)
         assert delivery.attempt == 1  # what was leased for it went back uncounted
 
     run(work)
@@ -172,7 +173,7 @@ def test_dead_letters_go_back_only_where_their_mover_may_send() -> None:
         )
         guard = sink.guard("receive default://dead", "send default://orders")
         subscription = await guard.subscribe(SubscriptionSpec(dead, "redrive", config))
-        deliveries = await subscription.fetch(10, 1 << 20, 1.0)
+        deliveries = await subscription.fetch(10, 1 << 20, PATIENCE)
         for lease_id in {each.lease_id for each in deliveries}:
             refused = await subscription.move(lease_id, None, None, 3)
         assert [each.reason for each in refused] == ["no right to send to default://other"]

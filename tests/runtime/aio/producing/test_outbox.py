@@ -70,7 +70,7 @@ async def test_a_full_buffer_makes_send_wait_in_line_and_refuses_submit(memory: 
         first = asyncio.ensure_future(case.outbox.put(message(80)))
         waiting = [asyncio.ensure_future(case.outbox.put(message(60))) for _ in range(3)]
         many = asyncio.ensure_future(case.outbox.put_many([message(50), message(50)]))
-        await asyncio.sleep(0.01)
+        await asyncio.sleep(0)  # each runs until it has to wait
         refused = case.outbox.submit(message(60))
         with pytest.raises(OMSRuntimeException) as caught:
             await refused
@@ -87,7 +87,7 @@ async def test_no_room_in_time_and_no_answer_in_time(memory: str) -> None:
     async with Case(memory, buffer_bytes=100, timeout=0.05) as case:
         case.driver.gate.clear()
         first = asyncio.ensure_future(case.outbox.put(message(80)))
-        await asyncio.sleep(0.02)
+        await asyncio.sleep(0)  # it takes the room
         with pytest.raises(OMSTimeOutException, match="no room"):
             await case.outbox.put(message(60))
         with pytest.raises(OMSTimeOutException, match="no answer") as caught:

@@ -173,7 +173,7 @@ async def test_another_producer_of_the_id_may_be_asked_and_no_other(memory: str)
         async with access_point.create_producer(
             producer_id="bank", transaction_state_check_listener=stranger, transaction_check=OFTEN
         ):
-            await sleep(0.05)
+            await sleep(0.05)  # the time for which only the stranger could be asked
             async with access_point.create_producer(
                 producer_id="shop", transaction_state_check_listener=colleague.check, transaction_check=OFTEN
             ):

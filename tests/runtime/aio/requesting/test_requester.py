@@ -1,7 +1,6 @@
 """Requests to services, both APIs, with the driver's mailboxes and with emulated ones."""
 
 from functools import partial
-from time import monotonic
 
 import pytest
 
@@ -11,7 +10,7 @@ from openmessaging.runtime.aio.primitives import Event, Task, sleep
 from openmessaging.runtime.rpc import OMSRemoteException
 from tests.runtime.aio.quick import connect
 from tests.runtime.limited_driver import hide
-from tests.waiting import PATIENCE, until_async
+from tests.waiting import ENDLESS, PATIENCE, until_async
 
 
 def echo(request) -> bytes:
@@ -109,13 +108,11 @@ async def test_errors_arrive_as_errors(memory: str, emulated: bool) -> None:
 
 async def test_nobody_answers(memory: str, emulated: bool) -> None:
     async with Case(memory, emulated) as case:
-        started = monotonic()
-        assert await code_of(case.producer.request, case.message(), timeout=PATIENCE) == 1503
+        assert await code_of(case.producer.request, case.message(), timeout=ENDLESS) == 1503
         async with case.access_point.create_service("q", echo):
             assert (await case.producer.request(case.message(b"x"))).data == b"x"
         await until_async(partial(case.producer.services, "q"), lambda found: not found)  # the emulation has a cache
-        assert await code_of(case.producer.request, case.message(), timeout=PATIENCE) == 1503
-        assert monotonic() - started < PATIENCE, "it waited for the timeout"
+        assert await code_of(case.producer.request, case.message(), timeout=ENDLESS) == 1503
         stream = case.producer.request_stream(case.message())
         assert await code_of(stream.__anext__) == 1503
         assert await code_of(case.producer.request_all, case.message()) == 1503
@@ -260,7 +257,7 @@ async def test_a_stream_is_never_further_than_its_window_and_leaving_it_ends_the
         async with case.producer.request_stream(case.message(), window=4) as stream:
             for number in range(10):
                 assert int((await stream.__anext__()).data) == number
-            await sleep(0.05)
+            await sleep(0.05)  # the reader's pause, in which the handler could run ahead
             assert len(made) <= 10 + 4 + 1
         assert await ended.wait_within(PATIENCE)
         assert len(made) <= 10 + 4 + 2

@@ -168,7 +168,7 @@ async def test_requests_are_handled_side_by_side_up_to_the_concurrency(memory: s
         async with access_point.create_service("q", handler, concurrency=3):
             asked = [Asking(producer) for _ in range(7)]
             await until_async(lambda: len(most) >= 3)
-            await sleep(0.05)
+            await sleep(0.05)  # the work goes on, and no further call may begin meanwhile
             assert len(most) == 3
             go_on.set()
             for asking in asked:

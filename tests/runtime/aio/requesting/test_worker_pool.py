@@ -58,7 +58,7 @@ async def test_what_lies_in_the_queue_is_served_side_by_side_up_to_the_concurren
         await served.send(b"1", b"2", b"3", b"4")
         await until_async(lambda: len(served.begun) == 2)
         assert served.pool.offer() is None
-        await sleep(0.05)
+        await sleep(0.05)  # the work goes on, and no further call may begin meanwhile
         assert len(served.begun) == 2
         served.go.set()
         await until_async(lambda: len(served.ended) == 4)
@@ -73,7 +73,7 @@ async def test_a_free_worker_takes_a_direct_request_and_the_queue_gets_the_rest(
         await until_async(lambda: len(served.begun) == 2)
         assert served.pool.offer() is None
         await served.send(b"2")
-        await sleep(0.05)
+        await sleep(0.05)  # the work goes on, and no further call may begin meanwhile
         assert len(served.begun) == 2
         served.go.set()
         await until_async(lambda: len(served.ended) == 3)

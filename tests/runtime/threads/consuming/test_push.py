@@ -160,7 +160,7 @@ def test_a_plain_function_may_listen_and_be_replaced(memory: str) -> None:
             consumer.unbind_queue("orders")
             assert consumer.get_bind_queues() is None
             fill(access_point, "orders", 1)
-            sleep(0.02)
+            sleep(0.02)  # time for a call that must not come
         assert (first, second.seen, len(batches.seen)) == ([b"0"], [b"0"], 3)
         assert lag(access_point) == 1
 
@@ -182,7 +182,7 @@ def test_partitions_one_at_a_time_and_in_parallel(memory: str) -> None:
             if max(most_at_once) > 1:
                 overlapped.set()
             overlapped.wait_within(PATIENCE)
-            sleep(0.01)
+            sleep(0.01)  # the work, during which its partition must get no other call
             working[message.partition] -= 1
             seen.append((message.partition, message.offset))
             if len(seen) == 12:
@@ -211,7 +211,7 @@ def test_concurrency_is_bounded_and_keys_keep_their_order(memory: str) -> None:
             if most > 1:
                 overlapped.set()
             overlapped.wait_within(PATIENCE)
-            sleep(0.002)
+            sleep(0.002)  # the work, during which calls pile up to the limit
             at_once -= 1
             seen.setdefault(message.message_key, []).append(int(message.data))
             if sum(map(len, seen.values())) == 30:
@@ -239,7 +239,7 @@ def test_suspend_and_resume(memory: str) -> None:
             consumer.suspend()
             assert consumer.is_suspended()
             fill(access_point, "orders", 3)
-            sleep(0.05)
+            sleep(0.05)  # the length of the suspension
             assert collector.seen == []
             consumer.resume()
             assert collector.done.wait_within(PATIENCE)
@@ -306,7 +306,7 @@ def test_stopping_waits_for_the_listener_and_gives_back_the_rest(url: str) -> No
             began.set()
             bound.wait_within(PATIENCE)
             until(lambda: all(each._stopping for each in list(consumer._dispatchers.values())))
-            sleep(0.02)
+            sleep(0.02)  # the work that the stop has to wait for
             finished.append(message.data)
 
         with access_point.create_push_consumer(group="g") as consumer:

@@ -2,7 +2,6 @@
 """Requests to services, both APIs, with the driver's mailboxes and with emulated ones."""
 
 from functools import partial
-from time import monotonic
 
 import pytest
 
@@ -12,7 +11,7 @@ from openmessaging.runtime.rpc import OMSRemoteException
 from openmessaging.runtime.threads.primitives import Event, Task, sleep
 from tests.runtime.limited_driver import hide
 from tests.runtime.threads.quick import connect
-from tests.waiting import PATIENCE, until
+from tests.waiting import ENDLESS, PATIENCE, until
 
 
 def echo(request) -> bytes:
@@ -110,13 +109,11 @@ def test_errors_arrive_as_errors(memory: str, emulated: bool) -> None:
 
 def test_nobody_answers(memory: str, emulated: bool) -> None:
     with Case(memory, emulated) as case:
-        started = monotonic()
-        assert code_of(case.producer.request, case.message(), timeout=PATIENCE) == 1503
+        assert code_of(case.producer.request, case.message(), timeout=ENDLESS) == 1503
         with case.access_point.create_service("q", echo):
             assert (case.producer.request(case.message(b"x"))).data == b"x"
         until(partial(case.producer.services, "q"), lambda found: not found)  # the emulation has a cache
-        assert code_of(case.producer.request, case.message(), timeout=PATIENCE) == 1503
-        assert monotonic() - started < PATIENCE, "it waited for the timeout"
+        assert code_of(case.producer.request, case.message(), timeout=ENDLESS) == 1503
         stream = case.producer.request_stream(case.message())
         assert code_of(stream.__next__) == 1503
         assert code_of(case.producer.request_all, case.message()) == 1503
@@ -259,7 +256,7 @@ def test_a_stream_is_never_further_than_its_window_and_leaving_it_ends_the_handl
         with case.producer.request_stream(case.message(), window=4) as stream:
             for number in range(10):
                 assert int((stream.__next__()).data) == number
-            sleep(0.05)
+            sleep(0.05)  # the reader's pause, in which the handler could run ahead
             assert len(made) <= 10 + 4 + 1
         assert ended.wait_within(PATIENCE)
         assert len(made) <= 10 + 4 + 2

@@ -169,7 +169,7 @@ def test_requests_are_handled_side_by_side_up_to_the_concurrency(memory: str) ->
         with access_point.create_service("q", handler, concurrency=3):
             asked = [Asking(producer) for _ in range(7)]
             until(lambda: len(most) >= 3)
-            sleep(0.05)
+            sleep(0.05)  # the work goes on, and no further call may begin meanwhile
             assert len(most) == 3
             go_on.set()
             for asking in asked:

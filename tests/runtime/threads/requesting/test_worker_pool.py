@@ -59,7 +59,7 @@ def test_what_lies_in_the_queue_is_served_side_by_side_up_to_the_concurrency(mem
         served.send(b"1", b"2", b"3", b"4")
         until(lambda: len(served.begun) == 2)
         assert served.pool.offer() is None
-        sleep(0.05)
+        sleep(0.05)  # the work goes on, and no further call may begin meanwhile
         assert len(served.begun) == 2
         served.go.set()
         until(lambda: len(served.ended) == 4)
@@ -74,7 +74,7 @@ def test_a_free_worker_takes_a_direct_request_and_the_queue_gets_the_rest(memory
         until(lambda: len(served.begun) == 2)
         assert served.pool.offer() is None
         served.send(b"2")
-        sleep(0.05)
+        sleep(0.05)  # the work goes on, and no further call may begin meanwhile
         assert len(served.begun) == 2
         served.go.set()
         until(lambda: len(served.ended) == 3)

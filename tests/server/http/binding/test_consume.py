@@ -11,19 +11,22 @@ from collections.abc import Iterator
 import httpx
 import pytest
 
+from openmessaging.server.http.app import Application
 from openmessaging.server.http.settings import HttpLimits
 from tests.server.http.binding.requests import consumed, consuming, produce, settled, version
-from tests.server.http.clients import client_of
+from tests.server.http.clients import client_of, endless_polls
 from tests.servers import Serving, memory, serving, steady
-from tests.waiting import until
+from tests.waiting import calls_of, until
 
 
 def test_nothing_new(client: httpx.Client, queue: str) -> None:
     answer = consumed(client, queue)
     assert (answer.status_code, answer.content) == (204, b"")
     before = time.monotonic()
-    assert consumed(client, queue, **{"x-oms-waitmills": "300"}).status_code == 204
-    assert 0.25 < time.monotonic() - before < 40, "milliseconds, not seconds"
+    with calls_of(Application, "fetch") as fetches:
+        assert consumed(client, queue, **{"x-oms-waitmills": "300"}).status_code == 204
+    assert [call.args[-1] for call in fetches.call_args_list] == [0.3], "milliseconds, not seconds"
+    assert time.monotonic() - before > 0.25
 
 
 def test_a_get_is_taken_and_never_cached(client: httpx.Client, queue: str) -> None:
@@ -36,15 +39,15 @@ def test_a_long_poll_ends_with_a_message(node: Serving, client: httpx.Client, qu
     consumed(client, queue)
 
     def later() -> None:
+        until(lambda: 50 in waits)
         with client_of(node) as other:
             produce(other, queue, b"a")
 
-    timer = threading.Timer(0.2, later)
-    timer.start()
-    before = time.monotonic()
-    assert consumed(client, queue, **{"x-oms-waitmills": "50000"}).content == b"a"
-    assert time.monotonic() - before < 40, "it did not wait to its end"
-    timer.join()
+    with endless_polls() as waits:
+        sending = threading.Thread(target=later)
+        sending.start()
+        assert consumed(client, queue, **{"x-oms-waitmills": "50000"}).content == b"a"
+    sending.join()
 
 
 def test_at_most_once_is_the_default(client: httpx.Client, queue: str) -> None:

@@ -18,11 +18,12 @@ from tests.waiting import PATIENCE
 
 
 def test_the_least(client: httpx.Client, queue: str) -> None:
+    before_ms = int(time.time() * 1000)
     answer = client.post("/", headers={"x-oms-version": "1.0.0", "X-OMS-H-Destination": queue}, content=b"hello")
     assert (answer.status_code, answer.content) == (200, b"")
     assert len(answer.headers["x-oms-h-messageid"]) == 32
     assert (answer.headers["x-oms-h-partition"], answer.headers["x-oms-h-offset"]) == ("0", "0")
-    assert abs(int(answer.headers["x-oms-h-storetimestamp"]) / 1000 - time.time()) < 60
+    assert before_ms <= int(answer.headers["x-oms-h-storetimestamp"]) <= time.time() * 1000 + 1
     back = consumed(client, queue)
     assert back.content == b"hello"
     assert back.headers["content-type"] == "application/octet-stream"

@@ -91,8 +91,11 @@ def test_a_refused_message_is_redelivered(client: httpx.Client, node: Serving, q
     assert [call.fields["x-oms-h-deliverycount"] for call in calls] == ["1", "2", "3", "4"]
     assert settled(node, queue)
     assert calls[1].at - calls[0].at > 0.3
-    time.sleep(0.2)
-    assert len(receiver.calls) == 4
+    receiver.answer = lambda _: (200, {})
+    produce(client, queue, b"last")
+    receiver.wait(5)
+    assert settled(node, queue)
+    assert [call.body for call in receiver.calls] == [b"a"] * 4 + [b"last"]
 
 
 def client_backoff(node: Serving, queue: str) -> None:
@@ -136,8 +139,10 @@ def test_at_most_once(client: httpx.Client, node: Serving, queue: str, receiver:
     produce(client, queue, b"a")
     receiver.wait(1)
     assert settled(node, queue)
-    time.sleep(1.0)
-    assert len(receiver.calls) == 1
+    produce(client, queue, b"last")
+    receiver.wait(2)
+    assert settled(node, queue)
+    assert [call.body for call in receiver.calls] == [b"a", b"last"]
 
 
 def test_qos_1_is_posted_once(client: httpx.Client, node: Serving, queue: str, receiver: Receiver) -> None:
@@ -283,7 +288,7 @@ def test_a_registration_cannot_be_forged(client: httpx.Client, node: Serving, qu
     assert [each.queue for each in found] == [f"default://{queue}"]
 
 
-def test_who_may_not_receive_may_not_be_called(tmp_path: Path, queue: str, receiver: Receiver) -> None:
+def test_who_may_not_receive_may_not_be_called(tmp_path: Path, queue: str, receiver: Receiver, caplog) -> None:
     users = tmp_path / "users.json"
     good = add_user(users, "good", f"send,receive,manage default://{queue}")
     bad = add_user(users, "bad", f"send default://{queue}")
@@ -302,7 +307,7 @@ def test_who_may_not_receive_may_not_be_called(tmp_path: Path, queue: str, recei
             add_user(users, "good", f"send default://{queue}")
             asyncio.run_coroutine_threadsafe(reloaded(node), node.loop).result(PATIENCE)
             produce(client, queue, b"b")
-            time.sleep(0.5)
+            until(lambda: f"callback of group/default://{queue}: 1403" in caplog.text)
             assert len(receiver.calls) == 1
 
 

@@ -56,6 +56,7 @@ def test_from_the_first_put_to_the_end(client: httpx.Client, queue: str, receive
 def test_failures_can_be_seen_while_it_is_paused(
     client: httpx.Client, node: Serving, queue: str, receiver: Receiver
 ) -> None:
+    before_ms = int(time.time() * 1000)
     receiver.answer = lambda _: (500, {})
     put(client, queue, receiver.url)
     produce(client, queue, b"a")
@@ -64,7 +65,7 @@ def test_failures_can_be_seen_while_it_is_paused(
     paused = client.patch(path_of(queue), json={"paused": True}).json()
     assert (paused["paused"], paused["posted"], paused["failing"]) == (True, 0, paused["failed"])
     assert "answered 500" in paused["failures"][0]["reason"]
-    assert abs(paused["failures"][0]["timestamp"] / 1000 - time.time()) < 60
+    assert before_ms <= paused["failures"][0]["timestamp"] <= time.time() * 1000 + 1
     calls = len(receiver.calls)
     produce(client, queue, b"b")
     receiver.answer = lambda _: (200, {})

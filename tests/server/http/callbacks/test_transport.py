@@ -100,7 +100,7 @@ async def test_a_slow_name_a_slow_answer_and_an_endless_one() -> None:
             writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n")
             for _ in range(100):
                 writer.write(b"x")
-                await asyncio.sleep(0.1)
+                await asyncio.sleep(0.1)  # the pace of the drip
         elif b"/endless" in head:
             writer.write(b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n")
             while not writer.is_closing():
