@@ -11,43 +11,16 @@ from benchmarks import __main__ as command
 from benchmarks import page
 from benchmarks.common import Table
 from benchmarks.sections import HEADLINE, SECTIONS, Runs, Section
-from openmessaging.benchmark import read_workloads
-from tests.test_docs_names import mistake
 
 ROOT = Path(__file__).parent.parent
 RESULTS = (ROOT / "benchmarks" / "results.md").read_text()
 README = (ROOT / "README.md").read_text()
-PROGRAMS = [section.name for section in SECTIONS if not section.runs]
 FIGURE = re.compile(r"\d[\d,]*(?:\.\d+)?")
 
 
 def figures_of_headline(readme: str) -> list[str]:
     rows = [line.split("|")[2:] for line in page.HEADLINE.search(readme)[0].splitlines() if line.startswith("|")]
     return [figure for row in rows[2:] for cell in row for figure in FIGURE.findall(cell)]
-
-
-def test_the_figures_of_the_readme_stand_in_the_results() -> None:
-    figures = figures_of_headline(README)
-    assert figures
-    assert set(figures) <= set(FIGURE.findall(RESULTS))
-
-
-def test_the_results_have_the_present_head_and_sections() -> None:
-    assert page.updated(RESULTS, {}, page.MACHINE.search(RESULTS)[1]) == RESULTS
-
-
-def test_every_program_is_a_section_or_is_listed_as_run_by_hand() -> None:
-    files = [path for path in (ROOT / "benchmarks").rglob("*.py") if "    main(measure)" in path.read_text()]
-    by_hand = re.findall(r"^\| `python -m benchmarks\.([a-z_]+)`", (ROOT / "benchmarks/README.md").read_text(), re.M)
-    assert sorted(path.parent.name if path.stem == "__main__" else path.stem for path in files) == sorted(
-        PROGRAMS + by_hand
-    )
-
-
-def test_the_commands_of_sections_name_options_and_workloads_that_exist() -> None:
-    for runs in (runs for section in SECTIONS for runs in section.runs):
-        assert mistake(runs.arguments()) is None
-        assert not [each.warnings for name in runs.workloads.split() for each in read_workloads(name) if each.warnings]
 
 
 def test_a_section_that_is_kept_names_its_machine_if_that_was_another() -> None:

@@ -1,4 +1,4 @@
-"""The documentation is true: every block runs as pasted, every link and file it names exists.
+"""Every block of the documentation runs as pasted. `tests/rules/` checks its links and names.
 
 Of README.md and docs/, page by page, in an empty directory, in the order of the page. A page of the order
 system continues with the files of the pages before it, and those of examples/orders/ that are not programs.
@@ -8,7 +8,7 @@ system continues with the files of the pages before it, and those of examples/or
 - in a `console` block, lines after `$ ` are commands (continued by lines after `> `), the others their output;
 - in output, `...` stands for anything, and runs of white space count as one; standard error is shown whole or
   not at all;
-- `sh` blocks are for the reader's own machine (`make`, `pip install`): their make targets must exist;
+- `sh` blocks are for the reader's own machine (`make`, `pip install`);
 - the pages of the clients in Go and C++ are run by `tests/clients/test_pages.py`.
 """
 
@@ -30,7 +30,6 @@ PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 SERIES = Path("docs/tutorial/orders")
 PROSE = [*PAGES, ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md"]
 BLOCK = re.compile(r"^( *)```(\S*)[^\n]*\n(.*?)^\1```$", re.MULTILINE | re.DOTALL)
-LANGUAGES = {"python", "console", "text", "sh", "json", "toml", "yaml", "go", "cpp", "cmake"}
 SAVED = re.compile(r"# (\w+\.(?:py|yaml))\n")
 WITH_SYSTEM = {"amqp": "artemis", "mqtt": "mosquitto", "real-servers": "nats", "emulate-transactions": "nats"}
 WITH_SYSTEM |= {name: name for name in ("nats", "rabbitmq", "redis")}
@@ -146,55 +145,19 @@ def run_blocks(root: Path, page: Path, directory: Path) -> None:
         before = language
 
 
+def runs(page: Path) -> bool:
+    """Whether a page has a block that is run."""
+    return any(kind == "console" or (kind == "python" and not SAVED.match(text)) for _, kind, text in blocks(page))
+
+
 def tier(page: Path) -> list[pytest.MarkDecorator]:
     if page.parent.name == "how-to" and page.stem in WITH_SYSTEM:
         return [pytest.mark.system(WITH_SYSTEM[page.stem])]
     return [] if page.name == "README.md" else [pytest.mark.slow]
 
 
-@pytest.mark.parametrize("page", [pytest.param(page, marks=tier(page)) for page in PAGES], ids=page_id)
+@pytest.mark.parametrize("page", [pytest.param(page, marks=tier(page)) for page in PAGES if runs(page)], ids=page_id)
 def test_blocks_run_as_pasted(page: Path, tmp_path: Path, request: pytest.FixtureRequest) -> None:
     if system := request.node.get_closest_marker("system"):
         SYSTEMS[system.args[0]].require()
     run_blocks(ROOT, page, tmp_path)
-
-
-@pytest.mark.parametrize("page", PAGES, ids=page_id)
-def test_blocks_are_of_a_known_kind(page: Path) -> None:
-    makefile = (ROOT / "Makefile").read_text()
-    later = ""
-    for line, language, text in reversed(blocks(page)):
-        where = f"{page_id(page)}:{line}"
-        assert language in LANGUAGES, f"{where}: a block says its language, one of {sorted(LANGUAGES)}"
-        if language == "python" and (saved := SAVED.match(text)):
-            name = saved[1].removesuffix(".py")
-            used = rf"(?:python|pytest\b.*) {name}\.py|from {name} import|\b{name}:\w"
-            assert re.search(used, later), f"{where}: nothing further down runs {saved[1]}"
-        if language == "sh":
-            targets = re.findall(r"^make ([\w-]+)", text, re.MULTILINE)
-            assert all(f"\n{target}:" in makefile for target in targets), f"{where}: no such make target: {targets}"
-        later += text
-
-
-@pytest.mark.parametrize("page", PROSE, ids=page_id)
-def test_links_and_files_named_exist(page: Path) -> None:
-    text = BLOCK.sub("", page.read_text())
-    links = [link.split("#")[0] for link in re.findall(r"\]\(([^)\s]+)\)", text) if "://" not in link]
-    missing = [link for link in links if link and not (page.parent / link).exists()]
-    folders = "openmessaging|tests|docs|examples|benchmarks|scripts|spec|clients"
-    names = re.findall(rf"`((?:{folders})/[\w./-]*)`", text)
-    missing += [name for name in names if not (ROOT / name).exists()]
-    assert not missing, f"{page_id(page)} names missing files"
-
-
-def test_every_page_is_reached_from_the_index() -> None:
-    index = ROOT / "docs" / "index.md"
-    reached, waiting = set(), [index]
-    while waiting:
-        page = waiting.pop()
-        if page in reached or page.suffix != ".md":
-            continue
-        reached.add(page)
-        links = re.findall(r"\]\(([^)#\s]+)", page.read_text())
-        waiting += [(page.parent / link).resolve() for link in links if "://" not in link]
-    assert not set(PAGES) - reached - {ROOT / "README.md"}

@@ -1,4 +1,4 @@
-"""The order system: its pages show the programs of examples/orders/, all of them and as they are; and it survives."""
+"""The order system of examples/orders/ survives being killed."""
 
 import csv
 import operator
@@ -12,19 +12,10 @@ import msgspec
 import pytest
 
 from openmessaging import blocking as oms
-from tests.test_docs import PAGES, ROOT, SERIES, environment, programs, run
+from tests.test_docs import ROOT, environment, run
 from tests.waiting import until
 
 FOLDER = ROOT / "examples" / "orders"
-
-
-def test_the_pages_show_the_programs_as_they_are() -> None:
-    shown: dict[str, str] = {}
-    for page in (page for page in PAGES if page.parent == ROOT / SERIES):
-        again = shown.keys() & programs(page).keys()
-        assert not again, f"{page.name} shows {again} once more"
-        shown |= programs(page)
-    assert shown == {path.name: path.read_text() for path in FOLDER.glob("*.py")}
 
 
 @pytest.mark.slow

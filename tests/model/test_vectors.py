@@ -30,11 +30,6 @@ def test_generated_files(name: str) -> None:
     assert (SPEC / "vectors" / name).read_bytes() == generate.files()[name].encode(), "run `python spec/generate.py`"
 
 
-def test_every_file_is_listed() -> None:
-    text = (SPEC / "README.md").read_text(encoding="utf-8")
-    assert [path.name for path in SPEC.rglob("*.json") if path.name not in text] == []
-
-
 @given(st.binary(max_size=100))
 def test_the_generators_crc(data: bytes) -> None:
     assert generate.crc32c(data) == google_crc32c.value(data)

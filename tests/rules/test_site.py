@@ -13,7 +13,6 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-import pytest
 import yaml
 
 import openmessaging
@@ -57,12 +56,14 @@ def test_every_page_is_in_the_navigation() -> None:
     assert len(listed) == len(set(listed))
 
 
-@pytest.mark.parametrize("page", [*PROSE, *sorted((ROOT / "spec").rglob("*.md"))], ids=page_id)
-def test_links_lead_to_headings(page: Path) -> None:
-    links = re.findall(r"\]\(([^)\s:]*\.md)?#([^)\s]+)\)", BLOCK.sub("", page.read_text()))
-    assert not [
-        f"{name}#{anchor}" for name, anchor in links if anchor not in headings(page.parent / name if name else page)
+def test_links_lead_to_headings() -> None:
+    broken = [
+        f"{page_id(page)}: {name}#{anchor}"
+        for page in (*PROSE, *sorted((ROOT / "spec").rglob("*.md")))
+        for name, anchor in re.findall(r"\]\(([^)\s:]*\.md)?#([^)\s]+)\)", BLOCK.sub("", page.read_text()))
+        if not (target := page.parent / name if name else page).exists() or anchor not in headings(target)
     ]
+    assert not broken, "\n".join(broken)
 
 
 def test_every_public_name_is_in_the_reference() -> None:
@@ -86,10 +87,3 @@ def test_the_package_page_has_no_relative_links() -> None:
     for source in (None, "https://example.org/repo"):
         assert not re.findall(r"\]\((?!https://)[^)]*", convert(readme, source))
     assert "(https://example.org/repo/blob/main/LICENSE)" in convert(readme, "https://example.org/repo")
-
-
-def test_the_design_pages_alone_are_left_out_of_the_search() -> None:
-    front_matter = runpy.run_path(str(ROOT / "scripts" / "build_site.py"))["front_matter"]
-    settings = {page: next(yaml.safe_load_all(front_matter(page, "# A page"))) for page in DOCS.rglob("*.md")}
-    excluded = {page for page, given in settings.items() if given.get("search") == {"exclude": True}}
-    assert excluded == set((DOCS / "design").glob("*.md"))

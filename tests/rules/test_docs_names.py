@@ -90,11 +90,15 @@ def shell_lines(page: Path) -> Iterator[str]:
             yield from (command for command, _ in test_docs.commands(text))
 
 
-@pytest.mark.parametrize("page", MANUAL, ids=page_id)
-def test_commands_exist_with_their_options(page: Path) -> None:
-    inline = CODE.findall(BLOCK.sub("", page.read_text()))
-    named = [words for text in (*inline, *shell_lines(page)) for words in calls(text)]
-    assert not {f"oms {shlex.join(words)}": found for words in named if (found := mistake(list(words)))}
+def test_commands_exist_with_their_options() -> None:
+    wrong = []
+    for page in MANUAL:
+        inline = CODE.findall(BLOCK.sub("", page.read_text()))
+        named = [words for text in (*inline, *shell_lines(page)) for words in calls(text)]
+        wrong += [
+            f"{page_id(page)}: oms {shlex.join(words)}: {found}" for words in named if (found := mistake(list(words)))
+        ]
+    assert not wrong, "\n".join(wrong)
 
 
 def test_commands_in_errors_and_docstrings_exist() -> None:
@@ -116,15 +120,16 @@ def test_a_wrong_command_is_found(call: str) -> None:
     assert mistake(call.split())
 
 
-@pytest.mark.parametrize("page", MANUAL, ids=page_id)
-def test_files_exist(page: Path) -> None:
+def test_files_exist() -> None:
     """A path is relative to the repository, the package or its page."""
-    named = {
-        text for text in CODE.findall(BLOCK.sub("", page.read_text())) if FILE.fullmatch(text) or FOLDER.fullmatch(text)
-    }
-    named -= {name for name in named if name.startswith(OF_THE_READER)}
-    places = (ROOT, PACKAGE, page.parent)
-    assert not {name for name in named if not any((place / name).exists() for place in places)}
+    missing = [
+        f"{page_id(page)}: {name}"
+        for page in MANUAL
+        for name in CODE.findall(BLOCK.sub("", page.read_text()))
+        if (FILE.fullmatch(name) or FOLDER.fullmatch(name)) and not name.startswith(OF_THE_READER)
+        if not any((place / name).exists() for place in (ROOT, PACKAGE, page.parent))
+    ]
+    assert not missing, "\n".join(missing)
 
 
 def test_messages_quoted_for_troubleshooting_are_in_the_code() -> None:

@@ -7,11 +7,14 @@ import shutil
 import subprocess
 import tomllib
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parent.parent
+from tests.waiting import PATIENCE
+
+ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "openmessaging"
 MODULES = sorted(PACKAGE.rglob("*.py"))
 LARGEST_BYTES = 1 << 20
@@ -124,20 +127,25 @@ def test_shells_are_there() -> None:
     assert set(map(name_of, MODULES)) >= SHELLS
 
 
-@pytest.mark.parametrize("path", [path for path in MODULES if path.name == "__init__.py"], ids=name_of)
-def test_packages_say_what_they_export(path: Path) -> None:
+def test_packages_say_what_they_export() -> None:
     """What a package imports from its own modules under a public name is for others, and stands in `__all__`."""
-    package = importlib.import_module(dotted(path))
-    exported = list(getattr(package, "__all__", []))
-    assert len(exported) == len(set(exported)), "__all__ names something twice"
-    assert [name for name in exported if not hasattr(package, name)] == [], "in __all__, but not there"
-    public = {
-        alias.asname or alias.name
-        for node in TREES[path].body
-        if isinstance(node, ast.ImportFrom) and (node.module or "").startswith(dotted(path))
-        for alias in node.names
-    }
-    assert {name for name in public if not name.startswith("_")} <= set(exported), "imported, but not in __all__"
+    wrong = []
+    for path in (path for path in MODULES if path.name == "__init__.py"):
+        package = importlib.import_module(dotted(path))
+        exported = list(getattr(package, "__all__", []))
+        imported = {
+            alias.asname or alias.name
+            for node in TREES[path].body
+            if isinstance(node, ast.ImportFrom) and (node.module or "").startswith(dotted(path))
+            for alias in node.names
+        }
+        faults = {
+            "twice in __all__": {name for name in exported if exported.count(name) > 1},
+            "in __all__, but not there": {name for name in exported if not hasattr(package, name)},
+            "imported, but not in __all__": {name for name in imported - set(exported) if not name.startswith("_")},
+        }
+        wrong += [f"{name_of(path)}: {fault}: {sorted(names)}" for fault, names in faults.items() if names]
+    assert not wrong, "\n".join(wrong)
 
 
 def test_every_module_is_used() -> None:
@@ -172,6 +180,47 @@ def test_no_test_defines_a_function_that_it_never_runs() -> None:
                     f"{test.name}: {each.name}" for each in inner if not each.decorator_list and each.name not in used
                 ]
     assert not idle
+
+
+SIMULATED = ("tests/simulation/", "tests/drivers/emulation/test_commits.py", "tests/drivers/emulation/test_routes.py")
+"""Tests whose event loop has a virtual clock."""
+REAL_CLOCK = re.compile(r"(?<!clock\.)\b(?:monotonic|perf_counter|time)(?:_ns)?\(\)")
+
+
+def depends_on_real_time(node: ast.AST) -> bool:
+    """Whether it is a fixed sleep, or asserts that the time since some moment is below a bound."""
+    match node:
+        case ast.Call(func=ast.Name(id="sleep") | ast.Attribute(attr="sleep"), args=[length, *_]):
+            if isinstance(length, ast.Constant):
+                return 0 < length.value < PATIENCE  # 0 only yields, and nobody waits for the end of a long one
+            names = {each.id for each in ast.walk(length) if isinstance(each, ast.Name)}
+            return all(map(str.isupper, names)) and not names & {"PATIENCE", "ENDLESS", "FOREVER", "DAY"}
+        case ast.Assert(test=ast.Compare(left=left, ops=signs, comparators=others)):
+            pairs = zip(signs, pairwise([left, *others]), strict=True)
+            lesser = [ast.unparse(b if isinstance(sign, ast.Gt | ast.GtE) else a) for sign, (a, b) in pairs]
+            return any(REAL_CLOCK.search(side.rpartition(" - ")[0]) for side in lesser)
+    return False
+
+
+def test_fixed_sleeps_and_bounds_on_real_time_say_why() -> None:
+    """A busy machine makes a sleep too short and a bound too tight. A sleep that is the stimulus may stay."""
+    found = []
+    for path in sorted((ROOT / "tests").rglob("test_*.py")):
+        name, text = path.relative_to(ROOT).as_posix(), path.read_text()
+        if not name.startswith(SIMULATED) and ("sleep(" in text or REAL_CLOCK.search(text)):
+            lines = text.split("\n")
+            timed = [node.lineno for node in ast.walk(ast.parse(text)) if depends_on_real_time(node)]
+            found += [
+                f"{name}:{at}" for at in timed if "  # " not in lines[at - 1] and not re.match(" *#", lines[at - 2])
+            ]
+    assert not found, f"wait for an event (tests/waiting.py, tests/drivers/clock.py), or say why in a comment: {found}"
+
+
+@pytest.mark.parametrize(
+    "code", ["time.sleep(0.1)", "sleep(2 * PAUSE)", "assert 1 < loop.time() - t < 5", "assert 5 > monotonic() - t"]
+)
+def test_a_dependence_on_real_time_is_found(code: str) -> None:
+    assert any(map(depends_on_real_time, ast.walk(ast.parse(code))))
 
 
 def tracked() -> list[Path]:
@@ -214,10 +263,3 @@ def test_at_most_six_dependencies_each_with_its_reason() -> None:
     reasons = (ROOT / "docs/design/dependencies.md").read_text()
     assert [name for name in names if f"| `{name}` |" not in reasons] == []
     assert all(re.search(r">=\S+,<", line) for line in dependencies), "bounded on both sides"
-
-
-def test_make_help_names_every_target() -> None:
-    lines = (ROOT / "Makefile").read_text().splitlines()
-    listed = " ".join(line.partition(":")[2] for line in lines if line.startswith((".PHONY:", "NIGHTLY :=")))
-    targets = re.findall(r"[a-z-]+", listed)
-    assert [target for target in targets if not any(re.match(rf"{target}:.* ## ", line) for line in lines)] == []

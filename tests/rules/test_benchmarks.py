@@ -1,0 +1,33 @@
+"""What the README and the pages of the benchmarks name exists."""
+
+import re
+
+from benchmarks.sections import SECTIONS
+from openmessaging.benchmark import read_workloads
+from tests.rules.test_docs_names import mistake
+from tests.test_benchmarks import FIGURE, README, RESULTS, ROOT, figures_of_headline
+
+PROGRAMS = [section.name for section in SECTIONS if not section.runs]
+
+
+def test_the_figures_of_the_readme_stand_in_the_results() -> None:
+    figures = figures_of_headline(README)
+    assert figures
+    assert set(figures) <= set(FIGURE.findall(RESULTS))
+
+
+def test_every_program_is_a_section_or_is_listed_as_run_by_hand() -> None:
+    files = [path for path in (ROOT / "benchmarks").rglob("*.py") if "    main(measure)" in path.read_text()]
+    by_hand = re.findall(r"^\| `python -m benchmarks\.([a-z_]+)`", (ROOT / "benchmarks/README.md").read_text(), re.M)
+    assert sorted(path.parent.name if path.stem == "__main__" else path.stem for path in files) == sorted(
+        PROGRAMS + by_hand
+    )
+
+
+def test_the_commands_of_sections_name_options_and_workloads_that_exist() -> None:
+    wrong = []
+    for section in SECTIONS:
+        for runs in section.runs:
+            warnings = [each.warnings for name in runs.workloads.split() for each in read_workloads(name)]
+            wrong += [f"{section.name}: {found}" for found in (mistake(runs.arguments()), *warnings) if found]
+    assert not wrong, "\n".join(wrong)
