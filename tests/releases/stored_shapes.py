@@ -1,6 +1,10 @@
-"""Prints the shape of all that a store keeps, as the package at hand defines it: run by tests/test_released.py."""
+"""Prints the shape of all that a store keeps, as the package at hand defines it: run by `test_stores.py`.
+
+The arguments name structs and fields (`Struct.field`) to leave out.
+"""
 
 import json
+import sys
 from typing import Any
 
 from msgspec import inspect
@@ -8,11 +12,7 @@ from msgspec import inspect
 from openmessaging.broker import entry, snapshot
 from openmessaging.model.settings import GroupConfig, QueueConfig
 
-ADDED = {"Throttle", "_State.throttles", "Skip.reserved", "_State.reserved"}
-"""Added since the last release. A release may pass over the fields `reserved`; all others raise the format."""
-ADDED |= {"PutTopic", "AddPartitions", "RecordSequence", "CommitOffset", "_State.kafka"}
-ADDED |= {"InitTransactions", "AddToTransaction", "EndTransaction", "CountHoles"}
-ADDED |= {"PutMembers", "PutGroupSettings", "MarkGroup"}
+ADDED = set(sys.argv[1:])
 
 
 def shape(kind: Any) -> Any:

@@ -1,7 +1,6 @@
 """What was made with a release works with today's code: its client, server, backups, programs and names.
 
-Nothing of it is kept by hand: `released.py` takes the releases from this repository's history. Their stores are opened
-by `drivers/embedded/test_older_stores.py` and `test_released_stores.py`.
+Nothing of it is kept by hand: `tests/released.py` takes the releases from this repository's history.
 """
 
 from __future__ import annotations
@@ -18,22 +17,15 @@ import pytest
 from openmessaging import App
 from openmessaging._moved import MOVED
 from openmessaging.testing.servers import OmsServer
-from tests.released import FIRST, RELEASES, ROOT, SECOND, oms, released, run, server
+from tests.released import FIRST, ROOT, oms, run, server, since
 from tests.test_docs import run_blocks
 
 pytestmark = pytest.mark.slow
 PROGRAMS = ["README.md", "docs/tutorial/*.md", "docs/tutorial/orders/*.md", "docs/how-to/[tw]*-application.md"]
 """Pages of a release whose programs and commands are run as they were printed there."""
-DOORS = [
-    pytest.param(commit, door, marks=[pytest.mark.soak] if commit == FIRST and door != "oms" else [])
-    for commit in RELEASES
-    for door in ("oms", "http", "embedded")
-]
-
-
-@pytest.fixture(params=RELEASES)
-def then(request: pytest.FixtureRequest) -> Path:
-    return released(request.param)
+DOORS = ["oms", "http", "embedded"]
+every_release = pytest.mark.parametrize("then", since(FIRST), indirect=True)
+older_ones_at_night = pytest.mark.parametrize("then", since(FIRST, costly=True), indirect=True)
 
 
 def run_kit(client: Path, served: OmsServer, door: str, *options: str) -> list[dict]:
@@ -48,28 +40,33 @@ def run_kit(client: Path, served: OmsServer, door: str, *options: str) -> list[d
     return outcomes
 
 
-@pytest.mark.parametrize(("commit", "door"), DOORS)
-def test_a_released_client_works_with_todays_server(commit: str, door: str, tmp_path: Path) -> None:
+@older_ones_at_night
+@pytest.mark.parametrize("door", DOORS)
+def test_a_released_client_works_with_todays_server(then: Path, door: str, tmp_path: Path) -> None:
     with server(ROOT, tmp_path) as served:
-        run_kit(released(commit), served, door, "--jobs", "30")
+        run_kit(then, served, door, "--jobs", "30")
 
 
-@pytest.mark.parametrize(("commit", "door"), DOORS)
-def test_todays_client_works_with_a_released_server(commit: str, door: str, tmp_path: Path) -> None:
+@older_ones_at_night
+@pytest.mark.parametrize("door", DOORS)
+def test_todays_client_works_with_a_released_server(then: Path, door: str, tmp_path: Path) -> None:
     """With the cases that were there then."""
-    known = [line.split()[0] for line in oms(released(commit), "conformance", "--list").splitlines()[1:]]
-    with server(released(commit), tmp_path) as served:
+    known = [line.split()[0] for line in oms(then, "conformance", "--list").splitlines()[1:]]
+    with server(then, tmp_path) as served:
         outcomes = run_kit(ROOT, served, door, *(f"--case={name}" for name in known))
     assert [each for each in outcomes if each.get("retried")] == []
 
 
-def test_todays_app_is_checked_on_a_released_server_that_cannot_list_rights(then: Path, tmp_path: Path) -> None:
+@every_release
+def test_todays_app_is_checked_on_a_released_server(then: Path, tmp_path: Path) -> None:
+    """Those up to 0.2.0 cannot list rights."""
     with server(then, tmp_path) as served:
         app = App(served.url)
         app.listener("orders", sends_to="invoices")(lambda order: order)
         assert asyncio.run(app.check()) == []
 
 
+@every_release
 def test_a_released_backup_is_restored_and_goes_on(then: Path, tmp_path: Path) -> None:
     store, backup, restored = (str(tmp_path / name) for name in ("store", "backup", "restored"))
     at = ("--url", f"oms:embedded://{store}")
@@ -83,6 +80,7 @@ def test_a_released_backup_is_restored_and_goes_on(then: Path, tmp_path: Path) -
     assert oms(ROOT, "receive", *at, "orders", "--group", "crew", "--max", "2").split() == ["two", "three"]
 
 
+@older_ones_at_night
 @pytest.mark.parametrize("pages", PROGRAMS)
 def test_released_programs_run(then: Path, pages: str, tmp_path: Path) -> None:
     for number, page in enumerate(sorted(then.glob(pages))):
@@ -91,6 +89,7 @@ def test_released_programs_run(then: Path, pages: str, tmp_path: Path) -> None:
         run_blocks(then, page, directory)
 
 
+@older_ones_at_night
 def test_released_examples_print_what_they_printed(then: Path, tmp_path: Path) -> None:
     outputs = sorted((then / "examples").glob("*.out"))
     assert outputs
@@ -99,17 +98,6 @@ def test_released_examples_print_what_they_printed(then: Path, tmp_path: Path) -
         directory.mkdir()
         # -E: as a user runs them, with their own folder on the path.
         assert run(ROOT, "-E", str(expected.with_suffix(".py")), directory=directory) == expected.read_text()
-
-
-def test_a_store_keeps_the_shapes_of_the_last_release() -> None:
-    """A release passes over fields that it does not know. So whoever stores more raises the format, which it does
-    refuse: entries and snapshots that hold something new say a format above the released one. `stored_shapes.py` names
-    what was added since, and `tests/broker/receiving/test_released_readers.py` shows what a release makes of it."""
-    script = str(Path(__file__).parent / "stored_shapes.py")
-    first, second, now = (json.loads(run(each, script)) for each in (released(FIRST), released(SECOND), ROOT))
-    assert now == second
-    if now["shapes"] != first["shapes"]:
-        assert all(new > old for new, old in zip(now["formats"], first["formats"], strict=True))
 
 
 INSIDE = re.compile(
@@ -146,6 +134,7 @@ def breaks(then: list[Parameter], now: list[Parameter]) -> list[str]:
     return found
 
 
+@every_release
 def test_released_names_are_where_they_were_and_their_signatures_only_grow(then: Path, tmp_path: Path) -> None:
     script, listed = str(Path(__file__).parent / "public_api.py"), tmp_path / "names.json"
     listed.write_text(run(then, script, str(then)))
@@ -163,6 +152,7 @@ def test_released_names_are_where_they_were_and_their_signatures_only_grow(then:
     assert {name: found for name, found in broken.items() if found} == {}
 
 
+@every_release
 def test_a_star_import_gives_all_that_it_gave(then: Path) -> None:
     script = """if True:
         import openmessaging as oms
@@ -178,6 +168,7 @@ def test_an_old_name_of_a_module_is_the_module_of_today() -> None:
         assert not (ROOT / "openmessaging" / f"{old.replace('.', '/')}.py").exists(), "it would be hidden"
 
 
+@every_release
 def test_vectors_of_the_release_still_hold(then: Path) -> None:
     """Bytes and documents that other implementations were checked with: more may come, none changes."""
     for path in sorted((then / "spec" / "vectors").glob("*.json")):

@@ -1,6 +1,6 @@
-"""What only the second release stores, and the callbacks of both, are written by their code and continued by today's.
+"""Clusters, pipelines, schemas, callbacks, proofs and benchmark results: a release writes them, today's code goes on.
 
-Plain stores of both releases are in `drivers/embedded/test_older_stores.py`.
+Plain stores are in `tests/drivers/embedded/test_older_stores.py`.
 """
 
 from __future__ import annotations
@@ -19,21 +19,46 @@ import pytest
 from msgspec.structs import astuple
 
 from openmessaging import blocking, connect, schemas
+from openmessaging.benchmark import read_result
+from openmessaging.benchmark.result_file import to_document
 from openmessaging.ledger import Ledger
 from openmessaging.storage.inspect import verify
 from openmessaging.testing.servers import LocalCluster
-from tests.released import RELEASES, ROOT, SECOND, environment, oms, released, run, server
+from tests.released import FIRST, ROOT, SECOND, THIRD, environment, oms, released, run, server, since
+from tests.releases.test_programs import assert_kept
 from tests.server.http.binding.requests import consuming, produce
 from tests.server.http.callbacks.receiver import Receiver
 from tests.waiting import PATIENCE, until
 
 pytestmark = pytest.mark.slow
 PATIENT = {"OPERATION_TIMEOUT": int(PATIENCE * 1000)}
+since_second = pytest.mark.parametrize("then", since(SECOND), indirect=True)
+older_ones_at_night = pytest.mark.parametrize("then", since(SECOND, costly=True), indirect=True)
+
+ADDED_AFTER_THIRD: list[str] = []
+"""Structs and fields that a store keeps and 0.3.0 does not know."""
+ADDED_IN_THIRD = [
+    *("Skip.reserved", "_State.reserved"),  # 0.2.0 may pass over these; all others raise the format
+    *("Throttle", "_State.throttles"),
+    *("PutTopic", "AddPartitions", "RecordSequence", "CommitOffset", "_State.kafka"),
+    *("InitTransactions", "AddToTransaction", "EndTransaction", "CountHoles"),
+    *("PutMembers", "PutGroupSettings", "MarkGroup"),
+]
 
 
-@pytest.fixture
-def then() -> Path:
-    return released(SECOND)
+def test_a_store_keeps_the_shapes_of_the_releases() -> None:
+    """A release passes over fields that it does not know. So whoever stores more raises the format, which it does
+    refuse: entries and snapshots that hold something new say a format above the released one.
+    `tests/broker/receiving/test_released_readers.py` shows what a release makes of them."""
+
+    def shapes(sources: Path, *without: str) -> dict[str, Any]:
+        return json.loads(run(sources, str(Path(__file__).with_name("stored_shapes.py")), *without))
+
+    first, second, third = (shapes(released(commit)) for commit in (FIRST, SECOND, THIRD))
+    assert shapes(ROOT, *ADDED_AFTER_THIRD) == third
+    assert shapes(ROOT, *ADDED_AFTER_THIRD, *ADDED_IN_THIRD) == second
+    if second["shapes"] != first["shapes"]:
+        assert all(new > old for new, old in zip(second["formats"], first["formats"], strict=True))
 
 
 @pytest.fixture
@@ -55,6 +80,7 @@ def stored(cluster: LocalCluster) -> list[int]:
         return [int(message.data) for message in mq.resource_manager().browse("orders")]
 
 
+@older_ones_at_night
 def test_the_directories_of_a_cluster(cluster: LocalCluster) -> None:
     cluster.create_queue("orders", retention="keep")
     send(cluster, range(20))
@@ -80,6 +106,7 @@ def test_the_directories_of_a_cluster(cluster: LocalCluster) -> None:
     cluster.wait_until_whole()
 
 
+@older_ones_at_night
 def test_a_cluster_is_upgraded_node_by_node(cluster: LocalCluster, then: Path) -> None:
     """An old leader feeds a new follower, and a new leader old ones."""
     cluster.create_queue("orders", retention="keep")
@@ -94,12 +121,14 @@ def test_a_cluster_is_upgraded_node_by_node(cluster: LocalCluster, then: Path) -
         cluster.wait_until_whole()
         status = "cluster", "status", "--url", cluster.url, "--wait", str(PATIENCE), "--json"
         found = json.loads(oms(ROOT, *status))
-        assert [each["kind"] for each in found["findings"]] == ["unknown"] * (2 - done)
+        unchecked = 2 - done if then.name == SECOND else 0
+        assert [each["kind"] for each in found["findings"]] == ["unknown"] * unchecked
     as_then = sys.executable, "-m", "openmessaging.cli", "cluster", "status", "--url", cluster.url
     until(lambda: subprocess.run(as_then, env=environment(then), capture_output=True, check=False).returncode == 0)
     assert stored(cluster) == list(range(30))
 
 
+@since_second
 def test_a_replicated_log(then: Path, tmp_path: Path) -> None:
     program = """if True:
         from openmessaging.ledger import Ledger
@@ -114,6 +143,7 @@ def test_a_replicated_log(then: Path, tmp_path: Path) -> None:
         assert [entry.body for entry in ledger.entries()] == [b"opened", b"paid", b"shipped"]
 
 
+@older_ones_at_night
 def test_a_pipeline_goes_on_at_its_offsets(then: Path, tmp_path: Path) -> None:
     def command(sources: Path, *arguments: str) -> str:
         return oms(sources, "connect", *arguments, "--url", "./store", directory=tmp_path)
@@ -132,8 +162,10 @@ def test_a_pipeline_goes_on_at_its_offsets(then: Path, tmp_path: Path) -> None:
     assert verify(str(tmp_path / "store")).whole
     assert command(ROOT, "offsets", "orders.yaml", "--json") == command(then, "offsets", "orders.yaml", "--json")
     [now], [before] = (json.loads(command(sources, "list", "--json")) for sources in (ROOT, then))
-    added = {"behind_bytes": None, "retained_bytes": None}
-    assert now == before | added | {"tasks": [task | {"skipped": {}, "behind_ms": None} for task in before["tasks"]]}
+    if then.name == SECOND:
+        tasks = [task | {"skipped": {}, "behind_ms": None} for task in before["tasks"]]
+        before |= {"behind_bytes": None, "retained_bytes": None, "tasks": tasks}
+    assert now == before
 
     (folder / "a.csv").write_text("id,item\n1,pizza\n2,salad\n4,soup\n")
     (folder / "b.jsonl").write_text('{"id": 3}\n{"id": 5}\n')
@@ -164,6 +196,7 @@ asyncio.run(main())
 """
 
 
+@since_second
 async def test_a_schema_registry(then: Path, tmp_path: Path) -> None:
     last_id, kept = json.loads(run(then, "-c", REGISTER, directory=tmp_path))
     assert verify(str(tmp_path / "store")).whole
@@ -191,6 +224,7 @@ def contents(store: Path, queue: str) -> tuple[Any, ...]:
     return info.config, info.offsets, found
 
 
+@since_second
 def test_changes_of_schemas_are_stored_as_they_were(then: Path, tmp_path: Path) -> None:
     def written(sources: Path, folder: Path) -> str:
         folder.mkdir()
@@ -220,6 +254,7 @@ asyncio.run(main())
 """
 
 
+@since_second
 def test_tables_of_connectors_are_stored_as_they_were(then: Path, tmp_path: Path) -> None:
     run(then, "-c", ENTRIES, str(tmp_path / "then"))
     run(ROOT, "-c", ENTRIES, str(tmp_path / "now"))
@@ -237,7 +272,7 @@ keys = [{id = "k1", secret = "a-secret-of-more-than-32-characters"}]
 """
 
 
-@pytest.mark.parametrize("commit", RELEASES)
+@pytest.mark.parametrize("commit", since(FIRST, costly=True))
 def test_callbacks_are_stored_as_they_were_and_resume(commit: str, tmp_path: Path) -> None:
     (config := tmp_path / "oms.toml").write_text(CALLBACKS)
 
@@ -265,6 +300,7 @@ def test_callbacks_are_stored_as_they_were_and_resume(commit: str, tmp_path: Pat
             assert [call.body for call in receiver.wait(1)] == [b"pizza"]
 
 
+@older_ones_at_night
 def test_proofs_stay_valid_and_their_tree_grows(then: Path, tmp_path: Path) -> None:
     def ledger(sources: Path, *arguments: str) -> str:
         return oms(sources, "ledger", *arguments, directory=tmp_path)
@@ -288,3 +324,26 @@ def test_proofs_stay_valid_and_their_tree_grows(then: Path, tmp_path: Path) -> N
         said = ledger(sources, "verify", "now.json", *key, "--since", "then.json")
         assert "offset 0: pizza" in said
         assert "continues the head" in said
+
+
+@pytest.mark.parametrize("then", since(THIRD), indirect=True)
+def test_benchmark_results_are_read_and_reported_with_new_ones(then: Path, tmp_path: Path) -> None:
+    program = """if True:
+        from openmessaging.benchmark import Workload, run
+        workload = Workload(message_size=100, producer_rate=200, warmup_duration_minutes=0, test_duration_minutes=0.01)
+        run(workload, on="embedded", output="results")
+    """
+    folder = tmp_path / "results"
+    run(then, "-c", program, directory=tmp_path)
+    [old] = folder.glob("*.json")
+    written, result = json.loads(old.read_text()), read_result(old)
+    assert result.details.counts.received > 0
+    assert_kept(written, json.loads(json.dumps(to_document(result))), old.name)
+
+    run(ROOT, "-c", program, directory=tmp_path)
+    [new] = set(folder.glob("*.json")) - {old}
+    assert json.loads(old.read_text()) == written
+    assert "p99" in oms(ROOT, "bench", "compare", str(old), str(new))
+    oms(ROOT, "bench", "report", str(folder))
+    _, *runs = (folder / "results.csv").read_text().splitlines()
+    assert len(runs) == 2
