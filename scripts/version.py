@@ -1,7 +1,7 @@
 """The version of these sources, another one for each commit. `pyproject.toml` names it, so packages are built with it.
 
-`0.2.0.dev20261223091110+g1882e36` is commit 1882e36 of that second (UTC), on the way to 0.2.0. It is the time and not a
-count of commits, because a shallow clone knows it too. The commit with the tag `v0.2.0` is version 0.2.0.
+`0.4.0.dev20261229091110+g1882e36` is commit 1882e36 of that second (UTC), on the way to 0.4.0. It is the time and not a
+count of commits, because a shallow clone knows it too. Tags play no part, since not every copy of a commit has them.
 """
 
 from __future__ import annotations
@@ -11,31 +11,32 @@ import subprocess
 from datetime import UTC, datetime
 from pathlib import Path
 
-NEXT = "0.2.0"
+VERSION = "0.4.0.dev"
+"""The next release with `.dev`, which only the commit of that release leaves out."""
 ROOT = Path(__file__).parent.parent
-ARCHIVED = "$Format:%ct %h %D$"
-"""Time, commit and tags, which `git archive` writes here (.gitattributes)."""
+ARCHIVED = "$Format:%ct %h$"
+"""Time and commit, which `git archive` writes here (.gitattributes)."""
 
 
 def version() -> str:
-    """The version by git or, in an archive, by what git wrote into it. Without both the lowest on the way to `NEXT`.
+    """The version by git or, in an archive, by what git wrote into it. Without both, it ends with `.dev0`.
 
     An sdist has its version in PKG-INFO, and does not ask here.
     """
+    if not VERSION.endswith(".dev"):
+        return VERSION
     told = _git() if (ROOT / ".git").exists() else ARCHIVED
-    commit = re.match(r"(\d+) (\w+) ?(.*)", told)
+    commit = re.match(r"(\d+) (\w+)", told)
     if commit is None:
-        return f"{NEXT}.dev0"
-    seconds, name, references = commit.groups()
-    if release := re.search(r"\btag: v(\d[^ ,]*)", references):
-        return release[1]
-    return f"{NEXT}.dev{datetime.fromtimestamp(int(seconds), UTC):%Y%m%d%H%M%S}+g{name}"
+        return f"{VERSION}0"
+    seconds, name = commit.groups()
+    return f"{VERSION}{datetime.fromtimestamp(int(seconds), UTC):%Y%m%d%H%M%S}+g{name}"
 
 
 def _git() -> str:
     """What `ARCHIVED` asks for; empty where git is missing."""
     # git refuses a checkout of somebody else, as one mounted into a container, unless it is told that it is safe.
-    command = ["git", "-c", f"safe.directory={ROOT}", "log", "-1", "--format=%ct %h %D"]
+    command = ["git", "-c", f"safe.directory={ROOT}", "log", "-1", "--format=%ct %h"]
     try:
         return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout.strip()  # noqa: S603
     except OSError:

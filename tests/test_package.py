@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import re
+import runpy
 import subprocess
 import sys
 import tarfile
@@ -16,6 +17,7 @@ from tests.installed import GIT
 
 ROOT = Path(__file__).parent.parent
 EXTRAS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+VERSION = runpy.run_path(str(ROOT / "scripts" / "version.py"))["VERSION"]
 
 
 def test_each_commit_has_a_version_of_its_own(tmp_path: Path) -> None:
@@ -27,8 +29,12 @@ def test_each_commit_has_a_version_of_its_own(tmp_path: Path) -> None:
         command = [sys.executable, str(sources / "scripts" / "version.py")]
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
 
+    def declare(number: str) -> None:
+        script = (ROOT / "scripts" / "version.py").read_text()
+        (tmp_path / "scripts" / "version.py").write_text(script.replace(f'"{VERSION}"', f'"{number}"'))
+
     (tmp_path / "scripts").mkdir()
-    (tmp_path / "scripts" / "version.py").write_text((ROOT / "scripts" / "version.py").read_text())
+    declare("0.2.0.dev")
     (tmp_path / ".gitattributes").write_text((ROOT / ".gitattributes").read_text())
     assert version(tmp_path) == "0.2.0.dev0"  # neither git nor an archive
     git("init", "--quiet")
@@ -43,8 +49,13 @@ def test_each_commit_has_a_version_of_its_own(tmp_path: Path) -> None:
     git("clone", "--quiet", "--depth", "1", f"file://{tmp_path}", "shallow")
     assert version(tmp_path / "shallow") == version(tmp_path)
     assert Version("0.1.0") < Version("0.2.0.dev0") < Version(first) < Version(version(tmp_path)) < Version("0.2.0")
-    git("tag", "v0.2.0")
+    declare("0.2.0")
     assert version(tmp_path) == "0.2.0"
+
+
+def test_the_clients_have_the_version_of_the_package() -> None:
+    for name in ("go/doc.go", "cpp/src/access_point.cpp"):
+        assert f'"{VERSION.replace(".dev", "-dev")}"' in (ROOT / "clients" / name).read_text(), name
 
 
 def test_extras_are_named_as_shells_take_them() -> None:
