@@ -175,7 +175,7 @@ class Draft:
         self, name: str, number: int | None, batch: Batch, priority: int | None = None, only_for: int | None = None
     ) -> None:
         """Add a batch to a partition (None: round robin), or to its priority partition for a `priority` from 1 to 10.
-        Other priorities are ignored, also those of a wrong type that an earlier release let into a header. `only_for`
+        Other priorities are ignored, also those of a wrong type that 0.1.0 or 0.2.0 let into a header. `only_for`
         is the id of the one group that is to get the messages.
 
         Raises 1418 for a number that the queue does not have.

@@ -28,7 +28,7 @@ class Copy(msgspec.Struct, frozen=True, rename="camel"):
     directory: str | None
     cluster_id: str
     last_term: int | None
-    """None from a running node of an earlier release."""
+    """None from a running node of release 0.2.0."""
     last_index: int
     size_bytes: int | None = None
     serving: bool = False

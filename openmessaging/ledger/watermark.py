@@ -50,7 +50,7 @@ class Verdict(NamedTuple):
 
 
 def judge(disk: Disk, directory: str, history: History, last_index: int, vote_term: int) -> Verdict:
-    """Compare a member's log and vote with the file. An earlier release wrote none. Raises OSError."""
+    """Compare a member's log and vote with the file. Release 0.2.0 wrote none. Raises OSError."""
     path = os.path.join(directory, WATERMARK)
     if not disk.exists(path):
         return Verdict()
@@ -65,7 +65,7 @@ def judge(disk: Disk, directory: str, history: History, last_index: int, vote_te
         return Verdict(Doubt.SHORTER, reason)
     if vote_term < mark.vote_term:
         return Verdict(Doubt.OLDER, f"its vote is of term {vote_term}, but it had reached term {mark.vote_term}")
-    # An earlier release may have run on the directory since, and replaced the marked entry.
+    # Release 0.2.0 may have run on the directory since, and replaced the marked entry.
     same_log = mark.last_index <= last_index and history.term_at(mark.last_index) == mark.last_term
     committed = mark.commit_index if same_log else -1
     if file_id != _id_of(disk, path):

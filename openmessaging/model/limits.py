@@ -23,6 +23,6 @@ MOVED_BATCHES = 10_000
 MAX_FRAME_BYTES = 32 << 20
 """Largest frame of the native protocol, which limits an atomic send over the network."""
 MAX_ANSWER_BYTES = 65 << 20
-"""Largest response that a client accepts: servers of the first release send any stored batch in one piece."""
+"""Largest response that a client accepts: servers of 0.1.0 send any stored batch in one piece."""
 MAX_ENTRY_BYTES = 64 << 20
 """Largest log entry, which limits an atomic send to an embedded store."""

@@ -61,7 +61,7 @@ class ReceiveInfo(msgspec.Struct, frozen=True):
     """The consumer group."""
 
 
-Reception = ReceiveInfo  # its name in 0.1.0
+Reception = ReceiveInfo  # its name up to 0.2.0
 
 
 class ConsumerInterceptor:

@@ -79,7 +79,7 @@ def identify(state: State, definition: Definition, deleted: bool = True) -> tupl
     schema = parse(state, definition)
     definition = replace(definition, format=schema.format, text=schema.definition)
     guid, detail = _guid(replace(definition, text=schema.normal_form)), ""
-    # An earlier release knew no detail, so the GUID without one belongs to the schema that has it already.
+    # Release 0.2.0 knew no detail, so the GUID without one belongs to the schema that has it already.
     if guid in state.ids:
         text = state.entries[state.ids[guid]].definition.text
         form = None if text == definition.text else _form(_source(state, replace(definition, text=text)))
@@ -116,7 +116,7 @@ def find(state: State, versions: Sequence[Version], sought: Definition) -> Versi
             if schema is None or _form(_source(state, other)) == (_digest(schema), schema.detail):
                 return version
             nearest = nearest or version
-    # A descriptor is also the .proto file that it was compiled from, as which an earlier release has stored it.
+    # A descriptor is also the .proto file that it was compiled from, as which release 0.2.0 has stored it.
     return nearest if stored.text != sought.text else None
 
 

@@ -126,7 +126,7 @@ class State(msgspec.Struct):
     def resolve(self, name: str | None, *, settings: bool = False) -> str:
         """The canonical name of a subject as a client writes it. Raises RegistryError for one in a context.
 
-        None stands for `GLOBAL`, as does `:.:` for `settings`. An earlier release took a context for a part
+        None stands for `GLOBAL`, as does `:.:` for `settings`. Release 0.2.0 took a context for a part
         of the name, and the subjects that it stored go on.
         """
         if name is None:

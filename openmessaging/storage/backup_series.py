@@ -27,7 +27,7 @@ def write_cluster_backup(
     disk: Disk, directory: str, cluster_id: str, plan: BackupPlan, read: Read, progress: Progress
 ) -> tuple[Written, bool]:
     """Continue the series that the leader's log fits, or begin one. Returns the result, and whether it began a further
-    series. `cluster_id` is empty for a node of an earlier release.
+    series. `cluster_id` is empty for a node of release 0.2.0.
 
     Raises as `write_backup`, with 1418 for a directory that is not known to be this cluster's.
     """
@@ -49,7 +49,7 @@ def write_cluster_backup(
         if known and cluster_id:
             reason += ", or of this one before it was restored or recovered"
         else:
-            reason += ", or were made from another node with an earlier release"
+            reason += ", or were made from another node with release 0.2.0"
         raise error(1418, reason, next_step="Back up into a new directory; this one can still be restored")
     number = 2
     while (path := os.path.join(directory, f"series-{number}")) in complete:

@@ -3,7 +3,7 @@
 msgspec encodes a struct whatever its fields hold, and checks their types only when it decodes. Unchecked, one value of
 a wrong type makes an entry, and with it the store, unreadable. `Format.encode` therefore decodes what it has encoded.
 
-Earlier releases did not, so `Format.decode` converts what they may have stored: `4.0` to `4`, `17` to `"17"`.
+0.1.0 and 0.2.0 did not, so `Format.decode` converts what they may have stored: `4.0` to `4`, `17` to `"17"`.
 """
 
 from __future__ import annotations

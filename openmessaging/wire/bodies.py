@@ -101,7 +101,7 @@ class ClusterView(Body):
     nodes: dict[str, tuple[str, int]]
     """Host and port of each node: of HTTP if the connection is tunnelled, else of the native protocol."""
     id: str = ""
-    """Tells apart clusters of one name. Empty from a node that has no log yet, or is of an earlier release."""
+    """Tells apart clusters of one name. Empty from a node that has no log yet, or is of release 0.2.0."""
 
 
 class Welcome(Body):

@@ -86,7 +86,7 @@ class ClusterStatus(msgspec.Struct, frozen=True, rename="camel", omit_defaults=T
     doubt: str | None = None
     """Why the node has no vote until it is refilled: `empty`, or its log is `shorter`, `older` or `copied`."""
     links: list[LinkStatus] | None = None
-    """None from a node of an earlier release, which reports none of the following either."""
+    """None from a node of release 0.2.0, which reports none of the following either."""
     findings: list[Finding] = []
     lag_bytes: dict[str, int] = {}
     """On the leader: the bytes of committed entries that each member lacks."""

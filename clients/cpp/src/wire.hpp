@@ -79,7 +79,7 @@ struct ClusterView {
     std::optional<std::string> leader{};
     /// Host and port of each node: of HTTP if the connection is tunnelled, else of the native protocol.
     std::map<std::string, std::tuple<std::string, std::int64_t>, std::less<>> nodes{};
-    /// Tells apart clusters of one name. Empty from a node that has no log yet, or is of an earlier release.
+    /// Tells apart clusters of one name. Empty from a node that has no log yet, or is of release 0.2.0.
     std::string id{};
 };
 

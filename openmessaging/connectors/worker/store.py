@@ -91,14 +91,14 @@ class Store:
     def report(self, task: str, revision: str) -> Report | None:
         """The report of a task, given as `PIPELINE/TASK`, if it has run at this revision."""
         body = self.statuses.values.get(f"task/{task}")
-        # Not strict, since an earlier release may have stored a counter as 2.0.
+        # Not strict, since release 0.2.0 may have stored a counter as 2.0.
         report = msgspec.json.decode(body, type=Report, strict=False) if body else None
         return report if report and report.revision == revision else None
 
     def source_offsets(self, pipeline: str) -> dict[str, Any]:
         """The offsets of a pipeline's source by partition."""
         entries = (json.loads(body) for key, body in self.offsets.values.items() if key.startswith(f"{pipeline}/"))
-        # An earlier release let `set_offsets` store a tuple as a partition, which no source can have.
+        # Release 0.2.0 let `set_offsets` store a tuple as a partition, which no source can have.
         return {partition: offset for partition, offset in entries if not isinstance(partition, list)}
 
 

@@ -85,7 +85,7 @@ class Stated:
 def in_use(placements: Sequence[tuple[int, bool]]) -> str:
     """Choose a partitioner from the newest keyed records that this library wrote: (time in ms, whether by CRC-32C).
 
-    CRC-32C wins while both are in use, because a producer of an earlier release cannot switch.
+    CRC-32C wins while both are in use, because a producer of 0.1.0 or 0.2.0 cannot switch.
     """
     newest = max((stored_ms for stored_ms, _ in placements), default=0)
     return CRC32C if any(old and stored_ms >= newest - _RECENT_MS for stored_ms, old in placements) else MURMUR2

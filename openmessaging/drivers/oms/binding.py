@@ -98,7 +98,7 @@ def _same(known: ClusterView, known_id: str, view: ClusterView) -> bool:
         return False
     if view.id and known_id:
         return view.id == known_id
-    # A node of an earlier release has no id, nor has one that is still empty, so compare the members instead.
+    # A node of release 0.2.0 has no id, nor has one that is still empty, so compare the members instead.
     members = set(known.nodes.values())
     return not members or 2 * len(members.intersection(view.nodes.values())) > len(members)
 

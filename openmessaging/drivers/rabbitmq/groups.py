@@ -97,7 +97,7 @@ class Groups:
             await self._begin_to_fill(layout, queues)
         elif queues == layout.queues:
             if await self.is_claimed(layout) and not await probes.has_exchange(self._link, _sign(layout, group)):
-                await self._claim(layout, group)  # an earlier release declared no `__earliest-GROUP` exchange
+                await self._claim(layout, group)  # 0.1.0 and 0.2.0 declared no `__earliest-GROUP` exchange
             return Joined(queues)
         if await probes.has_exchange(self._link, queues[0] + _FILLING):
             return Joined(queues, partial(self._fill, layout, queues))

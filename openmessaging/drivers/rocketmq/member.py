@@ -128,7 +128,7 @@ async def native_group(groups: Groups | None, group: str) -> str:
     """The name of a group in RocketMQ. Raises OMSRuntimeException 1418 if it is too long."""
     if groups is not None:
         native = await groups.native(group)
-    else:  # a proxy cannot tell which groups exist, and those of earlier releases must keep their place
+    else:  # a proxy cannot tell which groups exist, and those of 0.1.0 and 0.2.0 must keep their place
         native, *plain = NAMES.group_spellings(group)
         if plain:
             logger.warning(

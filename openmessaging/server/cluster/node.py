@@ -166,7 +166,7 @@ class ClusterNode(Node):
         return EmbeddedDriver(driver)
 
     def outdated_nodes(self) -> list[str]:
-        """The followers of an earlier release, which cannot read the newer formats of entries."""
+        """The followers of release 0.2.0, which cannot read the newer formats of entries."""
         replica = self.leadership.replica
         with replica.lock:
             return sorted(node for node, progress in replica.core.progress.items() if progress.outdated)

@@ -150,7 +150,7 @@ def _of_earlier_release(view: ClusterStatus) -> Iterator[Finding]:
         elif (each.lag or 0) > _MAX_LAG and each.reachable:
             yield Finding("behind", f"node {each.node} lacks {each.lag:,} entries", WAIT, each.node)
     unknown = "its links to the others, large packets, its disk, its clock and its certificates' expiry"
-    text = f"node {node} is of an earlier release, so these are not checked: {unknown}"
+    text = f"node {node} is of release 0.2.0, so these are not checked: {unknown}"
     text += ", and how many bytes its followers lack" if view.serving else ""
     yield Finding("unknown", text, "Upgrade it", node, warning=True)
 

@@ -1,7 +1,7 @@
 """Tracking of in-flight messages, which are requeued when their client disconnects or the server stops.
 
 One of them may have crashed the client. Clients report which messages they have started to process, and only those
-count as delivery attempts. For clients that do not report this, such as the first release, all count.
+count as delivery attempts. For clients that do not report this, such as 0.1.0, all count.
 """
 
 from __future__ import annotations

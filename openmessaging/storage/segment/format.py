@@ -38,7 +38,7 @@ REPLICATED_FORMAT = 2
 1 refuses them, instead of taking a control entry for a torn write."""
 KAFKA_FORMAT = 3
 """The format of segments once a queue is used as a Kafka topic. It has the layout and the history file of format 2;
-earlier releases refuse it, instead of calling a store whole whose batches they cannot read."""
+0.1.0 and 0.2.0 refuse it, instead of calling a store whole whose batches they cannot read."""
 SEGMENT_HEADER_BYTES = 4096
 ENTRY_HEADER_BYTES = 32
 ENTRY_MAGIC = 0x4F4D

@@ -1,4 +1,4 @@
-"""What the last release makes of a pause, a redrive for one group and a moved schedule: as an old follower must."""
+"""What 0.2.0 makes of a pause, a redrive for one group and a moved schedule: as an old follower must."""
 
 import pytest
 

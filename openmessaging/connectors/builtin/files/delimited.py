@@ -39,7 +39,7 @@ def open_csv(
     plain = settings.header is None and settings.footer is None and not settings.comment
     if settings.verbatim is None and plain and _FROM_SINK.fullmatch(reopen().name):
         table = _table(reopen, replace(settings, verbatim=True))
-        # An earlier release did not count rows of nulls. A file that it has begun is finished in its way.
+        # Release 0.2.0 did not count rows of nulls. A file that it has begun is finished in its way.
         if table is None or (yield from _begins_as_stored(table, stored)):
             return table
     return _table(reopen, settings)

@@ -175,7 +175,7 @@ class Readers:
                 self._warn(f"Each task infers the type of {name} from its own files. Name it in `columns`")
 
     def _look_ahead(self, stream: IO[bytes], text: Text) -> Iterator[None]:
-        """Settle types from the first files, once in a run. Those that an earlier release has read come first."""
+        """Settle types from the first files, once in a run. Those that release 0.2.0 has read come first."""
         if self._looked_ahead or self.settings.all_text:
             return
         self._surveys.clear()  # of a look that was broken off

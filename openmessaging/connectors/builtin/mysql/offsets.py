@@ -64,12 +64,12 @@ class Offset(Position, omit_defaults=True, kw_only=True):
     left: list[list[int]] = []
     """The place at which each earlier log was left."""
     event: int = 0
-    """In place of `rows`, earlier versions stored the position after the event of the last row that was read."""
+    """In place of `rows`, release 0.2.0 stored the position after the event of the last row that was read."""
     row: int = 0
     """That row's number in its event."""
 
     def snapshot_position(self, since: Any) -> Position:
-        """The position of a snapshot as it was stored, which for earlier versions is one number."""
+        """The position of a snapshot as it was stored, which for release 0.2.0 is one number."""
         if isinstance(since, int):
             file = f"{self.file.rpartition('.')[0]}.{since >> 32:06}"
             return Position(server=self.server, file=file, position=since & 0xFFFFFFFF)

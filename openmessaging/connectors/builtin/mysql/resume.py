@@ -40,7 +40,7 @@ def resume(server: Server, committed: Mapping[str, Any] | None) -> Generator[Bat
     # A clone of the server's disk has another uuid, and yet the same log.
     if offset.server == server.id and _has(server, offset):
         if not offset.created and server.leaves_out_positions:
-            log.warning("An earlier version has missed the changes on this MariaDB. To get them, %s", START_OVER)
+            log.warning("Release 0.2.0 has missed the changes on this MariaDB. To get them, %s", START_OVER)
         offset = msgspec.structs.replace(offset, uuid=server.uuid, created=_created(server, offset.file))
         if offset.gtids is None or not server.has_gtids:
             offset.gtids = yield from _gtids_at(server, offset)

@@ -185,7 +185,7 @@ class SqlSink:
             return "any"
         if any(record.operation == "truncate" for record in records):
             return "none"
-        # Earlier releases stored no offsets for such rows, so the first batch may meet what they wrote of it.
+        # Release 0.2.0 stored no offsets for such rows, so the first batch may meet what it wrote of them.
         is_first = not offsets.are_kept(connection, self._context, label(name))
         return "equal" if is_first and self._targets[name].has_rows(connection) else "none"
 

@@ -92,7 +92,7 @@ async def other_groups_warning(driver: Driver, queue: str, group: str, target: s
     elif Capability.GROUP_REDRIVE not in driver.capabilities:
         why = "this system or server cannot redrive for one group"
     elif not _moves(driver):
-        why = "those skip them only if they use this library, in a version after 0.2"
+        why = "those skip them only if they use this library, in release 0.3.0 or newer"
     else:
         return None
     return f"the dead letters of {group} also go to the other groups of {queue} ({others}): {why}"

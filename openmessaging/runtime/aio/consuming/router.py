@@ -68,7 +68,7 @@ class Router(Service):
             for problem in consumer.problems(outages=outages)
         ]
 
-    troubles = problems  # its name in 0.1.0
+    troubles = problems  # its name up to 0.2.0
 
     async def _open(self) -> None:
         self._driver = await self._access_point.get_driver()

@@ -122,7 +122,7 @@ class ServiceEndpoint(Service):
             found.append(f"{overdue} handler(s) are busy with expired requests")
         return [f"{self.queue}: {problem}" for problem in found]
 
-    troubles = problems  # its name in 0.1.0
+    troubles = problems  # its name up to 0.2.0
 
     def remove_interceptor(self, interceptor: ConsumerInterceptor) -> None:
         """Remove an interceptor if it is present."""

@@ -164,7 +164,7 @@ class PushConsumer(Consumer):
             for problem in dispatcher.problems(outages=outages)
         ]
 
-    troubles = problems  # its name in 0.1.0
+    troubles = problems  # its name up to 0.2.0
 
     def obstacles(self) -> list[str]:
         """List what holds up some messages although the consumer works, each prefixed with its queue."""

@@ -109,7 +109,7 @@ async def _definition(request: Request, state: State) -> Definition:
 def _uses_of(request: Request, state: State) -> list[tuple[str, Version]]:
     """The versions that have the path's id or GUID."""
     context, _ = context_of(request.query.subject)
-    # In a context the id would stand for another schema, unless an earlier release has stored its subjects here.
+    # In a context the id would stand for another schema, unless release 0.2.0 has stored its subjects here.
     if context not in ("", ".", "*") and all(context_of(name)[0] != context for name in state.names(deleted=True)):
         raise no_contexts(context)
     return visible_uses(request, state, request.params["guid"].lower() if "guid" in request.params else id_in(request))
