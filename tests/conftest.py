@@ -16,7 +16,7 @@ from openmessaging.connectors import secrets
 from openmessaging.drivers.embedded import driver as embedded
 from openmessaging.testing.servers import free_port
 
-pytest_plugins = ["openmessaging.testing.servers.plugin", "tests.tiers"]
+pytest_plugins = ["openmessaging.testing.servers.plugin", "tests.systems", "tests.tiers"]
 
 # How long an example takes says how busy the machine is, not whether the code is right.
 settings.register_profile("fresh", deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True)
@@ -31,6 +31,16 @@ for name in [name for name in os.environ if name.startswith("OMS_")]:
 # A shell's background job ignores SIGINT, and the programs that tests interrupt would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None]:
+    """Collect tests without the garbage collector, which would walk through millions of objects that all stay."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.enable()
 
 
 @pytest.fixture(autouse=True, scope="module")

@@ -1,9 +1,7 @@
-"""Which tests need a real system, and how tests are spread over workers. CONTRIBUTING.md says when each tier runs."""
+"""The selection of tests by part and system, and how they are spread over workers."""
 
 import json
-import os
 import tempfile
-from collections.abc import Generator
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -11,77 +9,54 @@ from typing import Any
 import pytest
 from xdist.scheduler import LoadScopeScheduling
 
-from openmessaging.testing.servers import SYSTEMS, Missing, Server
+from scripts.ci.parts import PARTS, Case, part_of
+from tests.systems import system_of
 
-LONGEST = ("rocketmq", "kafka", "rabbitmq", "mariadb", "chromium", "nats", "pulsar")
-"""The systems whose tests take longest. They begin first, so that no worker is left with one at the end."""
 _UNITS = pytest.StashKey[Path]()
-
-
-def system_of(item: pytest.Item) -> str | None:
-    mark = item.get_closest_marker("system")
-    return mark.args[0] if mark else None
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--system", action="append", metavar="NAME", help="run only the tests that need this system")
+    parser.addoption("--part", action="append", choices=PARTS, metavar="NAME", help="run only this part's tests")
+    parser.addoption("--write-parts", type=Path, metavar="FILE", help="write each part's test files, by system")
 
 
-def pytest_itemcollected(item: pytest.Item) -> None:
-    """A test needs the system whose fixture it uses, directly or through another."""
-    fixtures = getattr(item, "fixturenames", ())
-    for name in SYSTEMS:
-        if f"{name}_server" in fixtures and not system_of(item):
-            item.add_marker(pytest.mark.system(name))
+def _part_of(item: pytest.Item) -> str:
+    system = system_of(item)
+    slow = system or item.get_closest_marker("slow")
+    tier = "soak" if item.get_closest_marker("soak") else "slow" if slow else "quick"
+    if part := part_of(Case(item.nodeid, tier, system)):
+        return part
+    raise pytest.UsageError(f"{item.nodeid} ({tier}, on {system}) is in no part of CI. Add it to scripts/ci/parts.py")
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if wanted := config.getoption("--system"):
-        config.hook.pytest_deselected(items=[item for item in items if system_of(item) not in wanted])
-        items[:] = [item for item in items if system_of(item) in wanted]
-    items.sort(key=lambda item: (*LONGEST, system_of(item)).index(system_of(item)))
+    for option, value_of in (("--system", system_of), ("--part", _part_of)):
+        if wanted := config.getoption(option):
+            kept = {item: value_of(item) in wanted for item in items}
+            config.hook.pytest_deselected(items=[item for item in items if not kept[item]])
+            items[:] = filter(kept.get, items)
+    if listing := config.getoption("--write-parts"):
+        parts: dict[str, dict[str, list[str]]] = {}
+        for part, system, file in dict.fromkeys((_part_of(item), system_of(item), _file_of(item)) for item in items):
+            parts.setdefault(part, {}).setdefault(system, []).append(file)
+        listing.write_text(json.dumps(parts))
     worker = getattr(config, "workerinput", {})
     if worker.get("workerid") == "gw0":
         Path(worker["units"]).write_text(json.dumps({item.nodeid: _unit_of(item) for item in items}))
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_setup(item: pytest.Item) -> Generator[None]:
-    return (yield from _with_systems(item))
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
-    return (yield from _with_systems(item))
-
-
-def _with_systems(item: pytest.Item) -> Generator[None]:
-    """Only a marked test may start a broker. One that raises `Missing` is skipped, except in CI."""
-    begin = Server.begin
-
-    def refuse(server: Server) -> None:
-        if isinstance(server, tuple(SYSTEMS.values())):
-            pytest.fail(f'this test starts {server.name}: mark it with @pytest.mark.system("{server.name}")')
-        begin(server)
-
-    try:
-        if not system_of(item):
-            Server.begin = refuse
-        return (yield)
-    except Missing as missing:
-        if os.environ.get("CI") or not system_of(item):
-            raise
-        pytest.skip(str(missing))
-    finally:
-        Server.begin = begin
+def _file_of(item: pytest.Item) -> str:
+    return item.nodeid.partition("::")[0]
 
 
 def _unit_of(item: pytest.Item) -> str:
     """Tests of one unit go to one worker: those of a system or a file, whose servers and fixtures then start once."""
     shared = [each[-1] for each in item._fixtureinfo.name2fixturedefs.values() if each[-1].scope == "module"]
-    alone = item.get_closest_marker("slow") and all(each.argname == "_short_collections" for each in shared)
-    return system_of(item) or (item.nodeid if alone else item.nodeid.partition("::")[0])
+    costly = item.get_closest_marker("slow") or item.get_closest_marker("soak")
+    alone = costly and all(each.argname == "_short_collections" for each in shared)
+    return system_of(item) or (item.nodeid if alone else _file_of(item))
 
 
 class ByUnit(LoadScopeScheduling):

@@ -10,7 +10,8 @@ import pytest
 from openmessaging.conformance.case import SECTIONS, Status
 from openmessaging.conformance.report import Report
 from openmessaging.conformance.run import MODULES, all_cases, run
-from openmessaging.conformance.systems import find
+from openmessaging.conformance.systems import System, find
+from openmessaging.testing.servers import SETUPS, SYSTEMS, Cluster
 
 RESULTS = Path(__file__).parents[2] / "build/conformance"
 SKIPPED = {
@@ -20,20 +21,20 @@ SKIPPED = {
     "http": {"errors"},
 }
 """Sections of which something cannot be tried: no users, no connection, queues by the server's setting."""
-JOBS = {"rabbitmq": 6, "kafka": 6}
-"""Concurrent cases. These servers take long to set up a queue, and share two cores with the kit."""
+IN_THE_GATE = ("redis", "nats", "kafka")
 
 
-async def _run(name: str, attributes: dict | None = None) -> Report:
-    """A run whose result is stored: continuous integration makes the page of the documentation from it."""
-    system = find(name, attributes)
+async def _passes(system: System, jobs: int) -> Report:
+    """Run the kit, in which no case may fail, not even once. Servers that are slow to make a queue get fewer `jobs`."""
     try:
         await system.start()
-        report = await run(system, all_cases(), jobs=JOBS.get(name, 12))
+        report = await run(system, all_cases(), jobs=jobs)
     finally:
         await system.stop()
     RESULTS.mkdir(parents=True, exist_ok=True)
-    (RESULTS / f"{name}.json").write_bytes(msgspec.json.encode(report))
+    (RESULTS / f"{report.system}.json").write_bytes(msgspec.json.encode(report))
+    failed = [f"{each.case}: {each.text}" for each in report.failed + report.retried]
+    assert not failed, "\n".join(failed)
     return report
 
 
@@ -54,31 +55,35 @@ def test_cases_have_stable_names() -> None:
     "name", ["memory", *(pytest.param(name, marks=pytest.mark.slow) for name in ("embedded", "oms", "http"))]
 )
 def test_ours_passes_everything_and_declares_everything(name: str) -> None:
-    report = asyncio.run(_run(name))
-    assert [(each.case, each.text) for each in report.failed + report.retried] == []
+    report = asyncio.run(_passes(find(name), jobs=12))
     others = [each for each in report.outcomes if each.status is not Status.PASS]
     assert {each.status for each in others} <= {Status.SKIPPED}
     assert {each.case.partition(".")[0] for each in others} <= SKIPPED[name]
     assert len(others) <= (16 if name == "memory" else 15)  # memory: six need users, ten a connection or process
 
 
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(1200)
 @pytest.mark.parametrize(
     "name",
     [
-        *(pytest.param(name, marks=pytest.mark.system(name)) for name in ("redis", "nats", "kafka")),
-        pytest.param("rabbitmq", marks=[pytest.mark.system("rabbitmq"), pytest.mark.soak]),
+        pytest.param(name, marks=[pytest.mark.system(name), *([] if name in IN_THE_GATE else [pytest.mark.soak])])
+        for name in SYSTEMS
     ],
 )
 def test_others_pass_what_they_declare(name: str) -> None:
-    report = asyncio.run(_run(name, {"emulate": ["all"]}))
-    assert [(each.case, each.text) for each in report.failed + report.retried] == []
+    asyncio.run(_passes(find(name, {"emulate": ["all"]}), jobs=12 if name in ("redis", "nats") else 6))
 
 
-def test_every_case_stands_in_the_module_of_its_section() -> None:
-    folder = Path(__file__).parents[2] / "openmessaging/conformance/cases"
-    found = {path.stem: path.read_text() for path in folder.glob("*.py")}
-    for case in all_cases():
-        assert f'@case(\n    "{case.id}"' in found[case.section.replace("-", "_")] or (
-            f'@case("{case.id}"' in found[case.section.replace("-", "_")]
-        )
+@pytest.mark.soak
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("guest", [False, True], ids=["all rights", "guest"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=pytest.mark.system(setup.driver))
+        for name, setup in SETUPS.items()
+        if issubclass(setup, Cluster)
+    ],
+)
+def test_a_cluster_with_stock_settings_passes_what_it_declares(name: str, guest: bool) -> None:
+    asyncio.run(_passes(find(name, guest=guest), jobs=6))

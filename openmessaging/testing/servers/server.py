@@ -30,6 +30,12 @@ class Missing(Exception):
     """A system is not installed; the message says how to install it."""
 
 
+class NotStarted(TimeoutError):
+    """A server ended while it started, or did not answer in time."""
+
+    server: Server
+
+
 class Server(ABC):
     """A local server, usable as a context manager. Its data survives `kill` and another `start`.
 
@@ -120,7 +126,9 @@ class Server(ABC):
             if dead or time.monotonic() > deadline:
                 self.kill()
                 what = f"ended with {dead[0].returncode}" if dead else f"did not answer in {self.ready_within:g} s"
-                raise TimeoutError(f"{self.name} {what}: {self.log_tail()}")
+                failure = NotStarted(f"{self.name} {what}: {self.log_tail()}")
+                failure.server = self
+                raise failure
             time.sleep(0.05)
         return self
 

@@ -28,7 +28,7 @@ class Programs(Server):
         "curl": "apt-get install curl",
         "nginx": "apt-get install nginx-light",
         "ab": "apt-get install apache2-utils",
-        "h2spec": "scripts/nats.sh",
+        "h2spec": "scripts/install.sh h2spec",
     }
 
 

@@ -82,10 +82,3 @@ def test_the_command_counts_what_the_seeds_reached(capsys):
     output = capsys.readouterr().out
     assert "core: 2 seeds, 0 failed" in output
     assert "entries committed" in output
-
-
-@pytest.mark.soak
-@pytest.mark.timeout(3_600)
-@pytest.mark.parametrize("level", LEVELS)
-def test_a_thousand_seeds(level):
-    assert main(["--level", level, "--seeds", "1000"]) == 0

@@ -1,0 +1,71 @@
+#!/usr/bin/env bash
+# Installs what tests need, unless it is there: scripts/install.sh NAME... For Debian and Ubuntu, as root or with a sudo
+# that asks for no password. Elsewhere it names the missing packages. It starts no service.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+PATH=$PWD/.venv/bin:$PATH:/usr/sbin
+
+fail() {
+    echo "install: $*" >&2
+    exit 1
+}
+
+missing=()
+program() { command -v "$1" >/dev/null || missing+=("${2:-$1}"); }
+file() { compgen -G "$1" >/dev/null || missing+=("$2"); }
+
+for name; do
+    case $name in
+    base) # The client of AMQP 1.0 is compiled.
+        program make; program git; program openssl; program python3 python3-venv; program cc gcc
+        file "$(python3 -c 'import sysconfig; print(sysconfig.get_path("include"))' 2>/dev/null)/Python.h" python3-dev ;;
+    chromium | curl | kcat | mosquitto | strace) program "$name" ;;
+    redis | rabbitmq) program "$name-server" ;;
+    java | artemis | kafka | pulsar | rocketmq | dledger | spark) program javac default-jdk-headless; program mvn maven ;;
+    go | nats | h2spec) program go golang-go ;;
+    postgres | mariadb) # Some tests copy from one to the other.
+        file '/usr/lib/postgresql/*/bin/postgres' postgresql; program mariadbd mariadb-server ;;
+    node) program node nodejs; program npm ;;
+    nginx) program nginx nginx-light ;;
+    ab) program ab apache2-utils ;;
+    linux) program nft nftables; program ip iproute2 ;;
+    cpp)
+        program c++ g++; program ninja ninja-build; program cmake; program clang-format; program clang-tidy
+        for each in libasio-dev:asio.hpp libssl-dev:openssl/ssl.h libzstd-dev:zstd.h liblz4-dev:lz4frame.h \
+            libisal-dev:isa-l.h nlohmann-json3-dev:nlohmann/json.hpp libgtest-dev:gtest/gtest.h; do
+            file "/usr/include/${each#*:}" "${each%:*}"
+        done ;;
+    clang) program clang; file '/usr/lib/llvm-*/lib/clang/*/lib/linux/libclang_rt.fuzzer*' libclang-rt-dev ;;
+    quix) ;; # Its test makes an environment for it.
+    *) fail "there is no recipe for $name. Add one to $0" ;;
+    esac
+done
+
+if ((${#missing[@]})); then
+    root=(env)
+    [ "$(id -u)" = 0 ] || root=(sudo --non-interactive env)
+    "${root[@]}" apt-get --version &>/dev/null || fail "packages are missing. On Debian or Ubuntu: sudo apt-get install ${missing[*]}"
+    echo "install: ${missing[*]}"
+    policy=/usr/sbin/policy-rc.d
+    if [ ! -e $policy ]; then
+        trap '"${root[@]}" rm -f $policy' EXIT
+        printf '#!/bin/sh\nexit 101\n' | "${root[@]}" install /dev/stdin $policy
+    fi
+    "${root[@]}" apt-get update -qq
+    "${root[@]}" DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "${missing[@]}" >/dev/null
+fi
+
+from_go() {
+    [ ! -e ".venv/bin/$1" ] || return 0
+    echo "install: building $2"
+    GOBIN=$PWD/.venv/bin scripts/with_go.sh go install "$2"
+}
+
+for name; do
+    case $name in
+    artemis | kafka | pulsar | rocketmq) python -c "from openmessaging.testing.servers import SYSTEMS; SYSTEMS['$name'].fetched()" ;;
+    nats) from_go nats-server github.com/nats-io/nats-server/v2@v2.15.3 ;; # Debian's is too old to sync each message.
+    h2spec) from_go h2spec github.com/summerwind/h2spec/cmd/h2spec@v2.2.1+incompatible ;;
+    spark) make --silent spark ;;
+    esac
+done
