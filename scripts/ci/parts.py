@@ -128,7 +128,7 @@ NIGHT_ONLY = (
     Part(
         "simulation",
         "new seeds for each fault simulation; filters beside SQLite",
-        commands=("make simulate SEEDS=100 FIRST=${DAY}00", "python -m tests.filters.agreement --seed $DAY"),
+        commands=("make simulate SEEDS=200 FIRST=${DAY}000", "python -m tests.filters.agreement --seed $DAY"),
     ),
     Part("mistakes", "the simulator finds each planted mistake", _tests("soak", "simulation/"), workers=2),
     Part(
