@@ -6,7 +6,7 @@ import os
 import select
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -32,6 +32,21 @@ def logging_as_before() -> Iterator[None]:
         each.setLevel(level)
 
 
+class _ResultOfClick81(Result):
+    @property
+    def output(self) -> str:
+        return self.stdout + self.stderr
+
+
+def invoke(arguments: Sequence[str], env: dict[str, str], input: str | bytes | None = None) -> Result:
+    """Run in this process. With any click, `stdout` and `stderr` are apart, and `output` has both."""
+    runner = CliRunner(env=env)
+    if not hasattr(runner, "mix_stderr"):
+        return runner.invoke(main, arguments, input=input)
+    runner.mix_stderr = False
+    return _ResultOfClick81(**vars(runner.invoke(main, arguments, input=input)))
+
+
 class Oms:
     """The command line on a store of its own."""
 
@@ -44,7 +59,7 @@ class Oms:
     def __call__(self, *arguments: str, input: str | bytes | None = None, code: int = 0) -> Result:
         """Run in this process, check the exit code."""
         with logging_as_before():
-            result = CliRunner(env=self.env).invoke(main, arguments, input=input)
+            result = invoke(arguments, self.env, input)
         assert result.exit_code == code, f"{arguments}: {result.exit_code}\n{result.stdout}{result.stderr}"
         assert "Traceback" not in result.output
         return result

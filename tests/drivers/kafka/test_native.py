@@ -8,7 +8,7 @@ from typing import Any
 
 import confluent_kafka
 import pytest
-from confluent_kafka import OFFSET_BEGINNING, AcknowledgeType, IllegalStateException, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 
 import openmessaging as oms
@@ -161,12 +161,12 @@ def share(kafka: Any, queue: str) -> None:
         while not found:
             found = list(consumer.poll(20.0))
         assert found[0].delivery_count() == 1
-        consumer.acknowledge(found[0], AcknowledgeType.ACCEPT)
+        consumer.acknowledge(found[0], confluent_kafka.AcknowledgeType.ACCEPT)
         if len(found) > 1:
-            with pytest.raises(IllegalStateException):
+            with pytest.raises(confluent_kafka.IllegalStateException):
                 consumer.poll(1.0)
         for message in found[1:]:
-            consumer.acknowledge(message, AcknowledgeType.ACCEPT)
+            consumer.acknowledge(message, confluent_kafka.AcknowledgeType.ACCEPT)
         consumer.commit_sync(20.0)
 
 

@@ -9,16 +9,13 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from click.testing import CliRunner
-
-from openmessaging.cli import main
 from openmessaging.drivers.oms.cluster import ClusterAdmin
 from openmessaging.ledger.raft import Role
 from openmessaging.ledger.replica import Replica
 from openmessaging.model.errors import error
 from openmessaging.server.cluster.node import ClusterNode
 from openmessaging.testing.servers import free_port
-from tests.cli.conftest import Oms, logging_as_before
+from tests.cli.conftest import Oms, invoke, logging_as_before
 from tests.servers import Serving, patient, serving
 from tests.waiting import until
 
@@ -91,7 +88,7 @@ class Nodes(ExitStack):
     def verdict(self, **environment: str) -> dict[str, Any]:
         """What `oms cluster status --json` prints, whatever it has found."""
         with logging_as_before():
-            result = CliRunner(env=self.cli().env | environment).invoke(main, ["cluster", "status", "--json"])
+            result = invoke(["cluster", "status", "--json"], self.cli().env | environment)
         found: dict[str, Any] = json.loads(result.stdout)
         assert result.exit_code == bool(found["problems"])
         return found

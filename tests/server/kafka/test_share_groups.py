@@ -2,8 +2,8 @@
 
 from contextlib import closing
 
+import confluent_kafka
 import pytest
-from confluent_kafka import AcknowledgeType, ShareConsumer
 
 from openmessaging.broker.topics.shares import Outcome
 from openmessaging.model.kafka.errors import Error
@@ -25,6 +25,7 @@ def dead_letters(native):
     return [each.data for each in native.resource_manager().dead_letters("t", "g")]
 
 
+@pytest.mark.skipif(not hasattr(confluent_kafka, "ShareConsumer"), reason="this confluent-kafka has no share groups")
 def test_confluent_kafka_gets_retries_and_dead_letters(address, wire, native):
     wire.alter("g", "share.auto.offset.reset", "earliest", kind=GROUP)
     wire.produce("t", batch(b"ACCEPT", b"REJECT"))
@@ -34,10 +35,10 @@ def test_confluent_kafka_gets_retries_and_dead_letters(address, wire, native):
     def handle():
         for message in consumer.poll(0.1):
             seen.append((message.offset(), message.delivery_count()))
-            consumer.acknowledge(message, AcknowledgeType[message.value().decode()])
+            consumer.acknowledge(message, confluent_kafka.AcknowledgeType[message.value().decode()])
         return len(seen) >= 7
 
-    with closing(ShareConsumer(settings)) as consumer:
+    with closing(confluent_kafka.ShareConsumer(settings)) as consumer:
         consumer.subscribe(["t"])
         until(handle)
         consumer.commit_sync(PATIENCE)
