@@ -32,6 +32,14 @@ def logging_as_before() -> Iterator[None]:
         each.setLevel(level)
 
 
+class _RunnerOfClick81(CliRunner):
+    @contextmanager
+    def isolation(self, *arguments: Any, **options: Any) -> Iterator[Any]:
+        with super().isolation(*arguments, **options) as streams:
+            sys.stderr.reconfigure(write_through=True)  # it flushes only standard output
+            yield streams
+
+
 class _ResultOfClick81(Result):
     @property
     def output(self) -> str:
@@ -40,10 +48,9 @@ class _ResultOfClick81(Result):
 
 def invoke(arguments: Sequence[str], env: dict[str, str], input: str | bytes | None = None) -> Result:
     """Run in this process. With any click, `stdout` and `stderr` are apart, and `output` has both."""
-    runner = CliRunner(env=env)
-    if not hasattr(runner, "mix_stderr"):
-        return runner.invoke(main, arguments, input=input)
-    runner.mix_stderr = False
+    if not hasattr(CliRunner(), "mix_stderr"):
+        return CliRunner(env=env).invoke(main, arguments, input=input)
+    runner = _RunnerOfClick81(env=env, mix_stderr=False)
     return _ResultOfClick81(**vars(runner.invoke(main, arguments, input=input)))
 
 
