@@ -41,10 +41,10 @@ DIRECT = [
     for each in chain(PYPROJECT["project"]["dependencies"], *EXTRAS.values())
     if (marker := Requirement(each).marker) is None or marker.evaluate({"python_version": OLDEST_PYTHON})
 ]
-TOOLS = PYPROJECT["dependency-groups"]["dev"]
 SUITE_EXTRAS = [extra for extra in EXTRAS if extra != "spark"]
-NOT_WITH_LOWEST = {"import-linter", "mutmut", "schemathesis"}
-"""Tools that need a newer click or rich than we do. `make test` runs none of them."""
+LEFT_OUT = {"import-linter", "mutmut", "schemathesis"}
+"""Tools that allow fewer versions of click, rich or jsonschema-rs than we do. `make test` runs none of them."""
+TOOLS = [each for each in PYPROJECT["dependency-groups"]["dev"] if Requirement(each).name not in LEFT_OUT]
 STEP_SECONDS = 900
 
 
@@ -131,7 +131,7 @@ def lowest() -> Environment:
     print(f"{len(versions)} dependencies at their lowest versions{above_bounds(versions)}")
     # The tools come second and under constraints, so one that needs more steps back or fails, and raises nothing.
     pins = made.written("lowest.txt", map("==".join, versions.items()))
-    tools = made.written("tools.txt", (each for each in TOOLS if name_of(each) not in NOT_WITH_LOWEST))
+    tools = made.written("tools.txt", TOOLS)
     shutil.copy(LOCK, made.requirements)
     made.resolve(SUITE_EXTRAS, tools, "--constraint", pins)
     return made

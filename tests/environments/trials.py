@@ -89,12 +89,12 @@ def use_no_extra() -> None:
     app, cooked = App(STORE), []
 
     @app.listener("orders")
-    def cook(item: str) -> None:
-        cooked.append(item)
+    def cook(id: int, item: str) -> None:
+        cooked.append((id, item))
 
     app.send_sync("orders", ORDER)
     app.run_sync(once=True)
-    assert cooked == ["pizza"], cooked
+    assert cooked == [(7, "pizza")], cooked
     assert "serve" in oms("--help")
     with OmsServer() as server:
         round_trip(server.url)
@@ -203,7 +203,7 @@ def use_all() -> None:
     for name in BROKERS:
         if name != "amqp":
             import_all(f"openmessaging.drivers.{name}")
-    for name in ("benchmark", "connectors", "server"):
+    for name in ("benchmark.workers", "connectors", "server"):
         import_all(f"openmessaging.{name}")
     use_schemas()
 
