@@ -33,13 +33,14 @@ def since(oldest: str, *, costly: bool = False) -> list[Any]:
 
 
 def released(commit: str = FIRST) -> Path:
-    """The directory with the sources of a release. Skips the test where the history does not reach back to them."""
+    """The directory with the sources of a release. Without the history, the test is skipped, or fails in CI."""
     there = ROOT / "build" / "released" / commit
     if there.exists():
         return there
     packed = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
     if packed.returncode:
-        pytest.skip(f"needs the history of the repository with {commit}: {packed.stderr.decode().strip()}")
+        refuse = pytest.fail if os.environ.get("CI") else pytest.skip
+        refuse(f"needs the history with {commit} (git fetch --unshallow): {packed.stderr.decode().strip()}")
     there.parent.mkdir(parents=True, exist_ok=True)
     unpacked = tempfile.mkdtemp(dir=there.parent)
     with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as tar:

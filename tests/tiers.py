@@ -1,7 +1,9 @@
 """The selection of tests by part and system, and how they are spread over workers."""
 
 import json
+import sys
 import tempfile
+from collections.abc import Generator
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -19,6 +21,18 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--system", action="append", metavar="NAME", help="run only the tests that need this system")
     parser.addoption("--part", action="append", choices=PARTS, metavar="NAME", help="run only this part's tests")
     parser.addoption("--write-parts", type=Path, metavar="FILE", help="write each part's test files, by system")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None]:
+    """Let one worker at a time import a test file. The first stores its bytecode, which each would else compile."""
+    if sys.platform == "win32" or not isinstance(collector, pytest.Module):
+        return (yield)
+    import fcntl
+
+    with collector.path.open() as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        return (yield)
 
 
 def _part_of(item: pytest.Item) -> str:

@@ -1,16 +1,20 @@
-# The same as .ci/run.
+# The gate. It installs what it needs with the runner's sudo.
 name: CI
-on: [push, pull_request]
+on:
+  push: { branches: [main] }
+  pull_request:
 permissions:
   contents: read
 jobs:
-  all:
-    runs-on: ubuntu-latest
+  gate:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
-        with: { fetch-depth: 0 } # tests take the releases from the history
+        with: { fetch-depth: 0 } # for the releases, and for what has changed
       - uses: actions/setup-python@v5
         with: { python-version: "3.11" }
+      - name: Allow the user namespaces in which tests cut the network
+        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      # A pull request counts from main. Main counts from each part's last pass, so a red push is not forgotten.
       - run: .ci/run
-      - uses: actions/upload-artifact@v4
-        with: { name: conformance, path: docs/reference/conformance* }

@@ -1,4 +1,4 @@
-# What takes too long for every change: the parts of `make nightly`, and `make test` on every supported Python.
+# Each part of `make nightly` on a runner of its own.
 name: Nightly
 on:
   schedule: [{ cron: "17 2 * * *" }]
@@ -6,30 +6,39 @@ on:
 permissions:
   contents: read
 jobs:
-  parts:
-    runs-on: ubuntu-latest
+  part:
+    runs-on: ubuntu-24.04
+    container: ${{ matrix.container }}
+    timeout-minutes: 45 # a part's 25, and its installations
     strategy:
       fail-fast: false
       matrix:
-        part: [tests, pythons, coverage, conformance, durability, simulation, chaos]
+        part:
+          [
+            workflows, redis, nats, kafka, rabbitmq, pulsar, rocketmq, artemis, mosquitto, postgres, mariadb, spark,
+            tools, dashboard, clients, slow, lowest, newest, extras, pythons, coverage, examples, simulation, mistakes,
+            durability, faults, chaos, kills, benchmarks, clients-long, clients-fuzz, kafka-clients, kafka-apps,
+            kafka-protocol, server-long, dledger, redis-cluster, nats-cluster, kafka-cluster, rabbitmq-cluster,
+            pulsar-cluster, rocketmq-cluster, rabbitmq-kit, pulsar-kit, rocketmq-kit, artemis-kit, mosquitto-kit,
+            spark-long, redis-long, nats-long, kafka-long, rabbitmq-long, pulsar-long, rocketmq-long, artemis-long,
+            mosquitto-long, databases-long, postgres-13, postgres-18, mysql-8.0, mysql-9, mariadb-11.8, long
+          ]
+        include:
+          - { part: mariadb-11.8, container: "python:3.11-bookworm" } # it is fetched with Debian's keys
     steps:
       - uses: actions/checkout@v4
         with: { fetch-depth: 0 } # tests take the releases from the history
-      - uses: actions/setup-python@v5
-        with: { python-version: "3.11\n3.12\n3.14\n3.13" } # the last one is the default
-      - run: sudo apt-get update && sudo apt-get install --yes redis-server rabbitmq-server mosquitto postgresql mariadb-server nginx-light apache2-utils kcat maven
-      - run: make setup && scripts/nats.sh
-      - run: make nightly-${{ matrix.part }} FAULTS=leader-kill # each fault takes 40 minutes
-
-  pythons:
-    runs-on: ubuntu-latest
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.12", "3.13", "3.14"]
-    steps:
-      - uses: actions/checkout@v4
-        with: { fetch-depth: 0 }
-      - uses: actions/setup-python@v5
-        with: { python-version: "${{ matrix.python }}" }
-      - run: make test PYTHON=python
+      - if: ${{ !matrix.container }}
+        uses: actions/setup-python@v5
+        with: { python-version: "3.11" }
+      - if: ${{ !matrix.container }}
+        uses: mamba-org/setup-micromamba@v2
+      - if: ${{ !matrix.container }}
+        name: Allow the user namespaces in which tests cut the network
+        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - if: ${{ matrix.container }}
+        run: git config --global --add safe.directory "$PWD"
+      - run: make nightly-${{ matrix.part }}
+      - if: ${{ !cancelled() }}
+        name: Show the line for .ci/results.toml
+        run: git diff --unified=0 .ci/results.toml

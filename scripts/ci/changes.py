@@ -47,6 +47,7 @@ _OUTSIDE_THE_PACKAGE = {
     "tests/data/ tests/scenarios/ tests/simulation/": "slow",
     "tests/pyright/ tests/typing_api.py": "tests/runtime/test_typing_api.py",
     ".github/": "workflows",
+    "scripts/ci/": "tests/ci/",
     "Makefile": "clients",
     # What the parts for every change use or check themselves. The installed versions are in requirements/dev.lock.
     ".ci/ .gitignore .gitattributes scripts/ pyproject.toml mkdocs.yml requirements/site.lock": "",

@@ -26,7 +26,7 @@ def collect() -> dict[str, Files]:
     """The files of all tests by part. Exits if a test cannot be collected, or belongs to no part."""
     with tempfile.TemporaryDirectory() as folder:
         listing = Path(folder, "parts.json")
-        command = [sys.executable, "-m", "pytest", "--collect-only", "-m", "", f"--write-parts={listing}"]
+        command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-m", "", f"--write-parts={listing}"]
         done = subprocess.run(command, cwd=ROOT, env=_environment(), capture_output=True, text=True, check=False)  # noqa: S603
         if done.returncode:
             sys.exit(f"{done.stdout[-4000:]}{done.stderr}ci: the tests cannot be collected")

@@ -1,0 +1,76 @@
+"""What pytest reports with `tests/systems.py` and `tests/tiers.py`."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from scripts.ci import ROOT
+
+pytestmark = pytest.mark.slow
+
+TESTS = """
+import pytest
+from openmessaging.testing.servers import Missing, OmsServer, Redis
+
+pytestmark = pytest.mark.system("redis")
+
+class Broken(Redis):
+    programs = {}
+    def launch(self):
+        self.spawn(["sh", "-c", "echo no space left; exit 3"])
+
+@pytest.fixture(scope="session")
+def server():
+    return Broken().start()
+
+def test_down(server): ...
+def test_down_too(server): ...
+
+def test_missing():
+    raise Missing("it is not installed")
+
+def test_wrong():
+    assert 1 == 2
+
+def test_ours():
+    OmsServer(arguments=["--no-such-option"]).start()
+
+@pytest.mark.system("cassandra")
+def test_stray(): ...
+"""
+
+
+@pytest.fixture
+def run(tmp_path):
+    (tmp_path / "tests").mkdir()
+    (tmp_path / "tests/test_some.py").write_text(TESTS)
+    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers = system")
+    command = [sys.executable, "-Pm", "pytest", "-p", "xdist", "-p", "tests.systems", "-p", "tests.tiers"]
+    environment = os.environ | {"CI": "1", "PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    return lambda *more: subprocess.run(
+        [*command, *more], cwd=tmp_path, env=environment, capture_output=True, text=True
+    )
+
+
+@pytest.mark.parametrize("workers", ["0", "1"])
+def test_a_server_that_does_not_start_is_reported_once_and_is_no_failed_test(run, workers):
+    done = run("-n", workers, "-k", "down or missing")
+    assert done.returncode == 75, done.stdout + done.stderr
+    assert done.stdout.count("redis ended with 3: no space left") == 1
+    assert "3 not started" in done.stdout
+    assert "failed" not in done.stdout
+
+
+def test_a_failed_test_and_our_own_server_still_fail(run):
+    done = run("-k", "down or wrong or ours")
+    assert done.returncode == 1
+    assert "2 failed" in done.stdout
+    assert "2 not started" in done.stdout
+
+
+def test_a_test_that_no_part_would_run_is_refused(run):
+    done = run("--collect-only", "--write-parts=parts.json")
+    assert done.returncode == pytest.ExitCode.USAGE_ERROR
+    assert "test_stray (slow, on cassandra) is in no part" in done.stderr
