@@ -212,6 +212,7 @@ nav:
           - design/schemas.md
           - design/security.md
           - design/servers.md
+          - design/testing.md
           - design/sharing.md
           - design/storage.md
           - design/streaming.md
