@@ -56,7 +56,8 @@ class ProducerTracing(ProducerInterceptor):
         """Start a span under the current one, or else under the message's context. An existing context is kept."""
         given = context_of(message)
         source = trace.get_current_span(given).get_span_context()
-        span = self._tracer.start_span(
+        span = _start(
+            self._tracer,
             f"send {_shown(message.destination)}",
             None if _is_within_span() else given,
             SpanKind.CLIENT if source.is_valid else SpanKind.PRODUCER,
@@ -167,8 +168,18 @@ def _handling(
     name = f"{operation} {attributes.get('messaging.destination.name', '(several)')}"
     above = None if called else contexts[0] if len(messages) == 1 else Context()
     kind = SpanKind.CONSUMER if operation == "process" else SpanKind.CLIENT
-    with tracer.start_as_current_span(name, above, kind, attributes, links) as span:
+    with trace.use_span(_start(tracer, name, above, kind, attributes, links), end_on_exit=True) as span:
         yield span
+
+
+def _start(
+    tracer: Tracer, name: str, above: Context | None, kind: SpanKind, attributes: dict[str, Any], links: Sequence[Link]
+) -> Span:
+    """Start a span. Without an SDK it carries its parent's context, which older versions of the API drop."""
+    span = tracer.start_span(name, above, kind, attributes, links)
+    if span is trace.INVALID_SPAN:
+        return trace.NonRecordingSpan(trace.get_current_span(above).get_span_context())
+    return span
 
 
 def _end(message: Message, context: InterceptContext, span: Span) -> None:
