@@ -9,6 +9,7 @@ messages in its consumers' hands.
 
 from __future__ import annotations
 
+import inspect
 import json
 import os
 import socket
@@ -286,7 +287,8 @@ def _never(*_: object) -> None:
 
 def compact(path: str) -> None:
     """Upkeep as it comes by itself in time, for a table this small: older messages of a key go."""
-    store = open_store(path, StoreOptions(**OPTIONS), upkeep=False)
+    option = "upkeep" if "upkeep" in inspect.signature(open_store).parameters else "background"  # renamed in 0.3.0
+    store = open_store(path, StoreOptions(**OPTIONS), **{option: False})
     store.maintenance.compactor.min_dirty = 1
     for _ in range(8):
         store.maintenance.work(full_round=True)
