@@ -137,7 +137,11 @@ async def test_another_process_completes_what_a_killed_one_committed(server):
     async def run(check, stored):
         async with oms.connect(url(check.__name__)) as mq:
             if check.__name__ in mq.emulated:
-                await check(mq, f"q{secrets.token_hex(4)}", stored)
+                name = f"q{secrets.token_hex(4)}"
+                if oms.Capability.BROWSE not in mq.capabilities:  # only such queues can be searched there
+                    for target in {transactions: ("a", "b"), unique: ("numbered",)}.get(check, ()):
+                        await mq.resource_manager().create_queue(f"{name}-{target}", retention="keep")
+                await check(mq, name, stored)
 
     # One schedule only: two processes would send each other's messages, and neither be sure to die.
     pairs = [(check, stored) for check in (transactions, unique) for stored in ("before", "after")]
