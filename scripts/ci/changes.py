@@ -32,6 +32,7 @@ _PACKAGE = {
     "testing/servers/": EVERYTHING,
     "drivers/ chaos/proxy.py": "slow " + " ".join(BROKERS),
     **{f"drivers/{name}/ testing/servers/{name}": name for name in BROKERS[:6]},
+    "drivers/emulation/": "slow redis nats tests/drivers/emulation/ tests/drivers/rocketmq/test_emulated.py",
     "drivers/amqp/ testing/servers/artemis": "artemis tests/drivers/amqp/",
     "drivers/mqtt/ testing/servers/mosquitto": "mosquitto",
 }

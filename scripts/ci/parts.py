@@ -212,9 +212,10 @@ NIGHT_ONLY = (
     *(Part(f"{name}-kit", f"the kit on {name}", _tests("soak", _FOREIGN_KIT, on=(name,))) for name in BROKERS[3:]),
     Part("spark-long", "Spark on each broker", _tests("soak", "streaming/spark/", on=("spark", *BROKERS))),
     *(
-        Part(f"{name}-long", f"restarts, outages and whole programs on {name}", _tests("soak", on=(name,)))
-        for name in BROKERS
+        Part(f"{name}-faults", f"outages and accounts on {name}", _tests("soak", f"drivers/{name}/", on=(name,)))
+        for name in BROKERS[2:6]
     ),
+    *(Part(f"{name}-long", f"the other long tests on {name}", _tests("soak", on=(name,))) for name in BROKERS),
     Part("databases-long", "restarts of databases, and the examples", _tests("soak", on=DATABASES), needs=DATABASES),
     *(
         Part(name, f"the database connectors on {name}", commands=(f"scripts/databases.sh {name}",), needs=DATABASES)
