@@ -20,7 +20,7 @@ import sys
 import tempfile
 import time
 import tomllib
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from functools import cache
 from itertools import chain
 from pathlib import Path
@@ -36,11 +36,6 @@ OLDEST_PYTHON, NEWEST_PYTHON = "3.11", "3.14"
 LOCK = ROOT / "requirements" / "dev.lock"
 PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 EXTRAS = PYPROJECT["project"]["optional-dependencies"]
-DIRECT = [
-    each
-    for each in chain(PYPROJECT["project"]["dependencies"], *EXTRAS.values())
-    if (marker := Requirement(each).marker) is None or marker.evaluate({"python_version": OLDEST_PYTHON})
-]
 SUITE_EXTRAS = [extra for extra in EXTRAS if extra != "spark"]
 LEFT_OUT = {"import-linter", "mutmut", "schemathesis"}
 """Tools that allow fewer versions of click, rich or jsonschema-rs than we do. `make test` runs none of them."""
@@ -75,8 +70,16 @@ def uv() -> Path:
     return programs / "uv"
 
 
-def name_of(requirement: str) -> str:
-    return canonicalize_name(Requirement(requirement).name)
+def lower_bounds(extras: Iterable[str]) -> dict[str, Version]:
+    """The direct dependencies of the package with these extras, and the lowest version that it allows of each."""
+    found = {}
+    for each in map(Requirement, chain(PYPROJECT["project"]["dependencies"], *map(EXTRAS.get, extras))):
+        if each.name == "openmessaging":
+            found |= lower_bounds(each.extras)
+        elif each.marker is None or each.marker.evaluate({"python_version": OLDEST_PYTHON}):
+            (bound,) = (clause.version for clause in each.specifier if clause.operator == ">=")
+            found[canonicalize_name(each.name)] = Version(bound)
+    return found
 
 
 class Environment:
@@ -93,13 +96,13 @@ class Environment:
         (self.folder / name).write_text("\n".join(lines))
         return self.folder / name
 
-    def resolve(self, extras: Iterable[str], *arguments: str | Path) -> dict[str, str]:
+    def resolve(self, extras: Collection[str], *arguments: str | Path) -> dict[str, str]:
         """Write `requirements`, keeping its versions where they fit. Returns the versions of direct dependencies."""
         wanted = "pyproject.toml", *arguments, *(f"--extra={extra}" for extra in extras)
         output = "--no-header", "--no-annotate", "--output-file", self.requirements
         step(uv(), "pip", "compile", "--python", self.python, *wanted, *output)
         versions = dict(line.split("==") for line in self.requirements.read_text().splitlines())
-        return {name: versions[name] for name in sorted(versions.keys() & map(name_of, DIRECT))}
+        return {name: versions[name] for name in sorted(versions.keys() & lower_bounds(extras))}
 
     def install(self, *options: str) -> None:
         """Install `requirements`, and the package in editable form."""
@@ -115,13 +118,8 @@ class Environment:
 
 def above_bounds(versions: dict[str, str]) -> str:
     """A remark on the versions above our lower bounds: another library needs them, or the bound names no release."""
-    bounds = {
-        (name_of(each), Version(bound.version))
-        for each in DIRECT
-        for bound in Requirement(each).specifier
-        if bound.operator == ">="
-    }
-    above = [f"{name} {version}" for name, version in versions.items() if (name, Version(version)) not in bounds]
+    bounds = lower_bounds(EXTRAS)
+    above = [f"{name} {version}" for name, version in versions.items() if Version(version) > bounds[name]]
     return f"; above their bounds: {', '.join(above)}" if above else ""
 
 

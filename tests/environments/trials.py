@@ -104,10 +104,13 @@ def use_no_extra() -> None:
 def use_broker(name: str) -> None:
     import_all(f"openmessaging.drivers.{name}")
     with closed_address() as address:
+        attributes = {"admin": f"http://{address}"} if name == "pulsar" else {}  # it would guess a second port
         try:
-            round_trip(f"{name}://{address}")
+            with connect(f"{name}://{address}", attributes) as mq:
+                mq.send("orders", ORDER)
         except OMSRuntimeException as failure:
-            if failure.kind != ErrorKind.UNAVAILABLE:
+            # A missing library has the same kind.
+            if failure.kind != ErrorKind.CANNOT_CONNECT or isinstance(failure.__cause__, ImportError):
                 raise
         else:
             raise AssertionError("a closed port took a message")
@@ -263,8 +266,11 @@ def use_otel() -> None:
 
     tracing.instrument()
     with trace.use_span(trace.NonRecordingSpan(trace.SpanContext(trace_id=7, span_id=8, is_remote=False))):
-        properties = round_trip(STORE).properties
-    assert f"{7:032x}" in properties.get("traceparent", ""), properties
+        first = round_trip(STORE)
+    with tracing.processing(first):
+        second = round_trip(STORE)
+    for message in (first, second):
+        assert f"{7:032x}" in message.properties.get("traceparent", ""), message.properties
 
 
 def use_connect() -> None:
