@@ -20,7 +20,11 @@ FAILED_CHECKS = 2
 
 
 def is_cut_off(client: AdminClient | Consumer | Producer, topic: str | None, seconds: float = 0.001) -> bool:
-    """Whether a client has no connection to any broker within `seconds`. It starts one if it knows a broker."""
+    """Whether a client has no connection to any broker within `seconds`. It starts one if it knows a broker.
+
+    Never call it in a callback of that client. confluent-kafka keeps one call state per client and thread, and
+    `list_topics` erases that of the `poll` around it, whose next callback then aborts the process.
+    """
     try:
         client.list_topics(topic, seconds)
     except KafkaException as failure:

@@ -47,6 +47,7 @@ _DELAYED = 10.0
 """Seconds allowed for joining, on top of the session timeout for which a dead member can delay the rebalance."""
 _NO_PARTITION = (1 << 31) - 1
 """The partition whose offset a probe asks for. The answer for a real one would wait for open transactions."""
+_NO_ANSWER = (KafkaError._TIMED_OUT, KafkaError._TIMED_OUT_QUEUE, KafkaError._TRANSPORT, KafkaError._WAIT_COORD)
 
 
 def member_settings(settings: Mapping[str, Any], invisible_time: float) -> list[dict[str, Any]]:
@@ -191,6 +192,14 @@ class Membership:
             if not is_cut_off(self._consumer, self.topic):
                 self._silent_checks = 0
 
+    def _check_in_callback(self) -> None:
+        """`_check` for the rebalance callbacks, where `is_cut_off` is not allowed. Asks the coordinator instead."""
+        if self._is_check_due:
+            self._is_check_due = False
+            failure = self._ask_coordinator()
+            if failure is None or failure.code() not in _NO_ANSWER:
+                self._silent_checks = 0
+
     def _ask(self, ask: Callable[[Future[Any]], object]) -> Future[Any]:
         answer = promise()
         with self._mutex:
@@ -293,12 +302,15 @@ class Membership:
     def _serve_probes(self) -> None:
         if not self._probes:
             return
-        count, failure = len(self._probes), None
+        count, failure = len(self._probes), self._ask_coordinator()
+        self._answer([self._probes.pop(0) for _ in range(count)], failure)
+
+    def _ask_coordinator(self) -> KafkaError | None:
         try:
             committed(self._consumer, [TopicPartition(self.topic, _NO_PARTITION)])
         except KafkaException as cause:
-            failure = cause.args[0]
-        self._answer([self._probes.pop(0) for _ in range(count)], failure)
+            return cause.args[0]  # type: ignore[no-any-return] # always a KafkaError
+        return None
 
     def _commit(self, trackers: Iterable[OffsetTracker]) -> KafkaError | None:
         """Commit the offsets of the trackers that have changed. Called under `_committing`."""
@@ -353,7 +365,7 @@ class Membership:
             except KafkaException as cause:
                 if not is_retriable(cause.args[0]):
                     raise
-            self._check()  # in the `except` block, a failed call of the client would keep this frame forever
+            self._check_in_callback()  # in the `except` block, a failed client call would keep this frame forever
             with self._mutex:
                 self._mutex.wait(_REST)
         return []
@@ -372,7 +384,7 @@ class Membership:
                 break
             self._serve_commits()
             self._serve_probes()
-            self._check()
+            self._check_in_callback()
             self._rest(_SOON)
         with self._committing:
             self._commit_patiently(trackers)
