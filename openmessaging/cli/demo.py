@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 
 import click
 from rich.console import Console
@@ -126,7 +126,8 @@ def showing(*, elsewhere: bool = False) -> Iterator[Callable[[Step], None]]:
     """Show progress. Yields a function to call with each step. `elsewhere`: the demo runs on a URL."""
     console = Console(stderr=True, highlight=False)
     columns = (TextColumn("{task.description:<9}"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
-    with Progress(*columns, console=console, disable=not console.is_terminal) as progress:
+    progress = Progress(*columns, console=console, disable=not console.is_terminal)
+    with nullcontext() if progress.disable else progress:  # older rich ends a disabled one with an empty line
         yield Display(console, progress, elsewhere).show
 
 

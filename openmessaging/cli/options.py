@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, redirect_stdout
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -117,8 +118,9 @@ def confirm(question: str, yes: bool) -> None:
     if yes:
         return
     try:
-        if click.confirm(question, err=True):
-            return
+        with redirect_stdout(sys.stderr):  # older click writes the prompt's last space to standard output
+            if click.confirm(question, err=True):
+                return
     except click.Abort:
         click.echo(err=True)
     raise click.ClickException("not confirmed, nothing was changed; --yes skips the question")

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from click.testing import CliRunner, Result
@@ -35,7 +36,8 @@ def logging_as_before() -> Iterator[None]:
 class _RunnerOfClick81(CliRunner):
     @contextmanager
     def isolation(self, *arguments: Any, **options: Any) -> Iterator[Any]:
-        with super().isolation(*arguments, **options) as streams:
+        # Its own stand-in for `input` writes to standard output even where that is redirected.
+        with super().isolation(*arguments, **options) as streams, patch("click.termui.visible_prompt_func", input):
             sys.stderr.reconfigure(write_through=True)  # it flushes only standard output
             yield streams
 
