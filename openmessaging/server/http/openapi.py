@@ -100,6 +100,9 @@ class _Schemas:
                 types.append(route.query)
         unique = list({repr(each): each for each in types}.values())
         found, self.components = msgspec.json.schema_components(unique, ref_template=_REFS)
+        for component in self.components.values():
+            for field in component.get("properties", {}).values():  # versions of msgspec differ in where null stands
+                field.get("anyOf", []).sort(key=lambda each: each == {"type": "null"})
         self._found = {repr(each): schema for each, schema in zip(unique, found, strict=True)}
         self._queries = {
             route.query.__name__: self.components.pop(route.query.__name__, None) or self._query(route.query)
