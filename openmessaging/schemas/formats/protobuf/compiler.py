@@ -30,6 +30,9 @@ TIMEOUT = 30.0
 
 _PART = r"[\w@+-][\w@+.-]{0,99}"
 _IMPORT_PATH = re.compile(rf"{_PART}(/{_PART}){{0,20}}", re.ASCII)
+_DECIMAL = "confluent/type/decimal.proto"
+_OLDER_DECIMAL = "confluent/types/decimal.proto"
+"""The only name under which older versions of confluent-kafka have that file."""
 _TOOLS = Path(grpc_tools.__file__).parent
 # `python -m grpc_tools.protoc` would spend most of its time on imports that protoc does not need.
 _PROTOC = """
@@ -110,7 +113,11 @@ def _common_types(mentions: str) -> dict[str, Any]:
             pending.append(importlib.import_module(f"{package}{path.replace('/', '.')}_pb2").DESCRIPTOR)
     for file in pending:
         pending += (each for each in file.dependencies if not each.name.startswith("google/protobuf/"))
-    return {file.name: descriptor_pb2.FileDescriptorProto.FromString(file.serialized_pb) for file in pending}
+    found = {file.name: descriptor_pb2.FileDescriptorProto.FromString(file.serialized_pb) for file in pending}
+    if _DECIMAL in mentions and _DECIMAL not in found and (older := _common_types(_OLDER_DECIMAL).get(_OLDER_DECIMAL)):
+        older.name = _DECIMAL
+        found[_DECIMAL] = older
+    return found
 
 
 def _run(folder: Path, timeout: float) -> bytes:
