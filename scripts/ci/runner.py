@@ -54,7 +54,8 @@ def run(part: Part, files: Files, limit: float | None = None) -> tuple[Outcome, 
 
 def execute(lines: Iterable[str], limit: float | None = None) -> Outcome:
     """Run each command line once, also after one has failed, for at most `limit` seconds together."""
-    began, outcomes = time.monotonic(), []
+    began = time.monotonic()
+    outcomes: list[Outcome] = []
     for line in lines:
         print(f"ci: {line if len(line) < 200 else line[:200] + '…'}", flush=True)
         process = subprocess.Popen(  # noqa: S602 - lines of the table
