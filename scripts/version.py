@@ -35,8 +35,8 @@ def version() -> str:
 
 def _git() -> str:
     """What `ARCHIVED` asks for; empty where git is missing."""
-    # git refuses a checkout of somebody else, as one mounted into a container, unless it is told that it is safe.
-    command = ["git", "-c", f"safe.directory={ROOT}", "log", "-1", "--format=%ct %h"]
+    # git refuses to discover a checkout of somebody else, as one mounted into a container, but reads one that is named.
+    command = ["git", f"--git-dir={ROOT / '.git'}", "log", "-1", "--no-show-signature", "--format=%ct %h"]
     try:
         return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout.strip()  # noqa: S603
     except OSError:
