@@ -10,6 +10,9 @@ fail() {
     exit 1
 }
 
+usage="name some of: $(sed -n 's/^    \([a-z0-9 |]*\)).*/\1/p' scripts/install.sh | tr -s ' |' '\n' | sort -u | xargs)"
+(($#)) || fail "$usage"
+
 missing=()
 program() { command -v "$1" >/dev/null || missing+=("${2:-$1}"); }
 file() { compgen -G "$1" >/dev/null || missing+=("$2"); }
@@ -37,7 +40,7 @@ for name; do
         done ;;
     clang) program clang; file '/usr/lib/llvm-*/lib/clang/*/lib/linux/libclang_rt.fuzzer*' libclang-rt-dev ;;
     quix) ;; # Its test makes an environment for it.
-    *) fail "there is no recipe for $name. Add one to $0" ;;
+    *) fail "there is no recipe for $name; $usage" ;;
     esac
 done
 

@@ -16,5 +16,6 @@ jobs:
         with: { python-version: "3.11" }
       - name: Allow the user namespaces in which tests cut the network
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      # A pull request counts from main. Main counts from each part's last pass, so a red push is not forgotten.
-      - run: .ci/run
+      # A pull request counts from its base. Main counts from each part's last pass, so a red push is not forgotten.
+      - run: .ci/run ${BASE:+"origin/$BASE"}
+        env: { BASE: "${{ github.base_ref }}" }

@@ -34,7 +34,6 @@ def gate(base: str | None) -> int:
 
 def added(base: str | None, tests: dict[str, runner.Files]) -> dict[str, runner.Files]:
     """The tests that the gate adds, by part. Prints the reason for each."""
-    base = base or changes.default_base(ROOT)
     print(f"ci: always: {', '.join(part.name for part in ALWAYS)}")
     print(f"ci: changes count from {base or f'the commit on which each part last passed ({results.FILE})'}")
     files = {name: [path for paths in systems.values() for path in paths] for name, systems in tests.items()}
@@ -57,7 +56,8 @@ def night(names: Sequence[str]) -> int:
     for name in names:
         if PARTS[name].tests and name not in tests:
             sys.exit(f"ci: the part {name} has no tests. Correct or delete it in scripts/ci/parts.py")
-        commit = _clean_commit()
+        if not (commit := _clean_commit()):
+            print(f"ci: {name} will not be recorded, since there are uncommitted files")
         outcome, seconds = ran[name] = runner.run(PARTS[name], tests.get(name, {}), LIMIT)
         if commit and commit == _clean_commit():
             results.record(ROOT, name, Result(outcome, commit, datetime.now(UTC), seconds))
@@ -88,7 +88,9 @@ def status() -> int:
         last = stored.get(part.name)
         told = f"{last.outcome:12}{last.at:%F} {last.commit:.8} {_minutes(last.seconds)}" if last else "never run"
         print(f"{part.name:18}{told:39}{part.what}")
-    return int(any(part.name not in stored or stored[part.name].outcome is not Outcome.PASSED for part in NIGHT))
+    passed = sum(part.name in stored and stored[part.name].outcome is Outcome.PASSED for part in NIGHT)
+    print(f"{passed} of {len(NIGHT)} parts have passed; a release needs all")
+    return int(passed < len(NIGHT))
 
 
 def _minutes(seconds: int) -> str:
@@ -119,7 +121,9 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    for number in (signal.SIGINT, signal.SIGTERM):
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        if number == signal.SIGHUP and signal.getsignal(number) is signal.SIG_IGN:  # under nohup
+            continue
         signal.signal(number, signal.default_int_handler)
     try:
         sys.exit(main())

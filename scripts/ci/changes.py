@@ -49,9 +49,11 @@ _OUTSIDE_THE_PACKAGE = {
     "tests/pyright/ tests/typing_api.py": "tests/runtime/test_typing_api.py",
     ".github/": "workflows",
     "scripts/ci/": "tests/ci/",
+    "scripts/install.sh": "nats",  # it names the version
+    "pyproject.toml": "slow",  # the installed versions are in requirements/dev.lock
     "Makefile": "clients",
-    # What the parts for every change use or check themselves. The installed versions are in requirements/dev.lock.
-    ".ci/ .gitignore .gitattributes scripts/ pyproject.toml mkdocs.yml requirements/site.lock": "",
+    # What the parts for every change use or check themselves.
+    ".ci/ .gitignore .gitattributes scripts/ mkdocs.yml requirements/site.lock": "",
     "CHANGELOG.md CONTRIBUTING.md LICENSE NOTICE tests/installed.py tests/environments": "",
 }
 TABLE = {
@@ -112,12 +114,6 @@ def plan(root: Path, base: str | None, results: dict[str, Result], files: dict[s
     return planned
 
 
-def default_base(root: Path) -> str | None:
-    """The main branch of the origin, if the checkout has work beyond it."""
-    fork = git(root, "merge-base", "HEAD", "origin/main")
-    return "origin/main" if fork and git(root, "diff", "--name-only", fork, "--") else None
-
-
 def changed_since(root: Path, commit: str) -> list[str] | None:
     """The files that differ from a commit, committed or not. A moved file counts twice. None if git cannot tell."""
     tracked = git(root, "diff", "--name-only", "--no-renames", "-z", commit, "--")
@@ -129,6 +125,6 @@ def git(root: Path, *arguments: str) -> str | None:
     """What git prints, or None if it fails."""
     if not (root / ".git").exists():  # git would answer for a repository further up
         return None
-    command = ["git", "-c", f"safe.directory={root}", *arguments]
+    command = ["git", *arguments]
     done = subprocess.run(command, cwd=root, capture_output=True, check=False)  # noqa: S603
     return None if done.returncode else done.stdout.decode(errors="backslashreplace").rstrip("\n")

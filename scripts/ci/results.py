@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import re
 import tomllib
 from collections.abc import Iterable
 from datetime import UTC, datetime
 from enum import StrEnum
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 FILE = ".ci/results.toml"
 _HEAD = "# The newest result of each nightly part. `make nightly-next` and `make nightly-NAME` write it.\n"
@@ -47,11 +48,17 @@ def read(root: Path) -> dict[str, Result]:
     """The results in a checkout, by part."""
     try:
         rows = tomllib.loads((root / FILE).read_text())
-        return {name: Result(**row | {"outcome": Outcome(row["outcome"])}) for name, row in rows.items()}
+        return {name: _result(**row) for name, row in rows.items()}
     except FileNotFoundError:
         return {}
-    except (ValueError, TypeError, KeyError) as wrong:
+    except (ValueError, TypeError) as wrong:
         raise SystemExit(f"ci: {FILE} cannot be read ({wrong}). After a merge, keep each part's newer line") from None
+
+
+def _result(outcome: str, commit: str, at: Any, seconds: int) -> Result:
+    if not (re.fullmatch("[0-9a-f]{7,}", commit) and isinstance(at, datetime)):
+        raise ValueError(f"{commit!r} and {at!r} are not a commit's hash and a time")
+    return Result(Outcome(outcome), commit, at.astimezone(UTC), int(seconds))
 
 
 def record(root: Path, name: str, result: Result) -> None:
@@ -60,7 +67,7 @@ def record(root: Path, name: str, result: Result) -> None:
         f'"{part}" = {{ outcome = "{outcome}", commit = "{commit}", at = {at:%FT%TZ}, seconds = {seconds} }}\n'
         for part, (outcome, commit, at, seconds) in sorted((read(root) | {name: result}).items())
     ]
-    (root / FILE).write_text(_HEAD + "".join(lines))
+    (root / FILE).write_text("\n".join([_HEAD, *lines]))  # git merges changed lines only if they are not neighbours
 
 
 def oldest_first(names: Iterable[str], results: dict[str, Result]) -> list[str]:

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from scripts.ci.changes import default_base, plan
+from scripts.ci.changes import plan
 from scripts.ci.parts import BROKERS, ON_CHANGE
 from scripts.ci.results import Outcome, Result
 
@@ -52,11 +52,10 @@ def test_a_moved_file_counts_where_it_was(checkout):
 
 
 def test_a_branch_is_not_charged_with_later_changes_of_main(checkout):
-    checkout.git("update-ref", "refs/remotes/origin/main", checkout.commit("requirements/dev.lock"))
-    assert default_base(checkout.root) is None, "a fresh clone of main says nothing about what has changed"
+    checkout.commit("requirements/dev.lock")
     checkout.git("switch", "--create", "work", checkout.first)
     checkout.commit("clients/go/client.go")
-    assert planned(checkout.root, default_base(checkout.root)) == {"clients": None}
+    assert planned(checkout.root, "main") == {"clients": None}
 
 
 def test_without_a_base_each_part_counts_from_its_last_pass(checkout):
@@ -76,4 +75,4 @@ def test_a_shallow_clone_and_an_archive_call_for_everything(checkout, tmp_path):
     checkout.commit("NOTICE")
     checkout.git("clone", "--depth=1", checkout.root.as_uri(), str(tmp_path / "shallow"))
     for root in (tmp_path / "shallow", checkout.root / "openmessaging"):
-        assert planned(root, default_base(root), dict.fromkeys(ALL, result(checkout.first))) == ALL
+        assert planned(root, None, dict.fromkeys(ALL, result(checkout.first))) == ALL

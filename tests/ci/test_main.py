@@ -50,6 +50,15 @@ def test_next_takes_a_part_that_never_ran_and_then_the_oldest(run, checkout):
     assert outcomes(checkout) == {"a": "failed", "b": "passed", "c": "passed"}
 
 
+@pytest.mark.parametrize(("old", "new"), [('commit = "', 'commit = "HEAD~'), ("passed", "fine"), ("# The", "<<<<<<<")])
+def test_spoilt_results_are_refused_by_name(run, checkout, old, new):
+    run("night all", a="true")
+    file = checkout.root / results.FILE
+    file.write_text(file.read_text().replace(old, new))
+    with pytest.raises(SystemExit, match=r"results\.toml cannot be read"):
+        run("status", a="true")
+
+
 def test_a_commit_gets_no_credit_for_uncommitted_files(run, checkout):
     assert run("night all", during="touch mended.py", before="rm mended.py") == 0
     assert outcomes(checkout) == {}
