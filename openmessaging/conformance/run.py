@@ -1,7 +1,7 @@
 """The runner: loads the cases, runs them concurrently, and decides their outcomes.
 
-Disruptive cases run alone. A case that fails concurrently may have timed out on a busy machine, so it is rerun alone
-and that result counts; its outcome is marked `retried`.
+Cases that disrupt others or measure a time run alone. A case that fails concurrently may have timed out on a busy
+machine, so it is rerun alone and that result counts; its outcome is marked `retried`.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ async def batch_timeout(kit: Kit) -> None:
     equal(await (await kit.pull(kit.queue())).batch(10, 0.2), [], "what came")
 
 
-@case("pull.wakes", f"{RULE}: receive")
+@case("pull.wakes", f"{RULE}: receive", alone=True)
 async def wakes(kit: Kit) -> None:
     """A receive that waits returns when a message is sent, not at its timeout."""
     import asyncio
@@ -42,7 +42,7 @@ async def wakes(kit: Kit) -> None:
     that(time.monotonic() - began < 5.0, f"it came {time.monotonic() - began:.1f} s after it was sent")
 
 
-@case("pull.batch-at-once", f"{RULE}: batchReceive")
+@case("pull.batch-at-once", f"{RULE}: batchReceive", alone=True)
 async def batch_at_once(kit: Kit) -> None:
     """A batch receive returns as soon as there is one message."""
     queue = kit.queue()

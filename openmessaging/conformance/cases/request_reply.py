@@ -64,7 +64,7 @@ async def crash(kit: Kit) -> None:
         await producer.do("request", message=message(queue, b"?"))
 
 
-@case("request-reply.nobody", "features: no responder", *CAN)
+@case("request-reply.nobody", "features: no responder", *CAN, alone=True)
 async def nobody(kit: Kit) -> None:
     """Without a service the request fails at once (1503)."""
     producer = await kit.producer()

@@ -60,7 +60,7 @@ async def cancel_many(kit: Kit) -> None:
     equal(sorted(map(int, seen)), list(range(30)), "messages that came")
 
 
-@case("shutdown.stop-ends-receive", f"{STOP}; receive gives null when stopped meanwhile", "lifecycle")
+@case("shutdown.stop-ends-receive", f"{STOP}; receive gives null when stopped meanwhile", "lifecycle", alone=True)
 async def stop_ends_receive(kit: Kit) -> None:
     """A receive that waits returns nothing when its consumer is stopped."""
     consumer = await kit.pull(kit.queue())
