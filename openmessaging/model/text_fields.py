@@ -93,10 +93,12 @@ def from_fields(body: bytes, key: str | None, fields: Iterable[tuple[str, Any]],
     return Record(body, key, properties or None, headers or None)
 
 
-def read_number(text: str) -> int:
-    """The number in a header field. Raises ValueError, also for one that a batch cannot hold."""
+def read_number(text: str, name: str) -> int:
+    """The number in the header field `name`. Raises ValueError, also for one outside its range."""
     number = int(text)
-    if not -(1 << 63) <= number < 1 << 63:
+    # A priority outside its range reads as unset, so it only has to fit into a batch.
+    low, high = (-(1 << 63), (1 << 63) - 1) if name == "priority" else (FIELDS[name].low, FIELDS[name].high)
+    if not low <= number <= high:
         raise ValueError(text)
     return number
 
@@ -111,7 +113,7 @@ def _put_header(headers: dict[str, Any], properties: dict[str, Any], name: str, 
         headers[standard] = text
     else:
         try:
-            headers[standard] = read_number(text)
+            headers[standard] = read_number(text, standard)
         except ValueError:
             properties[name] = text
 

@@ -145,7 +145,7 @@ def read_origin(text: bytes) -> tuple[int, str] | None:
     """Born time and host, which messages of a batch have in common."""
     try:
         born, host = text.decode().split(" ", 1)
-        return read_number(born), host
+        return read_number(born, "bornTimestamp"), host
     except ValueError:
         return None
 

@@ -5,7 +5,7 @@ import tracemalloc
 
 import pytest
 from aiokafka.record.default_records import DefaultRecordBatch, DefaultRecordBatchBuilder
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from openmessaging.model import batch as native
@@ -89,6 +89,8 @@ VALUES = BYTES | st.sampled_from([b"9" * 30, b"-1", b"1", b"x=long", b"id " + b"
 
 
 @given(st.lists(st.tuples(NAMES, VALUES), max_size=4), BYTES)
+@example([("oms-bornTimestamp", b"-1")], None)
+@example([("oms", b"id -5 host")], None)
 def test_no_header_stops_a_conversion_in_either_direction(headers, key):
     converted = stored.as_native(in_store(batch(record(b"body", key, headers=headers))))
     check_types(native.decode(converted)[2][0].headers)
