@@ -101,7 +101,8 @@ def bad(function: Callable[..., Any], parameter: str, what: str, step: str) -> O
 
 def _hints(function: Callable[..., Any], names: Mapping[str, Any] | None) -> dict[str, Any]:
     target: Any = function
-    if not inspect.isroutine(target):  # `inspect.signature` looks through the same wrappers
+    # `inspect.signature` looks through the same wrappers. Python 3.14 counts a partial as a routine.
+    if isinstance(target, partial) or not inspect.isroutine(target):
         target = function_of(inspect.unwrap(target.func if isinstance(target, partial) else target))
     if isinstance(target, type):
         target = target.__init__  # type: ignore[misc] # read, not called

@@ -129,6 +129,9 @@ class _PausingLoop(asyncio.SelectorEventLoop):
         task = asyncio.ensure_future(future, loop=self)
         task.add_done_callback(lambda _: self.stop())
         outer = asyncio._get_running_loop()
+        view = None if outer is None else asyncio.current_task(outer)
+        if view is not None:  # since Python 3.14 a thread has one current task, whatever its loop
+            asyncio._leave_task(view.get_loop(), view)
         asyncio._set_running_loop(None)  # that of an async view waits meanwhile
         try:
             while not task.done():
@@ -140,6 +143,8 @@ class _PausingLoop(asyncio.SelectorEventLoop):
                     self._jobs.popleft()()
         finally:
             asyncio._set_running_loop(outer)
+            if view is not None:
+                asyncio._enter_task(view.get_loop(), view)
         return task.result()
 
     def finish(self) -> None:
