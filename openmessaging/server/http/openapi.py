@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 from collections.abc import Iterable
 from typing import Any
@@ -101,6 +102,8 @@ class _Schemas:
         unique = list({repr(each): each for each in types}.values())
         found, self.components = msgspec.json.schema_components(unique, ref_template=_REFS)
         for component in self.components.values():
+            if "description" in component:  # before Python 3.13 a docstring keeps its indentation
+                component["description"] = inspect.cleandoc(component["description"])
             for field in component.get("properties", {}).values():  # versions of msgspec differ in where null stands
                 field.get("anyOf", []).sort(key=lambda each: each == {"type": "null"})
         self._found = {repr(each): schema for each, schema in zip(unique, found, strict=True)}
