@@ -57,6 +57,7 @@ class Interrupter:
         del event, argument
         if any(name in frame.f_code.co_filename for name in _OTHERS):
             return None
+        frame.f_trace = self._step  # newer Pythons turn on opcode events only for a frame that has its tracer
         frame.f_trace_opcodes, frame.f_trace_lines = True, False
         return self._step
 

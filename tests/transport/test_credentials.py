@@ -26,7 +26,7 @@ def test_without_tls(given: dict[str, object]) -> None:
 
 def test_tls_checks_the_server_in_every_form(tmp_path: Path) -> None:
     authority = trustme.CA()
-    shown = authority.issue_cert(common_name="alice")
+    shown = authority.issue_cert("client", common_name="alice")
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
     shown.private_key_and_cert_chain_pem.write_to_path(str(tmp_path / "alice.pem"))
     own = ssl.create_default_context()

@@ -221,7 +221,7 @@ def test_tls_both_ways(tmp_path: Path, users: Path) -> None:
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
     server_file, client_file = str(tmp_path / "server.pem"), str(tmp_path / "client.pem")
     authority.issue_cert("localhost", "127.0.0.1").private_key_and_cert_chain_pem.write_to_path(server_file)
-    shown = authority.issue_cert(common_name="till", organization_name="Shop", organization_unit_name="1")
+    shown = authority.issue_cert("client", common_name="till", organization_name="Shop", organization_unit_name="1")
     shown.private_key_and_cert_chain_pem.write_to_path(client_file)
     add_user(users, "till", "send *", subjects=["O=Shop,OU=1,CN=till"])
     section = {"certificate": server_file, "client_authority": str(tmp_path / "ca.pem")}

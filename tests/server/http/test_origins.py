@@ -119,7 +119,9 @@ def operator(tmp_path_factory: pytest.TempPathFactory) -> Iterator[httpx.Client]
     directory: Path = tmp_path_factory.mktemp("operator")
     files, users = Files(directory), directory / "users.json"
     add_user(users, "boss", "* *", subjects=["O=Shop,OU=Till,CN=boss"])
-    shown = files.authority.issue_cert(common_name="boss", organization_name="Shop", organization_unit_name="Till")
+    shown = files.authority.issue_cert(
+        "client", common_name="boss", organization_name="Shop", organization_unit_name="Till"
+    )
     with (
         serving(
             memory(),

@@ -139,7 +139,9 @@ def test_old_versions_of_tls_are_refused(server: Serving, files: Files) -> None:
 
 def test_a_certificate_is_who_it_was_made_out_to(files: Files, users: Path) -> None:
     stranger = trustme.CA()
-    alice = files.authority.issue_cert(common_name="alice", organization_name="Shop", organization_unit_name="Till")
+    alice = files.authority.issue_cert(
+        "client", common_name="alice", organization_name="Shop", organization_unit_name="Till"
+    )
     add_user(users, "alice", "send *", subjects=["O=Shop,OU=Till,CN=alice"])
     section = {**files.section, "client_authority": str(files.authorities)}
     with serving(memory(), tls=section, shutdown=ABRUPT, security={"users": str(users)}) as server:
@@ -148,8 +150,8 @@ def test_a_certificate_is_who_it_was_made_out_to(files: Files, users: Path) -> N
         raw.call(2, "partition_count", "default://orders")
         assert raw.next().kind == Kind.RESULT  # type: ignore[union-attr]
         assert sign_in_failed(server, files.client())
-        assert sign_in_failed(server, files.client(stranger.issue_cert(common_name="alice")))
-        bob = connect(server, files.client(files.authority.issue_cert(common_name="bob")))
+        assert sign_in_failed(server, files.client(stranger.issue_cert("client", common_name="alice")))
+        bob = connect(server, files.client(files.authority.issue_cert("client", common_name="bob")))
         bob.send_frame(Kind.HELLO, 1, Hello("OMS", [1], "test", ""))
         assert bob.refused().code == 1401
 
@@ -161,11 +163,11 @@ def test_an_authority_that_is_taken_away_is_trusted_no_more(files: Files, users:
     files.authorities.write_bytes(files.authority.cert_pem.bytes() + other.cert_pem.bytes())
     section = {**files.section, "client_authority": str(files.authorities)}
     with serving(memory(), tls=section, shutdown=ABRUPT, security={"users": str(users)}) as server:
-        connect(server, files.client(other.issue_cert(**subject))).hello()
+        connect(server, files.client(other.issue_cert("client", **subject))).hello()
         files.authority.cert_pem.write_to_path(str(files.authorities))
         refresh(server)
-        assert sign_in_failed(server, files.client(other.issue_cert(**subject)))
-        connect(server, files.client(files.authority.issue_cert(**subject))).hello()
+        assert sign_in_failed(server, files.client(other.issue_cert("client", **subject)))
+        connect(server, files.client(files.authority.issue_cert("client", **subject))).hello()
 
 
 def test_with_optional_certificates_a_key_will_do(files: Files, users: Path) -> None:
