@@ -55,9 +55,10 @@ async def main():
         assert await load() == f"form {forms[-1].number}: was there"
         await take_back(Order(1, "0001", "cd", 2, 29.33), 1)
 
-        assert [order.number for order in await take("orders", len(right), Order)] == numbers
         await take("forms.intake.dead-letter", len(forms) - len(right))
         assert sorted(parcel.order for parcel in await take("parcels", len(right), Parcel)) == numbers
+        # Only now are all orders stored. RabbitMQ keeps no order for a group that is made while they arrive.
+        assert [order.number for order in await take("orders", len(right), Order)] == numbers
         await take("calls", sum(form.total >= 50 for form in right))
         await take("credit-notes", 1)
         audits = await take("audits", sum(form.total >= 100 for form in right))
