@@ -13,9 +13,6 @@ from . import ROOT, changes, results, runner
 from .parts import ALWAYS, NIGHT, PARTS
 from .results import Outcome, Result
 
-LIMIT = 25 * 60
-"""Seconds after which a nightly part is ended."""
-
 
 def gate(base: str | None) -> int:
     """Run the parts for every change, then those that this change calls for, until one fails."""
@@ -26,7 +23,7 @@ def gate(base: str | None) -> int:
         tests = collecting.result()
     planned = {part.name: tests.get(part.name, {}) for part in others} | added(base, tests)
     for name, files in planned.items():
-        if any(outcome is Outcome.FAILED for outcome, _ in ran.values()):
+        if any(outcome in (Outcome.FAILED, Outcome.TIMED_OUT) for outcome, _ in ran.values()):
             break
         ran[name] = runner.run(PARTS[name], files)
     return summarize(ran, [name for name in planned if name not in ran])
@@ -58,7 +55,7 @@ def night(names: Sequence[str]) -> int:
             sys.exit(f"ci: the part {name} has no tests. Correct or delete it in scripts/ci/parts.py")
         if not (commit := _clean_commit()):
             print(f"ci: {name} will not be recorded, since there are uncommitted files")
-        outcome, seconds = ran[name] = runner.run(PARTS[name], tests.get(name, {}), LIMIT)
+        outcome, seconds = ran[name] = runner.run(PARTS[name], tests.get(name, {}))
         if commit and commit == _clean_commit():
             results.record(ROOT, name, Result(outcome, commit, datetime.now(UTC), seconds))
         else:

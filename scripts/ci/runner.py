@@ -18,6 +18,8 @@ from . import ROOT
 from .parts import Part
 from .results import Outcome, worst
 
+LIMIT = 25 * 60
+"""Seconds after which a part is ended. A test's own timeout cannot end an interpreter that has frozen."""
 Files = dict[str, list[str]]
 """The test files of a part by the system that their tests need, which is empty for none."""
 
@@ -43,16 +45,16 @@ def steps(part: Part, files: Files) -> Iterator[str]:
     return (f"scripts/with_go.sh env {line}" if "go" in (*part.needs, *files) else line for line in lines)
 
 
-def run(part: Part, files: Files, limit: float | None = None) -> tuple[Outcome, int]:
-    """Run a part, and return its outcome and seconds. Installing counts neither for those nor for `limit`."""
+def run(part: Part, files: Files) -> tuple[Outcome, int]:
+    """Run a part, and return its outcome and seconds. Installing counts neither for those nor for its limit."""
     needs = dict.fromkeys(filter(None, (*part.needs, *files)))
     if needs and execute([f"scripts/install.sh {' '.join(needs)}"]) is not Outcome.PASSED:
         return Outcome.NOT_STARTED, 0
     began = time.monotonic()
-    return execute(steps(part, files), limit), round(time.monotonic() - began)
+    return execute(steps(part, files)), round(time.monotonic() - began)
 
 
-def execute(lines: Iterable[str], limit: float | None = None) -> Outcome:
+def execute(lines: Iterable[str], limit: float = LIMIT) -> Outcome:
     """Run each command line once, also after one has failed, for at most `limit` seconds together."""
     began = time.monotonic()
     outcomes: list[Outcome] = []
@@ -62,7 +64,7 @@ def execute(lines: Iterable[str], limit: float | None = None) -> Outcome:
             line, shell=True, cwd=ROOT, env=_environment(), stdin=subprocess.DEVNULL, start_new_session=True
         )
         try:
-            code = process.wait(None if limit is None else began + limit - time.monotonic())
+            code = process.wait(began + limit - time.monotonic())
         except subprocess.TimeoutExpired:
             return worst([*outcomes, Outcome.TIMED_OUT])
         finally:
