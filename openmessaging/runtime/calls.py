@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Sequence
 from math import inf
 from types import FrameType, TracebackType
 from typing import Any
 
 from openmessaging.runtime.listener import ListenerContext
+from openmessaging.system.stacks import current_frames
 
 MAX_ABANDONED = 32
 """Calls that may still run after their cancellation, per queue. Beyond that no more are started."""
@@ -74,7 +74,7 @@ def _awaiting(coroutine: Any) -> list[FrameType]:
 def _stack(thread: int | None) -> list[FrameType]:
     """The frames of a thread, innermost first."""
     frames = []
-    frame = None if thread is None else sys._current_frames().get(thread)
+    frame = None if thread is None else current_frames().get(thread)
     while frame is not None:
         frames.append(frame)
         frame = frame.f_back

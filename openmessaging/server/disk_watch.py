@@ -10,7 +10,6 @@ import logging
 import select
 import socket
 import ssl
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -21,6 +20,7 @@ import msgspec
 
 from openmessaging.serving.timing import Timing
 from openmessaging.system import disk
+from openmessaging.system.stacks import current_frames
 
 logger = logging.getLogger("openmessaging.server")
 SAMPLE_INTERVAL = 0.25
@@ -41,13 +41,13 @@ class DiskCalls:
     """Tracks which threads are in a disk call, and since when.
 
     Args:
-        frames: returns each thread's current frame, as `sys._current_frames`.
+        frames: returns each thread's current frame.
         clock: returns seconds.
     """
 
     def __init__(
         self,
-        frames: Callable[[], Mapping[int, FrameType]] = sys._current_frames,
+        frames: Callable[[], Mapping[int, FrameType]] = current_frames,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._frames = frames

@@ -8,12 +8,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import sys
 import sysconfig
 import threading
 from collections.abc import Callable
 from time import monotonic
 from types import FrameType
+
+from openmessaging.system.stacks import current_frames
 
 logger = logging.getLogger("openmessaging")
 OVERDUE = 1.5
@@ -98,7 +99,7 @@ class _Watch:
             self._logged[beat.loop] = now
             text = "the event loop has stalled for %.1f s, and nothing else is handled: something blocks it, %s"
             step = "Make it a plain function in an app, or call what blocks with `await asyncio.to_thread(...)`"
-            logger.warning(f"{text}. {step}", now - beat.last, place_of(sys._current_frames().get(beat.thread)))
+            logger.warning(f"{text}. {step}", now - beat.last, place_of(current_frames().get(beat.thread)))
         beat.done = now - beat.interval * (OVERDUE - 1)  # again in an interval
         try:
             beat.meanwhile()
