@@ -7,7 +7,7 @@ FIRST ?= 0
 SIMULATIONS ?= storage broker order filters transactions time clock_jumps routing calls durable_calls tables backups sizes interrupts listeners throttles topics cluster
 SYSTEMS ?= embedded oms http redis nats rabbitmq kafka
 # More workers than two cores: many tests wait for a server or a timer.
-WORKERS ?= 3
+WORKERS ?= 4
 # The clients' own tests start this `oms serve`.
 CLIENT := OMS=$(abspath .venv/bin/oms) scripts/with_go.sh $(MAKE) --no-print-directory -C
 # Tests start hundreds of processes: without stored bytecode each compiles every module again, a second at a time.
