@@ -1,4 +1,4 @@
-# Every target sets up .venv by itself when needed; nothing but Python 3.11 and make has to be there.
+# Every target sets up its environment when needed; nothing but Python 3.11 and make has to be there.
 PY := .venv/bin/python
 STAMP := .venv/.stamp
 SEED ?=
@@ -46,7 +46,7 @@ format: $(STAMP) ## format the code, apply the lint rules that have a fix, and w
 	$(PY) scripts/reference.py
 	$(PY) scripts/public_names.py
 
-test: $(STAMP) ## the tests for every commit: they need nothing but .venv, and five minutes on two cores
+test: $(STAMP) ## the tests for every commit: they need nothing but .venv, and about six minutes on two cores
 	$(PY) -m pytest -n $(WORKERS) --part test
 
 test-slow: $(STAMP) ## the costly tests: earlier releases, more seeds, the programs in the docs
