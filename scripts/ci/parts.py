@@ -117,8 +117,8 @@ NIGHT_ONLY = (
     # Measuring is nearly free from Python 3.12 on, and triples the time on 3.11.
     Part(
         "coverage",
-        "make test on Python 3.13, with the bar for covered lines",
-        commands=("COVERAGE_CORE=sysmon python -m tests.environments 3.13 -n 3 --part test --cov",),
+        "the quick and slow tests on Python 3.13, with the bar for covered lines",
+        commands=("COVERAGE_CORE=sysmon python -m tests.environments 3.13 -n 4 --part test --part slow --cov",),
     ),
     Part(
         "examples",
