@@ -31,7 +31,7 @@ class Case(NamedTuple):
 
 
 def _tests(tier: str, *under: str, on: tuple[str, ...] = ("",)) -> Callable[[Case], bool]:
-    """Match the tests of a tier on some systems, whose ids below `tests/` begin with one of `under`."""
+    """A filter for tests, by tier, by path prefix below `tests/` (`under`) and by required system (`on`)."""
     prefixes = tuple(f"tests/{each}" for each in under or [""])
     return lambda case: case.tier in tier.split() and case.system in on and case.id.startswith(prefixes)
 
@@ -231,5 +231,5 @@ _BY_PRECEDENCE = sorted(PARTS.values(), key=lambda part: part.name == "test")
 
 
 def part_of(case: Case) -> str | None:
-    """The name of the first part that matches a test. `test` has the quick ones that no other takes."""
+    """The part that runs a test: the first match in the table. The part `test` is tried last."""
     return next((part.name for part in _BY_PRECEDENCE if part.tests and part.tests(case)), None)

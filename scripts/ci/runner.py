@@ -21,7 +21,7 @@ from .results import Outcome, worst
 LIMIT = 25 * 60
 """Seconds after which a part is ended. A test's own timeout cannot end an interpreter that has frozen."""
 Files = dict[str, list[str]]
-"""The test files of a part by the system that their tests need, which is empty for none."""
+"""A part's test files, grouped by the system that they need. The empty key has those that need none."""
 
 
 def collect() -> dict[str, Files]:
