@@ -13,6 +13,7 @@ from openmessaging.model.errors import CODES
 from openmessaging.server.http.problem import PROBLEM, STATUS, Problem
 from openmessaging.server.http.request import JSON, MSGPACK, Request, Response
 from openmessaging.server.http.router import Route
+from openmessaging.server.http.streams import EVENT_STREAM
 
 VERSION = "1"
 _PREFIX = "/v1/"
@@ -177,7 +178,8 @@ def _responses(route: Route, schemas: _Schemas) -> dict[str, Any]:
     if route.answer is not None or route.answer_media:
         types = {JSON: route.answer, MSGPACK: route.answer} if route.answer is not None else {}
         done["content"] = {
-            kind: {"schema": schemas.of(wanted)} for kind, wanted in {**types, **route.answer_media}.items()
+            kind: {"schema": _event(wanted, schemas) if kind == EVENT_STREAM else schemas.of(wanted)}
+            for kind, wanted in {**types, **route.answer_media}.items()
         }
     if route.answer_headers:
         done["headers"] = {
@@ -200,6 +202,13 @@ def _responses(route: Route, schemas: _Schemas) -> dict[str, Any]:
     for status in route.other_statuses:
         responses[str(status)] = {**({} if status == 204 else done), "description": _PHRASES[status]}
     return responses
+
+
+def _event(wanted: Any, schemas: _Schemas) -> dict[str, Any]:
+    """The schema of one server-sent event, whose data is any text, or the JSON of a type."""
+    text = {"type": "string"}
+    data = text if wanted is str else {**text, "contentMediaType": JSON, "contentSchema": schemas.of(wanted)}
+    return {"type": "object", "properties": {"event": text, "id": text, "data": data}, "required": ["data"]}
 
 
 def _failure(about: str, schemas: _Schemas) -> dict[str, Any]:

@@ -15,6 +15,7 @@ from openmessaging.runtime.aio.admin.dead_letters import GROUP as REDRIVE_GROUP
 from openmessaging.server.http.auth import require
 from openmessaging.server.http.request import Request, Response
 from openmessaging.server.http.router import Route, tagged
+from openmessaging.server.http.streams import EVENT_STREAM, event, event_stream
 from openmessaging.server.rates import RateSampler, Sample, Series
 from openmessaging.serving.security import Action
 from openmessaging.wire import software
@@ -93,8 +94,7 @@ async def rates(request: Request) -> Series | Response:
     sampler: RateSampler = request.app.sampler
     if not query.stream:
         return sampler.rates.series(queue)
-    headers = [("content-type", "text/event-stream"), ("cache-control", "no-store")]
-    return Response(200, headers, _events(sampler, queue))
+    return event_stream(_events(sampler, queue))
 
 
 async def _events(sampler: RateSampler, queue: str | None) -> AsyncGenerator[bytes, None]:
@@ -109,7 +109,7 @@ async def _events(sampler: RateSampler, queue: str | None) -> AsyncGenerator[byt
 
 
 def _event(name: str, value: Series | Sample) -> bytes:
-    return b"event: " + name.encode() + b"\ndata: " + msgspec.json.encode(value) + b"\n\n"
+    return event(msgspec.json.encode(value).decode(), name)
 
 
 ROUTES: list[Route] = tagged(
@@ -122,7 +122,7 @@ ROUTES: list[Route] = tagged(
         Route(
             method="GET", path="/v1/rates", handler=rates, query=RatesQuery, answer=Series, errors=(1403, 1404),
             summary="Rates, backlog and latency of the last minutes",
-            answer_media={"text/event-stream": Sample},
+            answer_media={EVENT_STREAM: (Series, Sample)},
         ),
     ],
 )  # fmt: skip

@@ -56,7 +56,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     answer: Any = None
     """Type of the response body; a tuple for a union."""
     answer_media: dict[str, Any] = {}
-    """Other media types of the response, with their types."""
+    """Other media types of the response, with their types. For server-sent events, the type of their data."""
     status: int = 200
     other_statuses: tuple[int, ...] = ()
     """Further statuses that come with an `answer`."""
