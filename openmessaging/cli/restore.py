@@ -27,7 +27,7 @@ def command(backup: str, store: str, to: str | None, as_json: bool) -> None:
     delivered again. Users and their rights are always those of the last backup. All data is checked, and nothing is
     left behind when it fails.
     """
-    from openmessaging.broker.maintenance.restore import after_index, after_time, digest_of, is_backed_up_state
+    from openmessaging.broker.maintenance.restore import digest_of, index_at, is_backed_up_state
     from openmessaging.model.backup import USERS_FILE
     from openmessaging.storage.backup_series import series_for, series_in
     from openmessaging.storage.files import failed, replace_whole
@@ -44,7 +44,6 @@ def command(backup: str, store: str, to: str | None, as_json: bool) -> None:
         step = "Leave --to out to restore that"
         raise error(1418, f"the backup ends with entry {last.index}, at {when(last.time_ms)}", next_step=step)
     source = series_for(series, index, time_ms)
-    beyond = after_index(index) if time_ms is None else after_time(time_ms)
     if os.path.exists(store) and (not os.path.isdir(store) or os.listdir(store)):
         step = "Name a new directory, or move the existing one aside first"
         raise error(1418, f"{store} is not empty", next_step=step)
@@ -53,7 +52,8 @@ def command(backup: str, store: str, to: str | None, as_json: bool) -> None:
     try:
         disk.make_directory(made)
         with bar("restored") as show:
-            restored = restore_backup(disk, source, made, beyond, show)
+            index = index if time_ms is None else index_at(disk, source, time_ms)
+            restored = restore_backup(disk, source, made, index, show)
         if newest.users:  # an earlier series may know keys that have been revoked since
             replace_whole(disk, os.path.join(made, USERS_FILE), [newest.users])
         digest = digest_of(disk, made)

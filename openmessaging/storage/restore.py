@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Iterator
+from contextlib import closing
 
 import msgspec
 
@@ -40,10 +41,6 @@ from openmessaging.storage.segment.writer import load_segment
 from openmessaging.storage.snapshot import check_snapshot, snapshot_name
 from openmessaging.system.disk import Disk, File
 
-Beyond = Callable[[int, bytes], bool]
-"""Whether an entry, by its index and body, comes after the point that is restored to. The body of a control
-entry is given as empty."""
-
 
 class Restored(msgspec.Struct, frozen=True):
     """The result of a restore."""
@@ -69,8 +66,25 @@ def manifest_of(disk: Disk, backup: str) -> Manifest:
     return manifest
 
 
-def restore_backup(disk: Disk, backup: str, target: str, beyond: Beyond, progress: Progress) -> Restored:
-    """Write the store of a backup into an empty directory, up to the first entry that is `beyond`.
+def data_entries(disk: Disk, backup: str, manifest: Manifest) -> Iterator[tuple[int, bytes]]:
+    """The index and body of each data entry in a backup. They end at damage, which a restore that gets there names."""
+    next_index = manifest.parts[0].base_index
+    for part in manifest.parts:
+        if part.base_index != next_index:
+            return
+        try:
+            file, read, seed = _open_part(disk, backup, part)
+        except OMSRuntimeException:
+            return
+        with closing(file):
+            for _, size, _, index, _, kind, chunk, at in walk(read, part.base_position, part.base_index, seed):
+                next_index = index + 1
+                if kind == DATA:
+                    yield index, chunk[at : at + size - ENTRY_HEADER_BYTES]
+
+
+def restore_backup(disk: Disk, backup: str, target: str, last: int, progress: Progress) -> Restored:
+    """Write the store of a backup into an empty directory, up to and with the entry `last`.
 
     Raises OMSRuntimeException: as `manifest_of`; 1418 for a point before all that the backup holds; 1501 for damage,
     with file, position and index. OSError when the disk fails.
@@ -83,7 +97,7 @@ def restore_backup(disk: Disk, backup: str, target: str, beyond: Beyond, progres
     history = History()
     done = entries = 0
     for number, part in enumerate(manifest.parts):
-        mark, history, count, cut = _restore_part(disk, backup, target, part, beyond, mark if number else None, history)
+        mark, history, count, cut = _restore_part(disk, backup, target, part, last, mark if number else None, history)
         done += part.size_bytes
         entries += count
         progress(done, total)
@@ -107,12 +121,9 @@ def restore_backup(disk: Disk, backup: str, target: str, beyond: Beyond, progres
     return Restored(mark.last_index, entries, size, expected, bool(manifest.users))
 
 
-def _restore_part(
-    disk: Disk, backup: str, target: str, part: Part, beyond: Beyond, before: CleanMark | None, history: History
-) -> tuple[CleanMark, History, int, bool]:
-    """Restore a segment; return its end, the history so far, its entry count, and whether the point was reached."""
-    name = segment_name(part.base_position)
-    path = os.path.join(backup, "log", name)
+def _open_part(disk: Disk, backup: str, part: Part) -> tuple[File, SegmentRead, int]:
+    """Open a segment of a backup; return its file, its reader and the seed of its checksums."""
+    path = os.path.join(backup, "log", segment_name(part.base_position))
     if not disk.exists(path):
         raise _damaged(path, "it is missing", part.base_position, part.base_index)
     file = disk.open(path, read_only=True)
@@ -122,12 +133,24 @@ def _restore_part(
         raise (
             failure if failure.code == Code.UNSUPPORTED_VERSION else _damaged(path, failure.reason, part.base_position)
         ) from failure
-    end = part.base_position + part.size_bytes - SEGMENT_HEADER_BYTES
-    read = segment_read(file, segment, end)
     if (segment.base_position, segment.base_index) != (part.base_position, part.base_index):
         raise _damaged(path, "it is another segment", part.base_position, part.base_index)
-    mark, history, entries, cut = _walked(read, part, segment.seed, beyond, before, history)
-    if not cut and mark.end_position != end:
+    return file, segment_read(file, segment, _end_of(part)), segment.seed
+
+
+def _end_of(part: Part) -> int:
+    return part.base_position + part.size_bytes - SEGMENT_HEADER_BYTES
+
+
+def _restore_part(
+    disk: Disk, backup: str, target: str, part: Part, last: int, before: CleanMark | None, history: History
+) -> tuple[CleanMark, History, int, bool]:
+    """Restore a segment; return its end, the history so far, its entry count, and whether the point was reached."""
+    name = segment_name(part.base_position)
+    file, read, seed = _open_part(disk, backup, part)
+    mark, history, entries, cut = _walked(read, part, seed, last, before, history)
+    if not cut and mark.end_position != _end_of(part):
+        path = os.path.join(backup, "log", name)
         raise _damaged(path, "the entry is incomplete or corrupt", mark.end_position, mark.last_index + 1)
     if entries or before is None:
         _copy(file, disk, os.path.join(target, "log", name), mark.end_position - part.base_position)
@@ -136,16 +159,16 @@ def _restore_part(
 
 
 def _walked(
-    read: SegmentRead, part: Part, seed: int, beyond: Beyond, before: CleanMark | None, history: History
+    read: SegmentRead, part: Part, seed: int, last: int, before: CleanMark | None, history: History
 ) -> tuple[CleanMark, History, int, bool]:
     mark = before or CleanMark(part.base_index - 1, part.base_position, part.base_position)
     entries = 0
     last_term = history.term_at(mark.last_index)
     for position, size, _, index, term, kind, chunk, at in walk(read, part.base_position, part.base_index, seed):
-        body = chunk[at : at + size - ENTRY_HEADER_BYTES]
-        if beyond(index, body if kind == DATA else b""):
+        if index > last:
             return mark, history, entries, True
         if kind != DATA or term != last_term:
+            body = chunk[at : at + size - ENTRY_HEADER_BYTES]
             history, last_term = history.with_entry(index, kind, term, body), term
         mark = CleanMark(index, position, position + occupied(size))
         entries += 1

@@ -13,7 +13,7 @@ import pytest
 from openmessaging.broker import applier, replicated
 from openmessaging.broker.atomic.resends import ResendSearch
 from openmessaging.broker.atomic.transactions import Settled
-from openmessaging.broker.maintenance.restore import after_time, digest_of
+from openmessaging.broker.maintenance.restore import digest_of, index_at
 from openmessaging.broker.store import skip_leases
 from openmessaging.drivers.embedded.aio import EmbeddedDriver
 from openmessaging.model.errors import OMSRuntimeException
@@ -545,7 +545,7 @@ def test_a_backup_restores_as_a_single_store_and_founds_a_cluster(cluster, old):
     plan, second = new.admin.begin_backup(), Cluster()
     disk = second.nodes["b"].disk
     write_backup(disk, "/backup", plan, lambda *at: new.admin.read_backup(plan.id, *at), lambda *_: None)
-    restore_backup(disk, "/backup", DIRECTORY, after_time(plan.time_ms), lambda *_: None)
+    restore_backup(disk, "/backup", DIRECTORY, index_at(disk, "/backup", plan.time_ms), lambda *_: None)
     assert digest_of(disk, DIRECTORY) == plan.digest
     single = open_client(DIRECTORY, disk=disk, clock=second.nodes["b"].clock)
     single.send("c")

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from openmessaging import blocking
-from openmessaging.broker.maintenance.restore import after_index, digest_of
+from openmessaging.broker.maintenance.restore import digest_of
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.storage.restore import manifest_of, restore_backup
 from openmessaging.system import SystemDisk
@@ -81,9 +81,7 @@ def test_what_was_acknowledged_before_it_began_is_in_it(tmp_path: Path) -> None:
             assert process.returncode == 0, err
             assert load.sent > before, "nobody waited for the backup"
             where = tmp_path / f"restored{number}"
-            restored = restore_backup(
-                DISK, str(tmp_path / "backup"), str(where), after_index(1 << 60), lambda done, total: None
-            )
+            restored = restore_backup(DISK, str(tmp_path / "backup"), str(where), 1 << 60, lambda done, total: None)
             assert digest_of(DISK, str(where)) == restored.expected == json.loads(out)["digest"]
             assert {b"%d" % body for body in range(before)} <= bodies(where)
 
@@ -108,7 +106,7 @@ def test_one_that_is_killed_leaves_none_or_the_last(tmp_path: Path) -> None:
                 assert manifest.points[-1].index >= seen
                 where = tmp_path / f"restored{manifest.points[-1].index}-{os.urandom(2).hex()}"
                 restored = restore_backup(
-                    DISK, str(target), str(where), after_index(manifest.points[-1].index), lambda done, total: None
+                    DISK, str(target), str(where), manifest.points[-1].index, lambda done, total: None
                 )
                 assert digest_of(DISK, str(where)) == restored.expected
         process = backing_up(server, target)

@@ -14,7 +14,7 @@ from typing import ClassVar
 
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.maintenance.backups import BackupAdmin
-from openmessaging.broker.maintenance.restore import after_index, digest_of
+from openmessaging.broker.maintenance.restore import digest_of
 from openmessaging.broker.store import StoreOptions, load_state
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.simulation.seeds import main
@@ -136,7 +136,7 @@ class BackupRun(BrokerRun):
         }
         for index in sorted(chosen):
             target = f"{backup}/restored-{index}"
-            restored = restore_backup(self.disk, backup, target, after_index(index), lambda _, __: None)
+            restored = restore_backup(self.disk, backup, target, index, lambda _, __: None)
             assert restored.index == index, (restored, index)
             digest = digest_of(self.disk, target)
             assert digest == self.states[index], f"another state after entry {index}"

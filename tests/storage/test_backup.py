@@ -10,7 +10,7 @@ from pathlib import Path
 import google_crc32c
 import pytest
 
-from openmessaging.broker.maintenance.restore import after_index, after_time, digest_of
+from openmessaging.broker.maintenance.restore import digest_of, index_at
 from openmessaging.broker.store import StoreOptions, open_store
 from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.model.batch import encode, encode_shared
@@ -76,11 +76,9 @@ def target(tmp_path: Path) -> Path:
     return tmp_path / "backup"
 
 
-def restore(target: Path, where: Path, beyond=None) -> Restored:
+def restore(target: Path, where: Path, last: int = 1 << 60) -> Restored:
     shown: list[tuple[int, int]] = []
-    restored = restore_backup(
-        DISK, str(target), str(where), beyond or after_index(1 << 60), lambda done, total: shown.append((done, total))
-    )
+    restored = restore_backup(DISK, str(target), str(where), last, lambda done, total: shown.append((done, total)))
     assert shown[-1][0] == shown[-1][1]
     return restored
 
@@ -107,7 +105,7 @@ def test_again_only_what_is_new_is_copied(source: Source, target: Path, tmp_path
         assert (target / "log" / name).read_bytes().startswith(content)
     assert source.back_up(target).copied_bytes < 1_000
     for point, digest in ((first.index, first.digest), (second.index, second.digest)):
-        restored = restore(target, tmp_path / str(point), after_index(point))
+        restored = restore(target, tmp_path / str(point), point)
         assert (restored.index, restored.expected) == (point, digest)
         assert digest_of(DISK, str(tmp_path / str(point))) == digest
 
@@ -116,9 +114,34 @@ def test_a_time_is_the_moment_before_the_first_later_entry(source: Source, targe
     begun = source.clock.now_ms()
     source.send(5)
     source.back_up(target)
-    restored = restore(target, tmp_path / "restored", after_time(begun + 2_500))
+    restored = restore(target, tmp_path / "restored", index_at(DISK, str(target), begun + 2_500))
     assert restored.index == restore(target, tmp_path / "all").index - 2
     assert restored.expected is None
+
+
+@pytest.mark.parametrize("jump", [86_400, -86_400])
+def test_a_time_that_the_clock_passed_twice_is_refused_with_both_entries(source: Source, target: Path, jump) -> None:
+    before, earlier_ms = source.back_up(target).index, source.clock.now_ms() - 1_500
+    source.clock.jump(jump)
+    source.send(1)
+    source.clock.jump(-jump)
+    source.send(3)
+    written = source.back_up(target)
+    later_ms = written.time_ms - 1_500
+    twice, once = (later_ms, earlier_ms) if jump > 0 else (earlier_ms, later_ms)
+    first, second = (before, before + 3) if jump > 0 else (before - 1, before + 1)
+    with pytest.raises(OMSRuntimeException, match=f"set back.*--to {first}`.*--to {second}`"):
+        index_at(DISK, str(target), twice)
+    assert index_at(DISK, str(target), once) == (before - 1 if jump > 0 else before + 3)
+    assert index_at(DISK, str(target), written.time_ms) == written.index
+
+
+def test_a_time_before_damage_is_restored_and_one_behind_it_is_not(source: Source, target: Path, tmp_path) -> None:
+    now_ms = source.back_up(target).time_ms
+    sorted((target / "log").iterdir())[1].unlink()
+    assert restore(target, tmp_path / "early", index_at(DISK, str(target), now_ms - 18_500)).index == 1
+    with pytest.raises(OMSRuntimeException, match="damaged"):
+        restore(target, tmp_path / "late", index_at(DISK, str(target), now_ms - 1_500))
 
 
 def test_an_empty_store(tmp_path: Path, target: Path) -> None:
@@ -130,7 +153,7 @@ def test_an_empty_store(tmp_path: Path, target: Path) -> None:
     assert digest_of(DISK, str(tmp_path / "restored")) == written.digest
     source.send(1)
     source.back_up(target)
-    assert restore(target, tmp_path / "nothing", after_index(-1)).index == -1
+    assert restore(target, tmp_path / "nothing", -1).index == -1
     source.store.close()
 
 
@@ -142,10 +165,10 @@ def test_the_point_must_be_in_the_backup(source: Source, target: Path, tmp_path:
     written = source.back_up(target)
     assert written.first_index == written.index
     with pytest.raises(OMSRuntimeException, match=f"begins at entry {written.index}"):
-        restore(target, tmp_path / "early", after_index(written.index - 1))
+        restore(target, tmp_path / "early", written.index - 1)
     source.send(1)
     source.back_up(target)
-    assert restore(target, tmp_path / "restored", after_index(written.index)).expected == written.digest
+    assert restore(target, tmp_path / "restored", written.index).expected == written.digest
 
 
 def test_a_first_backup_that_was_killed_is_none_and_is_begun_again(
@@ -184,7 +207,7 @@ def test_backups_of_another_store_or_another_past(source: Source, target: Path, 
     with pytest.raises(OMSRuntimeException, match="of another store, or of another past"):
         other.back_up(target)
     other.store.close()
-    restore(target, tmp_path / "restored", after_index(10))
+    restore(target, tmp_path / "restored", 10)
     past = Source(tmp_path / "restored")
     with pytest.raises(OMSRuntimeException, match="of another store, or of another past"):
         past.back_up(target)
@@ -227,7 +250,7 @@ def test_a_damaged_backup_says_where(source: Source, target: Path, tmp_path: Pat
     second.unlink()
     with pytest.raises(OMSRuntimeException, match=rf"{second.name} .*is missing"):
         restore(target, tmp_path / "missing")
-    assert restore(target, tmp_path / "early", after_index(2)).index == 2, "what was before can be had"
+    assert restore(target, tmp_path / "early", 2).index == 2, "what was before can be had"
     assert written.digest
 
 

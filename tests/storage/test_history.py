@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from openmessaging.broker.maintenance.restore import after_index
 from openmessaging.cli.store import describe
 from openmessaging.model.backup import BackupPlan, BackupSegment
 from openmessaging.model.errors import OMSRuntimeException
@@ -77,7 +76,7 @@ def test_a_restored_backup_has_its_history(disk: SimulatedDisk, index: int) -> N
     fill_terms(log, [1, 2, 3])
     segments = [BackupSegment(each.base_index, each.base_position, each.size_bytes + 4096) for each in log.segments()]
     write_backup(disk, "/backup", BackupPlan(1, 23, log.max_position(), 0, "", 0, segments), log.raw, lambda *_: None)
-    restore_backup(disk, "/backup", ROOT, after_index(index), lambda *_: None)
+    restore_backup(disk, "/backup", ROOT, index, lambda *_: None)
     log.truncate_after(index)
     assert state_of(log_on(disk)) == state_of(log)
 

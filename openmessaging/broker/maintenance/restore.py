@@ -9,29 +9,42 @@ from contextlib import closing
 
 from openmessaging.broker import snapshot
 from openmessaging.broker.entry import HEAD
+from openmessaging.broker.runner import SET_BACK_MS
 from openmessaging.broker.state import State
 from openmessaging.broker.store import StoreOptions, load_state
+from openmessaging.model.errors import error
 from openmessaging.storage.log import Log
-from openmessaging.storage.restore import Beyond
+from openmessaging.storage.restore import data_entries, manifest_of
 from openmessaging.storage.snapshot import SnapshotStore
 from openmessaging.system import Disk
 
 
-def after_index(index: int) -> Beyond:
-    """The point after an entry."""
-    return lambda number, _: number > index
+def index_at(disk: Disk, backup: str, time_ms: int) -> int:
+    """The last entry that a backup's store had at a time.
 
-
-def after_time(time_ms: int) -> Beyond:
-    """The point at a time: before the first entry that was made later."""
-
-    def beyond(_: int, body: bytes) -> bool:
-        if not body:  # one of Raft's own
-            return False
+    Raises OMSRuntimeException 1418 if the store's clock was set back across that time, so that it passed it twice.
+    """
+    manifest = manifest_of(disk, backup)
+    # The time that `oms backup` has printed means that backup, whatever the clock did.
+    if made := [point.index for point in manifest.points if point.time_ms == time_ms]:
+        return made[-1]
+    ends: list[int] = []
+    latest_ms = time_ms
+    for index, body in data_entries(disk, backup, manifest):
         made_ms: int = HEAD.unpack_from(body)[3]
-        return made_ms > time_ms
-
-    return beyond
+        if made_ms > latest_ms:
+            if latest_ms == time_ms:
+                ends.append(index - 1)
+            latest_ms = made_ms
+        elif made_ms <= time_ms and latest_ms - made_ms > SET_BACK_MS:
+            latest_ms = time_ms
+    if latest_ms == time_ms:
+        ends.append(manifest.points[-1].index)
+    if len(ends) > 1:
+        text = f"the store's clock was set back, and passed that time {len(ends)} times"
+        step = f"Name an entry: `--to {ends[0]}` for the first time, `--to {ends[-1]}` for the last"
+        raise error(1418, text, next_step=step)
+    return ends[0]
 
 
 def digest_of(disk: Disk, directory: str) -> str:

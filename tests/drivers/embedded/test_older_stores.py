@@ -20,7 +20,7 @@ import pytest
 
 import openmessaging.blocking as oms
 from openmessaging import Backoff, TransactionCheck
-from openmessaging.broker.maintenance.restore import after_index, digest_of
+from openmessaging.broker.maintenance.restore import digest_of
 from openmessaging.broker.store import StoreOptions, open_store
 from openmessaging.drivers.embedded import driver
 from openmessaging.storage.backup import write_backup
@@ -269,7 +269,7 @@ def test_it_is_backed_up_and_restored_as_it_is(old: Old, tmp_path: Path) -> None
         )
     for point, wanted in ((plan.index, plan.digest), (0, None)):
         where = str(tmp_path / f"restored{point}")
-        restored = restore_backup(disk, str(tmp_path / "backup"), where, after_index(point), lambda *_: None)
+        restored = restore_backup(disk, str(tmp_path / "backup"), where, point, lambda *_: None)
         assert (restored.index, restored.expected) == (point, wanted)
         assert wanted is None or digest_of(disk, where) == wanted
     assert before != plan.digest, "what was in flight has gone back by then"

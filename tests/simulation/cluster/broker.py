@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from openmessaging.broker.maintenance.restore import after_time
+from openmessaging.broker.maintenance.restore import index_at
 from openmessaging.broker.replicated import ReplicatedStore
 from openmessaging.broker.store import Store, StoreOptions, open_store
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
@@ -206,7 +206,7 @@ class BrokerRun(Run[BrokerNode]):
         write_backup(disk, "/backup", plan, partial(admin.read_backup, plan.id), lambda *_: None)
         next_ids = {store.runner.engine.next_lease_id}
         for path in ("/one", "/other"):
-            restore_backup(disk, "/backup", path, after_time(plan.time_ms), lambda *_: None)
+            restore_backup(disk, "/backup", path, index_at(disk, "/backup", plan.time_ms), lambda *_: None)
             copy = open_store(path, OPTIONS, disk=disk, clock=clock, chance=self.random, background=False)
             next_ids.add(copy.runner.engine.next_lease_id)
             copy.close()
