@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from hypothesis import settings
+from hypothesis.internal.conjecture import providers
 from xdist.scheduler import LoadScopeScheduling
 
 from scripts.ci.parts import PARTS, Case, part_of
@@ -21,6 +23,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--system", action="append", metavar="NAME", help="run only the tests that need this system")
     parser.addoption("--part", action="append", choices=PARTS, metavar="NAME", help="run only this part's tests")
     parser.addoption("--write-parts", type=Path, metavar="FILE", help="write each part's test files, by system")
+
+
+def pytest_sessionstart() -> None:
+    """Make fixed examples the same in every worker and selection.
+
+    Hypothesis mixes in the constants of whichever modules are imported, and has no setting against it.
+    """
+    if settings().derandomize:
+        providers.is_local_module_file = lambda _: False
 
 
 @pytest.hookimpl(wrapper=True)

@@ -48,7 +48,7 @@ _OUTSIDE_THE_PACKAGE = {
     "tests/data/ tests/scenarios/ tests/simulation/": "slow",
     "tests/pyright/ tests/typing_api.py": "tests/runtime/test_typing_api.py",
     ".github/": "workflows",
-    "scripts/ci/": "tests/ci/",
+    "scripts/ci/ tests/tiers.py": "tests/ci/",
     "scripts/install.sh": "nats",  # it names the version
     "pyproject.toml": "slow",  # the installed versions are in requirements/dev.lock
     "Makefile": "clients",

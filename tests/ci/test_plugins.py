@@ -1,6 +1,7 @@
 """What pytest reports with `tests/systems.py` and `tests/tiers.py`."""
 
 import os
+import re
 import subprocess
 import sys
 
@@ -74,3 +75,23 @@ def test_a_test_that_no_part_would_run_is_refused(run):
     done = run("--collect-only", "--write-parts=parts.json")
     assert done.returncode == pytest.ExitCode.USAGE_ERROR
     assert "test_stray (slow, on cassandra) is in no part" in done.stderr
+
+
+PROPERTY = """
+from hypothesis import given, strategies
+
+@given(strategies.lists(strategies.integers(), min_size=20))
+def test_any(numbers):
+    print("drawn", numbers)
+"""
+
+
+def test_fixed_examples_do_not_depend_on_what_else_is_imported(run, tmp_path):
+    """With `CI` set, Hypothesis fixes them by itself."""
+    (tmp_path / "tests/test_property.py").write_text(PROPERTY)
+    alone, beside = (
+        re.findall("drawn .*", run("-s", "tests/test_property.py", *more).stdout)
+        for more in ([], ["-p", "openmessaging.server.http.openapi"])
+    )
+    assert alone
+    assert alone == beside

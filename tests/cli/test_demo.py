@@ -24,6 +24,7 @@ def data(tmp_path: Path) -> str:
     return str(path)
 
 
+@pytest.mark.slow
 def test_the_main_job(oms_cli: Oms) -> None:
     out, err = oms_cli.process("demo", "--json")
     document = json.loads(out)
