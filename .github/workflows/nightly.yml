@@ -22,7 +22,7 @@ jobs:
             pulsar-cluster, rocketmq-cluster, rabbitmq-kit, pulsar-kit, rocketmq-kit, artemis-kit, mosquitto-kit,
             spark-long, kafka-faults, rabbitmq-faults, pulsar-faults, rocketmq-faults, redis-long, nats-long,
             kafka-long, rabbitmq-long, pulsar-long, rocketmq-long, artemis-long, mosquitto-long, databases-long,
-            postgres-13, postgres-18, mysql-8.0, mysql-9, mariadb-11.8, long
+            postgres-13, postgres-18, mysql-8.0, mysql-9, mariadb-11.8, schemas-long, streaming-long, long
           ]
         include:
           - { part: mariadb-11.8, container: "python:3.11-bookworm" } # it is fetched with Debian's keys

@@ -222,7 +222,9 @@ NIGHT_ONLY = (
         Part(name, f"the database connectors on {name}", commands=(f"scripts/databases.sh {name}",), needs=DATABASES)
         for name in _DATABASE_VERSIONS
     ),
-    Part("long", "many seeds and large inputs", _tests("soak"), workers=2),
+    Part("schemas-long", "many random schemas, and their evolutions", _tests("soak", "schemas/"), workers=2),
+    Part("streaming-long", "many seeds for windows; a query of 5 GB", _tests("soak", "streaming/"), workers=2),
+    Part("long", "the other tests with many seeds or large inputs", _tests("soak"), workers=2),
 )
 
 PARTS = {part.name: part for part in (*ALWAYS, *ON_CHANGE, *NIGHT_ONLY)}
