@@ -78,7 +78,11 @@ def explore(seed):
     cluster.converged()
 
 
-@pytest.mark.parametrize("seeds", [range(30), pytest.param(range(30, 3000), marks=pytest.mark.soak)], ids=str)
+@pytest.mark.parametrize(
+    "seeds",
+    [range(30), *(pytest.param(range(first, first + 330), marks=pytest.mark.soak) for first in range(30, 3000, 330))],
+    ids=str,
+)
 def test_safe_under_faults_and_live_after_them(seeds):
     for seed in seeds:
         try:
