@@ -26,7 +26,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_sessionstart() -> None:
-    """Make fixed examples the same in every worker and selection.
+    """Give property tests the same inputs, whichever worker runs them and whichever tests ran before.
 
     Hypothesis mixes in the constants of whichever modules are imported, and has no setting against it.
     """

@@ -67,7 +67,7 @@ def manifest_of(disk: Disk, backup: str) -> Manifest:
 
 
 def data_entries(disk: Disk, backup: str, manifest: Manifest) -> Iterator[tuple[int, bytes]]:
-    """The index and body of each data entry in a backup. They end at damage, which a restore that gets there names."""
+    """The index and body of each data entry in a backup. Stops at the first damaged entry."""
     next_index = manifest.parts[0].base_index
     for part in manifest.parts:
         if part.base_index != next_index:
@@ -84,7 +84,7 @@ def data_entries(disk: Disk, backup: str, manifest: Manifest) -> Iterator[tuple[
 
 
 def restore_backup(disk: Disk, backup: str, target: str, last: int, progress: Progress) -> Restored:
-    """Write the store of a backup into an empty directory, up to and with the entry `last`.
+    """Write the store of a backup into an empty directory, up to and including the entry `last`.
 
     Raises OMSRuntimeException: as `manifest_of`; 1418 for a point before all that the backup holds; 1501 for damage,
     with file, position and index. OSError when the disk fails.
