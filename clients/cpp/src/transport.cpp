@@ -220,7 +220,8 @@ private:
         if (task) task();
     }
 
-    asio::io_context io_{1};
+    // Told that only one thread runs it, Asio holds that thread's posts back, and those of others overtake them.
+    asio::io_context io_;
     asio::executor_work_guard<LoopExecutor> work_{io_.get_executor()};
     asio::basic_waitable_timer<Clock, asio::wait_traits<Clock>, LoopExecutor> alarm_{io_.get_executor()};
     Clock::time_point armed_ = Clock::time_point::max();

@@ -15,6 +15,7 @@
 #include "frames.hpp"
 #include "settings.hpp"
 #include "support.hpp"
+#include "transport.hpp"
 
 namespace oms::detail {
 namespace {
@@ -401,6 +402,18 @@ TEST(Secured, TlsAndUsers) {
     EXPECT_EQ(code_of([&] { list(point); }), 1401);
     valid = true;
     EXPECT_TRUE(testing::until([&] { return code_of([&] { list(point); }) == 0; }));
+}
+
+TEST(Loops, TasksRunInTheOrderOfTheirPostsFromAnyThread) {
+    const auto loop = Loop::make();
+    std::string order;
+    loop->post([&] {
+        loop->post([&] { order += "own "; });
+        std::async(std::launch::async, [&] { loop->post([&] { order += "other"; }); }).get();
+        loop->stop();
+    });
+    loop->run();
+    EXPECT_EQ(order, "own other");
 }
 
 }  // namespace
