@@ -38,7 +38,10 @@ TEST(Documents, ValidOnesAreReadAndWritten) {
         const auto message = read.message();
         EXPECT_EQ(json_of(message.properties()).dump(), vector["properties"].dump());
         std::string hex;
-        for (const unsigned char c : message.text()) hex += {"0123456789abcdef"[c / 16], "0123456789abcdef"[c % 16]};
+        for (const char each : message.text()) {
+            const auto byte = static_cast<unsigned char>(each);
+            hex += {"0123456789abcdef"[byte / 16], "0123456789abcdef"[byte % 16]};
+        }
         EXPECT_EQ(hex, vector["data"].get<std::string>());
         if (vector["canonical"].get<bool>()) {
             EXPECT_EQ(read.json().dump(), vector["document"].dump());
