@@ -174,6 +174,7 @@ nav:
           - design/backup.md
           - design/benchmark.md
           - design/compaction.md
+          - design/disk-space.md
           - design/conformance.md
           - design/connectors.md
           - design/dashboard.md

@@ -17,12 +17,13 @@ jobs:
           [
             workflows, redis, nats, kafka, rabbitmq, pulsar, rocketmq, artemis, mosquitto, postgres, mariadb, spark,
             tools, dashboard, clients, slow, lowest, newest, extras, pythons, coverage, examples, simulation, mistakes,
-            durability, faults, chaos, kills, benchmarks, clients-long, clients-fuzz, kafka-clients, kafka-apps,
-            kafka-protocol, server-long, dledger, redis-cluster, nats-cluster, kafka-cluster, rabbitmq-cluster,
-            pulsar-cluster, rocketmq-cluster, rabbitmq-kit, pulsar-kit, rocketmq-kit, artemis-kit, mosquitto-kit,
-            spark-long, kafka-faults, rabbitmq-faults, pulsar-faults, rocketmq-faults, redis-long, nats-long,
-            kafka-long, rabbitmq-long, pulsar-long, rocketmq-long, artemis-long, mosquitto-long, databases-long,
-            postgres-13, postgres-18, mysql-8.0, mysql-9, mariadb-11.8, schemas-long, streaming-long, long
+            durability, ageing, year, faults, chaos, kills, benchmarks, clients-long, clients-fuzz, kafka-clients,
+            kafka-apps, kafka-protocol, server-long, dledger, redis-cluster, nats-cluster, kafka-cluster,
+            rabbitmq-cluster, pulsar-cluster, rocketmq-cluster, rabbitmq-kit, pulsar-kit, rocketmq-kit, artemis-kit,
+            mosquitto-kit, spark-long, kafka-faults, rabbitmq-faults, pulsar-faults, rocketmq-faults, redis-long,
+            nats-long, kafka-long, rabbitmq-long, pulsar-long, rocketmq-long, artemis-long, mosquitto-long,
+            databases-long, postgres-13, postgres-18, mysql-8.0, mysql-9, mariadb-11.8, schemas-long, streaming-long,
+            long
           ]
         include:
           - { part: mariadb-11.8, container: "python:3.11-bookworm" } # it is fetched with Debian's keys

@@ -44,6 +44,19 @@ export interface Overview {
   deadLetters: number;
 }
 
+export interface Holder {
+  queue: string;
+  reason: "unacknowledged" | "no_group" | "retention" | "table" | "delayed" | "prepared";
+  group: string;
+  liveBytes: number;
+}
+
+export interface DiskUse {
+  logBytes: number | null;
+  liveBytes: number;
+  holders: Holder[];
+}
+
 export type Value = string | number | boolean | { long?: string; double?: string; binary?: string };
 
 /** A message, flat, and where it lies. The body is `text`, or `data` in base64. */

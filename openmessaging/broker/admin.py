@@ -319,7 +319,10 @@ def _gone(cursor: Cursor, contents: Contents) -> int:
     if floor <= partition.start and cursor.next <= partition.start:
         return partition.holes
     found = 0
-    for start, end in [*cursor.unsettled(), (cursor.next, partition.compacted)]:
+    # Thinning removes nothing that was delivered and is not settled.
+    undelivered = [(span.start, span.end) for span in cursor.waiting if not span.attempt]
+    spans = cursor.unsettled() if partition.queue.compact else undelivered
+    for start, end in [*spans, (cursor.next, partition.compacted)]:
         if start < min(end, partition.compacted):
             _, holes = contents.live(partition.id, start, min(end, partition.compacted), end - start)
             found += sum(last - first for first, last in holes)

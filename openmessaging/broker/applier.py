@@ -96,6 +96,8 @@ class Applier:
         engine = self.engine
         if stale := sorted(self.stale & engine.partitions.keys()):
             rebuild_indexes(self.storage, self.indexes, engine, self.applied, stale)
+            with suppress(OMSRuntimeException):  # for `oms store info`, and so that a crash costs no further rebuild
+                self.indexes.sync()
         self.stale.clear()
         if self.timers_stale:
             engine.timers.clear()

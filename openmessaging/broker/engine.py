@@ -743,7 +743,11 @@ class FetchPlan:
             if stop <= start:
                 self.open = False
                 return
-            if cursor.partition.compacted <= start < cursor.partition.expiring:
+            may_expire = start < cursor.partition.expiring and start >= cursor.partition.clean_end
+            if may_expire and holes and start < cursor.partition.compacted:  # holes and messages, each by themselves
+                may_expire = holes[0][0] > start
+                stop = min(stop, holes[0][0 if may_expire else 1])
+            if may_expire:
                 stop, expired = expiry.first_run(self._contents, partition_id, start, stop, self.now_ms)
                 if expired:
                     self.operations.append(Expire(self.group.id, partition_id, start, stop))

@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 
 TOPIC_RETENTION_MS = 7 * 86_400_000
 """How long a Kafka topic keeps consumed messages, which is Kafka's default: a reader without a group is unknown."""
+THINNED = 1 << 40
+"""Set in a generation that removed settled messages, and so may have several of a key. Generations are only compared
+for equality, so every release can follow it."""
 _MAX = float(1 << 62)
 """Largest setting, in seconds or bytes."""
 
@@ -50,6 +53,7 @@ class Partition:
         "holes",
         "id",
         "indexed",
+        "measured",
         "number",
         "priority",
         "queue",
@@ -87,15 +91,22 @@ class Partition:
         """The end of the last durable batch that was stored while a transaction was open."""
         self.transactions = TransactionIndex()
         self.generation = 0
-        """How often it was compacted."""
+        """The number of its last pass of compaction or thinning."""
         self.compacted = 0
-        """Below this offset the last compaction kept one message per key; offsets between may have none."""
+        """The end of that pass. Offsets below it may have no message."""
         self.holes = 0
         """The number of offsets from `start` on without a message."""
         self.first_index = 0
         """The log index at which the last compaction's output begins."""
         self.indexed = 0
         """The generation that the index shows: behind `generation` only while that index could not be written."""
+        self.measured: tuple[object, int] = None, 0
+        """The cache of `LiveBytes`."""
+
+    @property
+    def clean_end(self) -> int:
+        """The offset below which each key has one message."""
+        return self.start if self.generation & THINNED else max(self.compacted, self.start)
 
     @property
     def high_watermark(self) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Iterable, Iterator, Sequence
 
 from openmessaging.broker.engine import Engine
@@ -9,6 +10,9 @@ from openmessaging.broker.entry import Generation, Placed, decode
 from openmessaging.broker.queue import Partition
 from openmessaging.storage.index import IndexEntry, PartitionIndexes
 from openmessaging.storage.interface import Storage, StoredEntry
+
+_MOVED = struct.Struct("=IQIq")
+"""Count, position, size and store time of a copied batch. All of a backlog may be copies."""
 
 
 def index_compaction(storage: Storage, indexes: PartitionIndexes, partition: Partition, index: int) -> None:
@@ -33,7 +37,7 @@ def rebuild_indexes(
     """Rebuild partition indexes from the log up to `to_index`, which must match the engine's state.
 
     A batch may have been copied forward, and its original reclaimed. So the log is read twice:
-    for the few copies, then for all batches in offset order. Compaction output follows newer batches in the log and is
+    for the copies, then for all batches in offset order. Compaction output follows newer batches in the log and is
     indexed first.
     """
     for partition_id in partition_ids:
@@ -55,34 +59,32 @@ def _rebuild(
     kept: bool,
 ) -> None:
     """Index the compaction output (`kept`), or all other batches."""
-    moved: dict[int, dict[int, _Stored]] = {}
-    ends: dict[int, int] = {}
+    moved: dict[int, dict[int, bytes]] = {number: {} for number in partition_ids}
+    ends = dict.fromkeys(partition_ids, 0)
     partitions = {number: engine.partitions[number] for number in partition_ids}
     for index, placed, position, size in _stored(storage.entries(storage.min_index(), to_index), partitions, kept):
-        if placed.base_offset >= ends.get(placed.partition_id, 0):
+        if placed.base_offset >= ends[placed.partition_id]:
             ends[placed.partition_id] = placed.base_offset + placed.count
         elif index <= engine.durable:  # otherwise the copy may be lost, and the original is still there
-            moved.setdefault(placed.partition_id, {})[placed.base_offset] = placed, position, size
-    ends.clear()
+            moved[placed.partition_id][placed.base_offset] = _MOVED.pack(placed.count, position, size, placed.store_ms)
+    ends = dict.fromkeys(partition_ids, 0)
+    left = {number: sorted(batches, reverse=True) for number, batches in moved.items()}
 
-    def put(placed: Placed, position: int, size: int) -> None:
-        indexes.add(placed.partition_id, placed.base_offset, placed.count, position, size, placed.store_ms)
-        ends[placed.partition_id] = placed.base_offset + placed.count
-
-    def put_moved(partition_id: int, before: int) -> None:
-        for base in sorted(base for base in moved.get(partition_id, ()) if base < before):
-            put(*moved[partition_id].pop(base))
+    def put_moved(number: int, up_to: int) -> None:
+        bases = left[number]
+        while bases and bases[-1] <= up_to:
+            base = bases.pop()
+            indexes.add(number, base, *_MOVED.unpack(moved[number][base]))
 
     for _, placed, position, size in _stored(storage.entries(storage.min_index(), to_index), partitions, kept):
-        if placed.base_offset >= ends.get(placed.partition_id, 0):
-            put_moved(placed.partition_id, placed.base_offset)
-            put(*moved.get(placed.partition_id, {}).pop(placed.base_offset, (placed, position, size)))
-    for partition_id in list(moved):
-        put_moved(partition_id, partitions[partition_id].end)
-
-
-_Stored = tuple[Placed, int, int]
-"""A batch with its position and size in the log."""
+        number, base = placed.partition_id, placed.base_offset
+        if base >= ends[number]:
+            ends[number] = base + placed.count
+            put_moved(number, base)
+            if base not in moved[number]:
+                indexes.add(number, base, placed.count, position, size, placed.store_ms)
+    for number, partition in partitions.items():
+        put_moved(number, partition.end)
 
 
 def _stored(

@@ -38,6 +38,7 @@ from openmessaging.broker.entry import (
 from openmessaging.broker.fast_path import Attach, FastPath
 from openmessaging.broker.group import Group
 from openmessaging.broker.maintenance.counters import GroupCounters
+from openmessaging.broker.maintenance.live import LiveBytes
 from openmessaging.broker.maintenance.pins import BackupPins, Views
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.reindex import rebuild_indexes
@@ -99,6 +100,11 @@ class Runner:
         """By partition id."""
         self.assigned: set[tuple[str, str]] = set()
         """(queue, group) of the groups whose partitions are assigned to Kafka consumers."""
+        self.live = LiveBytes(engine, self.indexes, self.lock, clock)
+        self.rewriting: dict[int, int] = {}
+        """The log index at which each running pass of maintenance began, by partition id."""
+        self.rewritten_bytes = 0
+        """Bytes of the batches that maintenance has appended again."""
         self.views = Views()
         self.backup_pins = BackupPins()
         self.reclaiming = threading.Lock()

@@ -182,6 +182,7 @@ def open_store(
             signer.check(storage)
         applier = load_state(disk, directory, storage, found, options, chance)
         applier.replay(storage.max_index())
+        storage.keep_headroom()
         runner = Runner(storage, applier, clock, durable=options.flush == "always")
         left, lasts = in_flight.left_behind(disk, directory)
         take_over(runner, left)

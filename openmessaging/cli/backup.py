@@ -5,20 +5,22 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from openmessaging.cli.options import connected, store_options
-from openmessaging.cli.output import print_fields, print_json
+from openmessaging.cli.output import print_fields, print_json, print_table
 from openmessaging.model.errors import OMSRuntimeException, OMSTimeOutException
 
 if TYPE_CHECKING:
     from openmessaging.storage.backup import Progress, Written
+    from openmessaging.storage.backup_series import Restorable
     from openmessaging.system.disk import Disk
 
+_LISTED = 5
 _ATTEMPTS = 3
 """Attempts at a backup of a cluster whose leader changes meanwhile."""
 
@@ -31,12 +33,14 @@ def command(target: str, store: str | None, url: str | None, as_json: bool) -> N
     """Back up a store into a directory, while it is in use.
 
     The backup has every send that returned before the command began. The same TARGET again copies only what is new,
-    and `oms restore` can restore any moment since the first backup. Users and the hashes of their keys are included
-    if their file is in the store's directory. Of a cluster, the first backup from each new leader is a full copy.
+    so it can run on a timer. It makes a full copy if the store has freed space that was written since the last backup,
+    or if a cluster has a new leader, and lists the times that `oms restore` can restore. Users and the hashes of their
+    keys are included if their file is in the store's directory.
     """
     from openmessaging.model.spi import Capability
     from openmessaging.runtime.requirements import require
     from openmessaging.storage.backup import check_target
+    from openmessaging.storage.backup_series import restorable, series_in
     from openmessaging.storage.files import failed
     from openmessaging.storage.lock import StoreLock
     from openmessaging.system import SystemDisk
@@ -52,6 +56,7 @@ def command(target: str, store: str | None, url: str | None, as_json: bool) -> N
             lock = StoreLock.acquire(target)
             try:
                 written = _back_up(disk, target, driver, show)
+                spans = restorable(series_in(disk, target))
             finally:
                 lock.release()
         except OMSTimeOutException:
@@ -60,7 +65,7 @@ def command(target: str, store: str | None, url: str | None, as_json: bool) -> N
             raise failed(f"cannot back up into {target}", failure) from failure
     if as_json:
         fields = {name: getattr(written, name) for name in written.__struct_fields__}
-        print_json({"target": os.path.abspath(target), **fields})
+        print_json({"target": os.path.abspath(target), **fields, "restorable": spans})
         return
     print_fields(
         {
@@ -73,11 +78,19 @@ def command(target: str, store: str | None, url: str | None, as_json: bool) -> N
             "digest": written.digest,
         }
     )
+    print()
+    print_table(("restorable from", "to", "entries"), [_row(each) for each in spans[-_LISTED:]])
+    if len(spans) > _LISTED:
+        print(f"and {len(spans) - _LISTED:,} earlier ranges, which --json lists")
+
+
+def _row(span: Restorable) -> tuple[str, str, str]:
+    entries = f"{max(span.first_index, 0)} to {span.last_index}" if span.last_index >= 0 else "none"
+    return "the beginning" if span.from_ms is None else when(span.from_ms), when(span.to_ms), entries
 
 
 def _back_up(disk: Disk, target: str, driver: Any, show: Progress) -> Written:
-    from openmessaging.storage.backup import write_backup
-    from openmessaging.storage.backup_series import write_cluster_backup
+    from openmessaging.storage.backup_series import write_cluster_backup, write_store_backup
 
     for attempt in range(1, _ATTEMPTS + 1):
         cluster = getattr(driver, "cluster", None)
@@ -85,13 +98,20 @@ def _back_up(disk: Disk, target: str, driver: Any, show: Progress) -> Written:
             plan = driver.begin_backup()
             cluster = getattr(driver, "cluster", None) or cluster
             read = partial(driver.read_backup, plan.id)
-            if cluster is None:
-                written = write_backup(disk, target, plan, read, show)
-            else:
-                written, anew = write_cluster_backup(disk, target, cluster.id, plan, read, show)
-                if anew:
-                    click.echo("oms backup: a full copy, since this leader's log continues no earlier one", err=True)
+            try:
+                if cluster is None:
+                    written, anew = write_store_backup(disk, target, plan, read, show)
+                else:
+                    written, anew = write_cluster_backup(disk, target, cluster.id, plan, read, show)
+            except (OMSRuntimeException, OSError) as failure:
+                # Or a backup that fails every minute would keep the store from ever freeing space.
+                if not (isinstance(failure, OMSTimeOutException) or getattr(failure, "code", 0) == 1503):
+                    with suppress(OMSRuntimeException):
+                        driver.end_backup(plan.id)
+                raise
             driver.end_backup(plan.id)
+            if anew and cluster is not None:
+                click.echo("oms backup: a full copy, since this leader's log continues no earlier one", err=True)
             break
         except OMSRuntimeException:
             now = getattr(driver, "cluster", None)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import shutil
+from itertools import pairwise
+from typing import TYPE_CHECKING
 
 import click
 
@@ -11,6 +13,9 @@ from openmessaging.cli.backup import bar, when
 from openmessaging.cli.options import json_option, moment
 from openmessaging.cli.output import print_fields, print_json
 from openmessaging.model.errors import error
+
+if TYPE_CHECKING:
+    from openmessaging.storage.backup_series import Restorable
 
 
 @click.command("restore")
@@ -29,7 +34,7 @@ def command(backup: str, store: str, to: str | None, as_json: bool) -> None:
     """
     from openmessaging.broker.maintenance.restore import digest_of, index_at, is_backed_up_state
     from openmessaging.model.backup import USERS_FILE
-    from openmessaging.storage.backup_series import series_for, series_in
+    from openmessaging.storage.backup_series import restorable, series_for, series_in
     from openmessaging.storage.files import failed, replace_whole
     from openmessaging.storage.restore import restore_backup
     from openmessaging.system import SystemDisk
@@ -39,7 +44,7 @@ def command(backup: str, store: str, to: str | None, as_json: bool) -> None:
     newest = next(iter(series.values()))
     last = newest.points[-1]
     index = last.index if to is None or not to.isdecimal() else int(to)
-    time_ms = None if to is None or to.isdecimal() else int(moment(to).timestamp() * 1000)
+    time_ms = None if to is None or to.isdecimal() else round(moment(to).timestamp() * 1_000_000) // 1000
     if index > last.index or (time_ms is not None and time_ms > last.time_ms):
         step = "Leave --to out to restore that"
         raise error(1418, f"the backup ends with entry {last.index}, at {when(last.time_ms)}", next_step=step)
@@ -53,6 +58,7 @@ def command(backup: str, store: str, to: str | None, as_json: bool) -> None:
         disk.make_directory(made)
         with bar("restored") as show:
             index = index if time_ms is None else index_at(disk, source, time_ms)
+            _check_not_in_gap(restorable(series), index, time_ms)
             restored = restore_backup(disk, source, made, index, show)
         if newest.users:  # an earlier series may know keys that have been revoked since
             replace_whole(disk, os.path.join(made, USERS_FILE), [newest.users])
@@ -86,3 +92,14 @@ def command(backup: str, store: str, to: str | None, as_json: bool) -> None:
             "users": "as at the last backup" if users else "none",
         }
     )
+
+
+def _check_not_in_gap(spans: list[Restorable], index: int, time_ms: int | None) -> None:
+    for before, after in pairwise(spans):
+        if index < after.first_index and (index > before.last_index if time_ms is None else time_ms > before.to_ms):
+            text = "that moment cannot be restored: the store freed its messages between two backups"
+            step = (
+                f"The nearest are `--to {before.last_index}` ({when(before.to_ms)}) "
+                f"and `--to {after.first_index}` ({when(after.from_ms or 0)})"
+            )
+            raise error(1418, text, next_step=step)

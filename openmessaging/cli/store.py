@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from base64 import b64decode
 from collections.abc import Iterator
@@ -12,6 +13,8 @@ import msgspec
 
 from openmessaging.broker import entry as log_entry
 from openmessaging.broker.entry import damaged_batches
+from openmessaging.broker.maintenance.live import Holder
+from openmessaging.broker.maintenance.usage import holders_in
 from openmessaging.broker.maintenance.verify import verify as verify_store
 from openmessaging.cli.failure import FAILED
 from openmessaging.cli.line import body_of
@@ -27,7 +30,18 @@ from openmessaging.storage.interface import EntryKind
 from openmessaging.storage.lock import StoreLock
 from openmessaging.storage.repair import check_repairable
 from openmessaging.storage.repair import repair as repair_entries
+from openmessaging.system import SystemClock
 from openmessaging.system.disk import SystemDisk
+
+_REASONS = {
+    "unacknowledged": "not acknowledged by ",
+    "no_group": "no group consumes it",
+    "retention": "its retention settings",
+    "table": "rows of a table",
+    "delayed": "not due yet",
+    "prepared": "undecided transactions",
+}
+_LISTED = 20
 
 
 @click.group("store")
@@ -42,16 +56,18 @@ def command() -> None:
 @click.argument("directory")
 @json_option
 def info(directory: str, as_json: bool) -> None:
-    """Show size, segments and snapshots of the store in DIRECTORY, and the process that has it open."""
+    """Show the size of the store in DIRECTORY, which queues hold the space, and the process that has it open."""
     found = inspect.info(directory)
+    live = _live(directory)
     if as_json:
-        print_json(found)
+        print_json({**msgspec.structs.asdict(found), "live": live and list(map(msgspec.structs.asdict, live))})
         return
     holder = found.holder or {}
     fields: dict[str, object] = {
         "directory": found.directory,
         "format": found.format,
         "size in bytes": found.size_bytes,
+        "live bytes": "?" if live is None else sum(each.live_bytes for each in live),
         "entries": f"{found.min_index} to {'?' if found.max_index is None else found.max_index}",
         "closed in order": "yes" if found.clean else "no, or in use",
         "snapshots": ", ".join(map(str, found.snapshots)),
@@ -60,8 +76,26 @@ def info(directory: str, as_json: bool) -> None:
     }
     print_fields(fields)
     print()
+    if live:
+        kept = [(each.queue, each.live_bytes, _REASONS[each.reason] + each.group) for each in live[:_LISTED]]
+        if rest := live[_LISTED:]:
+            kept.append((f"({len(rest):,} more)", sum(each.live_bytes for each in rest), "see --json"))
+        print_table(("queue", "live bytes", "why it is kept"), kept)
+        print()
     rows = [(segment.base_index, segment.base_position, segment.size_bytes, segment.path) for segment in found.segments]
     print_table(("first index", "first position", "bytes", "segment"), rows)
+
+
+def _live(directory: str) -> list[Holder] | None:
+    if not os.path.isdir(os.path.join(directory, "index")):  # a ledger or a backup
+        return None
+    for last in (False, False, True):  # a running store may replace files meanwhile
+        try:
+            return holders_in(directory, SystemDisk(), SystemClock())
+        except OMSRuntimeException as failure:
+            if last:
+                click.echo(f"oms store info: the live bytes are unknown: {failure.reason}", err=True)
+    return None
 
 
 @command.command("verify")

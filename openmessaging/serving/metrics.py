@@ -19,6 +19,7 @@ from openmessaging.broker.maintenance.figures import GroupCounts, StoreFigures
 from openmessaging.serving.exposition import OTHERS, Counters, Family, Histogram, labels, single, text
 from openmessaging.serving.stored_windows import stored_windows
 from openmessaging.serving.window_metrics import families as window_families
+from openmessaging.system.threads import in_thread
 from openmessaging.wire import software
 
 BROADCAST = "(broadcast)"
@@ -73,7 +74,15 @@ class Metrics:
         if (figures := self._figures) is not None:
             windows = await stored_windows(figures, figures.queue_ids())
             parts += map(text, window_families(windows, self._max_series))
+            parts.append(text(await in_thread(lambda: self._live_bytes(figures))))
         return "".join(parts)
+
+    def _live_bytes(self, figures: StoreFigures) -> Family:
+        live = _Sums("oms_store_live_bytes", "Bytes of the messages that are still needed, and why")
+        for number, each in enumerate(figures.holders()):
+            queue = each.queue if number < self._max_series else OTHERS
+            live.add(labels({"queue": queue, "reason": each.reason}), each.live_bytes)
+        return live.family()
 
     def _gathered(self) -> Iterator[Family | None]:
         """Yield all families, and None wherever the caller may pause."""
@@ -168,6 +177,7 @@ def _store(figures: StoreFigures) -> Iterable[Family]:
     yield single("oms_store_bytes", "gauge", "Bytes of the log", store.stored_bytes)
     yield single("oms_store_segments", "gauge", "Files of the log", store.segments)
     yield single("oms_store_written_bytes_total", "counter", "Bytes ever written to the log", store.written_bytes)
+    yield single("oms_store_rewritten_bytes_total", "counter", "Bytes copied to free space", store.rewritten_bytes)
     yield single("oms_store_failed", "gauge", "1 when the log no longer accepts writes", int(store.failed))
 
 

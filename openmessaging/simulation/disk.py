@@ -203,7 +203,8 @@ class SimulatedDisk:
     def list(self, path: str) -> list[str]:
         """Names in a directory, sorted."""
         with self.lock:
-            return sorted(os.path.basename(name) for name in self._names if os.path.dirname(name) == path)
+            names = (*self._names, *self._directories - {path})
+            return sorted(os.path.basename(name) for name in names if os.path.dirname(name) == path)
 
     def exists(self, path: str) -> bool:
         """Whether a file or directory exists."""

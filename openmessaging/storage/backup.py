@@ -10,6 +10,7 @@ Backed up again into the same directory, it grows by what is new; nothing that t
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Iterator
 
 import google_crc32c
@@ -30,6 +31,10 @@ LOCK = "LOCK"
 """The lock file, held during a backup."""
 BEGUN = "begun"
 """A marker file that exists until the first backup completes."""
+SERIES = re.compile(r"series-[0-9]+")
+"""The subdirectories of further series, see `backup_series.py`."""
+IDENTITY = -2
+"""Read this instead of a segment's position to get the store's id."""
 PIECE_BYTES = 1 << 20
 Read = Callable[[int, int, int], bytes]
 """Reads the source: base position, from byte, size."""
@@ -151,7 +156,9 @@ def write_backup(disk: Disk, directory: str, plan: BackupPlan, read: Read, progr
     progress(total, total)
     if not manifest.points:
         manifest.first_index = -1 if plan.segments[0].base_index == 0 else plan.index
-    if not manifest.points or manifest.points[-1].index < plan.index:
+    if not manifest.points or (manifest.points[-1].index, manifest.points[-1].time_ms) < (plan.index, plan.time_ms):
+        if len(manifest.points) > 1 and manifest.points[-2].index == plan.index:
+            manifest.points.pop()  # of an idle store, the first and the latest backup tell all
         manifest.points.append(Point(plan.index, plan.position, plan.time_ms, plan.digest))
     disk.sync_directory(os.path.join(directory, "log"))
     disk.sync_directory(os.path.join(directory, "snapshots"))
@@ -168,9 +175,23 @@ def users_in(disk: Disk, store: str) -> bytes:
 def check_target(disk: Disk, directory: str) -> None:
     """Check that a directory may be backed up into. Raises OMSRuntimeException 1418 when it holds other things."""
     names = [name for name in disk.list(directory) if name != LOCK]
-    if names and BEGUN not in names and MANIFEST not in names:
+    if (
+        names
+        and BEGUN not in names
+        and MANIFEST not in names
+        and not any(_is_series(disk, directory, x) for x in names)
+    ):
         step = "Name an empty directory, or one that `oms backup` made"
         raise error(1418, f"{directory} holds other files, as {names[0]}", next_step=step)
+
+
+def _is_series(disk: Disk, directory: str, name: str) -> bool:
+    return bool(SERIES.fullmatch(name)) and disk.exists(os.path.join(directory, name, MANIFEST))
+
+
+def has_gap(manifest: Manifest, plan: BackupPlan) -> bool:
+    """Whether the store has freed the segment in which the last backup ended."""
+    return plan.segments[0].base_position > manifest.parts[-1].base_position
 
 
 def _begun(disk: Disk, directory: str) -> Manifest:
@@ -194,7 +215,7 @@ def _check_continues(manifest: Manifest, plan: BackupPlan, read: Read) -> None:
     last = manifest.parts[-1]
     step = "Back up into a new directory; this one can still be restored"
     source = next((each for each in plan.segments if each.base_position == last.base_position), None)
-    if source is None and plan.segments[0].base_position > last.base_position:
+    if has_gap(manifest, plan):
         raise error(1418, "the store has given up what follows its last backup here", next_step=step)
     if source is None or source.size_bytes < last.size_bytes or plan.index < manifest.points[-1].index:
         raise error(1418, "the backups in this directory are of another store, or of another past", next_step=step)

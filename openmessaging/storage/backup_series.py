@@ -1,26 +1,73 @@
-"""A cluster's backup directory, which holds a series of backups for each log that has led.
+"""A backup directory as series of backups, each an unbroken piece of one log.
 
-Nodes have the same entries in different files, so a backup continues only from the node that began it. The first
-series is the directory itself, laid out as in `backup.py`; the others are such directories inside it.
+A series ends when the store has freed what follows its last backup, or another node leads: nodes have the same entries
+in different files. The first series is the directory itself, laid out as in `backup.py`; the others are inside it.
 
-    cluster      the id of the cluster
-    series-2/    the backups from a second node, and so on
+    store or cluster   the id of what is backed up here
+    series-2/          the second series, and so on
 """
 
 from __future__ import annotations
 
 import os
-import re
+
+import msgspec
 
 from openmessaging.model.backup import BackupPlan
 from openmessaging.model.errors import Code, OMSRuntimeException, error
-from openmessaging.storage.backup import Manifest, Progress, Read, Written, read_manifest, write_backup
+from openmessaging.storage.backup import (
+    IDENTITY,
+    SERIES,
+    Manifest,
+    Progress,
+    Read,
+    Written,
+    has_gap,
+    read_manifest,
+    write_backup,
+)
 from openmessaging.storage.files import contents, replace_whole
 from openmessaging.storage.restore import manifest_of
 from openmessaging.system.disk import Disk
 
 CLUSTER = "cluster"
-_SERIES = re.compile(r"series-(\d+)")
+STORE = "store"
+
+
+class Restorable(msgspec.Struct):
+    """Entries and times that can all be restored. `from_ms` is None from the store's first entry on."""
+
+    first_index: int
+    last_index: int
+    from_ms: int | None
+    to_ms: int
+
+
+def write_store_backup(
+    disk: Disk, directory: str, plan: BackupPlan, read: Read, progress: Progress
+) -> tuple[Written, bool]:
+    """Continue a single store's newest series, or begin one. Returns and raises as `write_cluster_backup`."""
+    marker = os.path.join(directory, STORE)
+    known, identity = contents(disk, marker), _identity(read)
+    complete = _complete(disk, directory)
+    path = next(iter(complete), directory)
+    anew = bool(complete and known and identity) and has_gap(complete[path], plan)
+    if anew and known != identity:
+        reason = "the backups in this directory are of another store, or of this one before it was restored"
+        raise error(1418, reason, next_step="Back up into a new directory; this one can still be restored")
+    written = write_backup(disk, _new_series(disk, directory, complete) if anew else path, plan, read, progress)
+    if identity and known != identity:
+        replace_whole(disk, marker, [identity])
+    return written, anew
+
+
+def _identity(read: Read) -> bytes:
+    try:
+        return read(IDENTITY, 0, 64)
+    except OMSRuntimeException as failure:
+        if failure.code != Code.BAD_PARAMETER or failure.field:
+            raise
+        return b""  # a server up to 0.3.0
 
 
 def write_cluster_backup(
@@ -51,12 +98,30 @@ def write_cluster_backup(
         else:
             reason += ", or were made from another node with release 0.2.0"
         raise error(1418, reason, next_step="Back up into a new directory; this one can still be restored")
-    number = 2
-    while (path := os.path.join(directory, f"series-{number}")) in complete:
-        number += 1
+    return write_backup(disk, _new_series(disk, directory, complete), plan, read, progress), True
+
+
+def _new_series(disk: Disk, directory: str, complete: dict[str, Manifest]) -> str:
+    """Make the directory of the next series. Numbers only grow, also when old series are deleted."""
+    numbers = [int(path.rpartition("-")[2]) for path in complete if path != directory]
+    path = os.path.join(directory, f"series-{max(numbers, default=1) + 1}")
     disk.make_directory(path)
     disk.sync_directory(directory)
-    return write_backup(disk, path, plan, read, progress), True
+    return path
+
+
+def restorable(series: dict[str, Manifest]) -> list[Restorable]:
+    """What some series can restore, oldest first. Those that overlap are joined."""
+    found: list[Restorable] = []
+    for manifest in sorted(series.values(), key=lambda each: each.first_index):
+        first, last = manifest.points[0], manifest.points[-1]
+        if found and manifest.first_index <= found[-1].last_index:
+            found[-1].last_index = max(found[-1].last_index, last.index)
+            found[-1].to_ms = max(found[-1].to_ms, last.time_ms)
+        else:
+            from_ms = None if manifest.first_index < 0 else first.time_ms
+            found.append(Restorable(manifest.first_index, last.index, from_ms, last.time_ms))
+    return found
 
 
 def series_in(disk: Disk, directory: str) -> dict[str, Manifest]:
@@ -79,6 +144,6 @@ def series_for(series: dict[str, Manifest], index: int, time_ms: int | None) -> 
 
 
 def _complete(disk: Disk, directory: str) -> dict[str, Manifest]:
-    paths = [directory, *(os.path.join(directory, name) for name in disk.list(directory) if _SERIES.fullmatch(name))]
+    paths = [directory, *(os.path.join(directory, name) for name in disk.list(directory) if SERIES.fullmatch(name))]
     found = [(path, manifest) for path in paths if (manifest := read_manifest(disk, path)) is not None]
     return dict(sorted(found, key=lambda each: (-each[1].points[-1].index, -each[1].points[-1].time_ms)))

@@ -21,8 +21,12 @@ import contextlib
 import os
 import struct
 import threading
+from array import array
+from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable
+from itertools import accumulate
+from typing import NamedTuple
 
 import google_crc32c
 import msgspec
@@ -45,7 +49,8 @@ SUFFIX = ".idx"
 _BLOCKS = 512
 _MAX_BUFFERED = 16_384
 _MAX_ADDED = 16_384
-_REWRITE_BYTES = 1 << 20
+_REWRITE_BYTES = 32 << 10
+_SUMMED_BLOCKS = 16
 _COPY_BYTES = 1 << 20
 _BUFFERED = 4_096
 _HINTS = 64
@@ -60,6 +65,13 @@ class IndexEntry(msgspec.Struct, frozen=True, gc=False):
     position: int
     size: int
     timestamp_ms: int
+
+
+class Size(NamedTuple):
+    """The size of a range of a partition."""
+
+    batches: int
+    bytes: int
 
 
 class IndexDamaged(OMSRuntimeException):
@@ -121,6 +133,7 @@ class IndexFile:
         "_files",
         "_hints",
         "_seed",
+        "_sums",
         "_window",
         "end_offset",
         "first",
@@ -160,6 +173,8 @@ class IndexFile:
         self._cache_id = cache_id
         self._hints: dict[int, int] = {}
         self._window = (0, b"")
+        self._sums = array("Q", [0])
+        """The bytes of the batches before each block of entries, as far as they were added up."""
 
     def file(self) -> File:
         """The open file, created if missing. Raises OSError."""
@@ -222,19 +237,49 @@ class IndexFile:
 
         Each lookup leaves a hint for the next batch, so sequential readers need no search.
         """
+        number = self.number_from(offset)
+        return self.recent if number < self.total else None
+
+    def number_from(self, offset: int) -> int:
+        """The number of that batch, which becomes `recent`; `total` if there is none."""
         if offset >= self.end_offset:
-            return None
+            return self.total
         hints = self._hints
         number = hints.get(offset, -1)
         if number < self.first or number >= self.total:
             number = self.search(lambda entry: entry.base_offset + entry.count > offset)
             if number >= self.total:
-                return None
+                return number
         entry = self.recent = self.entry(number)
         if len(hints) >= _HINTS:
             del hints[next(iter(hints))]
         hints[entry.base_offset + entry.count] = number + 1
-        return entry
+        return number
+
+    def add_up(self) -> bool:
+        """Add up the sizes in some more blocks; return whether complete ones are left."""
+        sums, blocks = self._sums, self.total // BLOCK_ENTRIES
+        for block in range(len(sums) - 1, blocks)[:_SUMMED_BLOCKS]:
+            sums.append(sums[-1] + sum(self._sizes(block, BLOCK_ENTRIES)))
+        return len(sums) <= blocks
+
+    def bytes_before(self, number: int) -> int:
+        """The bytes of the batches before an entry."""
+        while self.add_up():
+            pass
+        block, count = divmod(number, BLOCK_ENTRIES)
+        return self._sums[block] + sum(self._sizes(block, count))
+
+    def at_byte(self, first: int, byte: int) -> int:
+        """The number of the batch with a byte, counted from an entry's batch; `total` if there is none."""
+        byte += self.bytes_before(first)
+        block = bisect_right(self._sums, byte) - 1
+        ends = list(accumulate(self._sizes(block, BLOCK_ENTRIES)))
+        return block * BLOCK_ENTRIES + bisect_right(ends, byte - self._sums[block])
+
+    def _sizes(self, block: int, count: int) -> list[int]:
+        first = block * BLOCK_ENTRIES
+        return [self.entry(number).size for number in range(first, min(first + count, self.total))]
 
     def search(self, holds: Callable[[IndexEntry], bool]) -> int:
         """Binary search for the first entry that satisfies a monotonic predicate; `total` if none does."""
@@ -249,8 +294,8 @@ class IndexFile:
 
     def relocate(self, base_offset: int, position: int) -> bool:
         """Update a batch's position; False if it is not indexed. Raises OSError."""
-        number = self.search(lambda entry: entry.base_offset >= base_offset)
-        entry = self.entry(number) if number < self.total else None
+        number = self.number_from(base_offset)
+        entry = self.recent if number < self.total else None
         if entry is None or entry.base_offset != base_offset:
             return False
         entry = IndexEntry(base_offset, entry.count, position, entry.size, entry.timestamp_ms)
@@ -276,6 +321,7 @@ class IndexFile:
         self.suspect = False
         self._cache_id = cache_id
         self._hints.clear()
+        self._sums = array("Q", [0])
         self._window = (0, b"")
 
 
@@ -381,6 +427,46 @@ class PartitionIndexes:
                 return None
             number = partition.search(lambda entry: entry.base_offset >= offset) - 1
             return partition.entry(number) if number >= partition.first else None
+
+    def end_before(self, partition_id: int, position: int) -> int:
+        """The offset after the last batch that is stored before a position of the log; 0 if there is none.
+
+        Copies are out of order, so this searches from the end, and may pass over a few batches between them.
+        """
+        with self._lock:
+            self._drain()
+            if (partition := self._partitions.get(partition_id)) is None:
+                return 0
+            end = partition.total
+            while end - BLOCK_ENTRIES > partition.first and partition.entry(end - BLOCK_ENTRIES).position >= position:
+                end -= BLOCK_ENTRIES
+            entries = map(partition.entry, reversed(range(partition.first, end)))
+            return next((each.base_offset + each.count for each in entries if each.position < position), 0)
+
+    def add_up(self, partition_id: int) -> bool:
+        """Do a little of the reading that the first `size` of a long index needs; return whether more is left."""
+        with self._lock:
+            self._drain()
+            return (partition := self._partitions.get(partition_id)) is not None and partition.add_up()
+
+    def size(self, partition_id: int, start: int, end: int) -> Size:
+        """The size of the batches that end after one offset, and not after another. Raises IndexDamaged."""
+        while start < end and self.add_up(partition_id):  # others get the lock in between
+            pass
+        with self._lock:
+            if start >= end or (partition := self._partitions.get(partition_id)) is None:
+                return Size(0, 0)
+            first, last = partition.number_from(start), partition.number_from(end)
+            return Size(last - first, partition.bytes_before(last) - partition.bytes_before(first))
+
+    def at_byte(self, partition_id: int, start: int, byte: int) -> IndexEntry | None:
+        """The batch with a byte, counted from the batch that holds or follows an offset. Raises IndexDamaged."""
+        with self._lock:
+            self._drain()
+            if (partition := self._partitions.get(partition_id)) is None:
+                return None
+            number = partition.at_byte(partition.number_from(start), byte)
+            return partition.entry(number) if number < partition.total else None
 
     def rewrite(self, partition_id: int) -> IndexRewrite:
         """A new index for the beginning of a partition, to be filled and put in place by `replace`."""
@@ -527,6 +613,13 @@ class PartitionIndexes:
             except OSError as failure:
                 raise self._failed("open", failure) from failure
             self._partitions[partition_id] = partition
+
+    def look_at(self, files: OpenFiles, partition_id: int, end_offset: int) -> None:
+        """Let indexes without a disk read a file that may be in use, up to an offset. Raises OSError, IndexDamaged."""
+        partition = IndexFile(partition_id, self._path(partition_id), files, self._blocks, self._next_cache_id())
+        partition.adopt(_count_before(partition.file(), partition_id, end_offset))
+        partition.end_offset = end_offset
+        self._partitions[partition_id] = partition
 
     def close(self) -> None:
         """Close the files; the next replay restores unsynced entries."""

@@ -151,8 +151,8 @@ def verify(directory: str, disk: Disk | None = None) -> VerifyReport:
     return VerifyReport(len(segments), entries, snapshots, len(names), findings)
 
 
-def dump(directory: str, disk: Disk | None = None) -> Iterator[DumpEntry]:
-    """Yield all readable entries with undecoded bodies, reporting and skipping damage.
+def dump(directory: str, disk: Disk | None = None, *, from_index: int = 0) -> Iterator[DumpEntry]:
+    """Yield the readable entries from the segment of an index on, with undecoded bodies, and each damaged place.
 
     Raises OMSRuntimeException 1418 when there is no store.
     """
@@ -163,6 +163,8 @@ def dump(directory: str, disk: Disk | None = None) -> Iterator[DumpEntry]:
     for number, (segment, read) in enumerate(segments):
         last = number == len(segments) - 1
         if not last:
+            if segments[number + 1][0].base_index <= from_index:
+                continue
             read.end = min(read.end, segments[number + 1][0].base_position)
         for item in items_of(segment, read, last=last):
             if isinstance(item, DumpEntry):

@@ -54,6 +54,7 @@ from openmessaging.storage.segment.writer import (
     Spare,
     capacity_for,
     new_segment,
+    usable_bytes,
 )
 from openmessaging.system.disk import Disk
 from openmessaging.system.interrupts import run_uninterrupted
@@ -130,15 +131,18 @@ class Log:
         """The result of recovery at opening."""
         self.disk, self.root = disk, opened.root
         self._directory = opened.directory
-        self._segment_bytes = segment_bytes
+        self.segment_bytes = segment_bytes
         self._zero_fill = zero_fill
-        self._salt = salt
+        self.salt = salt
         self._durable = opened.next_index - 1
         self._poison: str | None = None
         self._closed = False
         self._last_position = opened.last_position
         self._spare: Spare | None = None
         self._spares_made = 0
+        self._keeps_headroom = False
+        self.in_headroom = False
+        """Whether the newest segment has taken from the headroom. It is then for `reserved` entries only."""
         self._unpublished: dict[Segment, tuple[Spare, bytes]] = {}
         self._unsynced = False
         self._backlog = 0
@@ -422,9 +426,9 @@ class Log:
         """Switch to a new segment, syncing the previous one first so that only the last can be torn."""
         previous = self._writing
         with self._syncing:
-            self._sync_written()
-            if previous.base_position < segment.base_position:
+            if previous.base_position < segment.base_position:  # before the sync, or a power cut takes the space back
                 self._file.truncate(segment.base_position - previous.base_position + SEGMENT_HEADER_BYTES)
+            self._sync_written()
             self._file.close()
             self._files.forget(segment.path)
             spare, header = self._unpublished[segment]
@@ -446,7 +450,7 @@ class Log:
             raise too_large(size - ENTRY_HEADER_BYTES, MAX_ENTRY_BYTES)
         taken = (size + 8) & ~7
         try:
-            run_uninterrupted(partial(self._roll, taken, version))
+            run_uninterrupted(partial(self._find_room, taken, version, reserved))
         except OSError as failure:
             if reserved and version == self._active.version and self._position + taken <= self._active.hard_end:
                 return
@@ -457,18 +461,63 @@ class Log:
             reason = f"cannot create a segment in {self._directory}: {failure.strerror or failure}"
             raise error(1501, reason, next_step="Check the disk and the directory's permissions") from failure
 
-    def _roll(self, taken: int, version: int) -> None:
+    def _find_room(self, taken: int, version: int, reserved: bool) -> None:
+        headroom = self._headroom()
+        if self.in_headroom:
+            self._set_in_headroom(self.disk.free_bytes(self._directory) < headroom)
+            if self.in_headroom and not reserved:
+                raise OSError(errno.ENOSPC, "the rest of the disk is kept for freeing space")
+            if version == self._active.version and self._position + taken <= self._active.soft_end:
+                return
+        try:
+            self._roll(taken, version, headroom)
+        except OSError as failure:
+            if not (reserved and headroom and failure.errno in NO_SPACE):
+                raise
+            self._roll(taken, version, 0)
+            self._set_in_headroom(True)
+
+    def keep_headroom(self) -> None:
+        """From now on, leave room on the disk for `reserved` entries to copy one segment, so that it can be dropped."""
+        self._keeps_headroom = True
+        with suppress(OSError):
+            self._set_in_headroom(self.disk.free_bytes(self._directory) < self._headroom())
+
+    def _headroom(self) -> int:
+        segments = self._list.all
+        if not self._keeps_headroom or len(segments) < 2:
+            return 0
+        space = self.disk.free_bytes(self._directory) + self._position - self.min_position()
+        largest = max(each.capacity for each in segments)
+        return min(5 * largest // 2, space // 4)  # one for the copies, one for acknowledgements, and their reserves
+
+    def _set_in_headroom(self, inside: bool) -> None:
+        with self._lock:
+            self.in_headroom = inside
+            self._soft_end = -1 if inside or self._poison is not None else self._active.soft_end
+            self.fast_end = -1
+
+    def room(self) -> int:
+        """About how many more bytes the disk takes, with the headroom and without the last segment's reserve."""
+        spare, least = self._spare, min(FIRST_SEGMENT_BYTES, self.segment_bytes)
+        try:
+            free = self.disk.free_bytes(self._directory)
+        except OSError:
+            free = 0
+        return max(self._active.soft_end - self._position, 0) + usable_bytes(free, least, spare)
+
+    def _roll(self, taken: int, version: int, headroom: int) -> None:
         """Direct further entries to a new segment; `flush` publishes it."""
-        least = capacity_for(taken, min(FIRST_SEGMENT_BYTES, self._segment_bytes))
+        least = capacity_for(taken, min(FIRST_SEGMENT_BYTES, self.segment_bytes))
         with self._lock:
             spare, self._spare = self._spare, None
         if spare is not None and spare.capacity < least:
             spare.discard()
             spare = None
         if spare is None:  # senders are waiting: zero-filling would cost more than the slower syncs
-            spare = self._make_spare(least, zero_fill=False)
+            spare = self._make_spare(least, headroom, zero_fill=False)
         segment, header = new_segment(
-            self._directory, self._next_index, self._position, spare.capacity, self._salt, version
+            self._directory, self._next_index, self._position, spare.capacity, self.salt, version
         )
         with self._lock:
             segments = self._list.all
@@ -481,7 +530,7 @@ class Log:
 
     def _activate(self, segment: Segment) -> None:
         self._active = segment
-        self._soft_end = segment.soft_end if self._poison is None else -1
+        self._soft_end = segment.soft_end if self._poison is None and not self.in_headroom else -1
         self.fast_end = -1
         self._seed = segment.seed
         self._active_points = segment.points
@@ -498,9 +547,9 @@ class Log:
             return False
         if self._spare is not None:
             return True
-        least = min(FIRST_SEGMENT_BYTES, self._segment_bytes)
+        least = min(FIRST_SEGMENT_BYTES, self.segment_bytes)
         try:
-            spare = self._make_spare(least, zero_fill=zero_fill and self._zero_fill)
+            spare = self._make_spare(least, self._headroom(), zero_fill=zero_fill and self._zero_fill)
         except OSError:
             return False
         with self._lock:
@@ -511,15 +560,15 @@ class Log:
         return not self._closed
 
     def _next_capacity(self) -> int:
-        return min(max(2 * self._active.capacity, FIRST_SEGMENT_BYTES), self._segment_bytes)
+        return min(max(2 * self._active.capacity, FIRST_SEGMENT_BYTES), self.segment_bytes)
 
-    def _make_spare(self, least: int, *, zero_fill: bool) -> Spare:
+    def _make_spare(self, least: int, headroom: int, *, zero_fill: bool) -> Spare:
         """Allocate the next segment, halving its size down to `least` if space is short. Raises OSError."""
         capacity = max(self._next_capacity(), least)
         while True:
             spare = self._new_spare(capacity)
             try:
-                spare.make(zero_fill=zero_fill)
+                spare.make(zero_fill=zero_fill, headroom=headroom)
             except OSError as failure:
                 if failure.errno not in NO_SPACE or capacity == least:
                     raise

@@ -116,7 +116,7 @@ def restore_backup(disk: Disk, backup: str, target: str, last: int, progress: Pr
         save_history(disk, target, history)
     write_whole(disk, os.path.join(target, RESTORED), [b""])
     write_clean(disk, target, mark)
-    expected = next((point.digest for point in manifest.points if point.index == mark.last_index), None)
+    expected = next((point.digest for point in reversed(manifest.points) if point.index == mark.last_index), None)
     size = mark.end_position - manifest.parts[0].base_position
     return Restored(mark.last_index, entries, size, expected, bool(manifest.users))
 

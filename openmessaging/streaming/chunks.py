@@ -10,7 +10,7 @@ import msgspec
 from openmessaging.model.blocking_spi import BlockingDriver
 from openmessaging.model.errors import error
 from openmessaging.model.message import Record
-from openmessaging.model.spi import Capability, Delivery
+from openmessaging.model.spi import Capability, Delivery, QueueInfo
 from openmessaging.runtime.lease import DeliveryOrigin
 from openmessaging.runtime.positions import end_of
 from openmessaging.runtime.requirements import require
@@ -18,6 +18,7 @@ from openmessaging.runtime.threads.access_point import AccessPoint
 
 _MESSAGES, _BYTES = 20_000, 8 << 20
 """The size that a chunk aims at."""
+_KEEP = 'Begin at a later position, or keep consumed messages with retention="keep"'
 FIRST_MESSAGES = 100
 """The size of the first read, before the size of the bodies is known."""
 
@@ -71,6 +72,24 @@ def read(
             yield chunk
 
 
+def thinned_out(mq: AccessPoint, info: QueueInfo) -> int | None:
+    """How many consumed messages a store has deleted from between waiting ones; None where that does not happen."""
+    if not mq.is_own or info.config.get("compact"):
+        return None
+    return sum(end - first for first, end in info.offsets) - info.messages
+
+
+def read_whole(mq: AccessPoint, queue: str, partition: int, start: int, end: int, known: int | None) -> Iterator[Chunk]:
+    """As `read`, but also raises for a gap if the queue is `thinned_out` otherwise than was `known`."""
+    driver, missing = driver_of(mq), end - start
+    for chunk in read(driver, queue, partition, start, end):
+        missing -= len(chunk.records)
+        yield chunk
+    if missing > 0 and known is not None and thinned_out(mq, driver.describe_queue(queue)) != known:
+        text = f"{queue}, partition {partition}: {missing:,} of the offsets {start} to {end - 1} are deleted already"
+        raise error(1501, text, next_step=_KEEP)
+
+
 def read_next(
     driver: BlockingDriver, queue: str, partition: int, start: int, count: int, *, may_shrink: bool = False
 ) -> tuple[Chunk, int] | None:
@@ -95,7 +114,7 @@ def _check_is_kept(driver: BlockingDriver, queue: str, partition: int, start: in
     first = driver.describe_queue(queue).offsets[partition][0]
     if first > start:
         text = f"{queue}, partition {partition}: offsets {start} to {first - 1} are deleted already"
-        raise error(1501, text, next_step='Begin at a later position, or keep consumed messages with retention="keep"')
+        raise error(1501, text, next_step=_KEEP)
 
 
 def _chunk(partition: int, deliveries: Sequence[Delivery]) -> Chunk:

@@ -80,6 +80,7 @@ class Scan:
         self.queue = info.name
         """Full name."""
         self._is_compacted = bool(info.config.get("compact"))
+        self._mq, self._thinned_out = mq, chunks.thinned_out(mq, info)
         self._to_latest = end == "latest"
         self._ranges = list(zip(resolve(self._driver, info, start), resolve(self._driver, info, end), strict=True))
         self._on_unreadable, self._progress = on_unreadable, progress
@@ -136,7 +137,7 @@ class Scan:
 
     def _all(self) -> Iterator[Chunk]:
         for partition, (start, end) in enumerate(self._ranges):
-            yield from chunks.read(self._driver, self.queue, partition, start, end)
+            yield from chunks.read_whole(self._mq, self.queue, partition, start, end, self._thinned_out)
 
     def _newest(self) -> Iterator[Chunk]:
         """The newest record of each key. Reads up to the present end, since compaction drops what was replaced."""

@@ -143,6 +143,16 @@ NIGHT_ONLY = (
         ),
         needs=("kafka", "linux"),
     ),
+    Part(
+        "ageing",
+        "20 GB of jobs beside a table, dead letters, delays, backups and kills",
+        commands=("python -m tests.durability.ageing",),
+    ),
+    Part(
+        "year",
+        "new seeds for a year of one store",
+        commands=("make simulate SIMULATIONS=year SEEDS=200 FIRST=${DAY}000",),
+    ),
     Part("faults", "each kind of fault of oms chaos, once", _tests("soak", "cli/test_chaos.py"), workers=0),
     Part(
         "chaos",

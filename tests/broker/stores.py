@@ -16,6 +16,7 @@ from openmessaging.model.batch import decode, encode, encode_shared
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Backoff, Delivery, GroupConfig, OutgoingBatch, Placement, SubscriptionSpec
+from openmessaging.model.timing import Timing, pack_times
 from openmessaging.simulation.clock import SimulatedClock
 from openmessaging.simulation.disk import SimulatedDisk
 from openmessaging.system import Disk, SystemDisk
@@ -86,6 +87,12 @@ class Client:
     def send(self, *messages: str | bytes | Record, queue: str = QUEUE, partition: int | None = None) -> Placement:
         return self.runner.send([OutgoingBatch(queue, partition, self.batch(*messages))])[0]
 
+    def send_later(self, delays: dict[bytes, int], queue: str = QUEUE) -> None:
+        """One batch of bodies, each with its delay in seconds."""
+        batch = self.batch(*[Record(body, None, None, {"delayTime": 1000 * delay}) for body, delay in delays.items()])
+        dues = pack_times([self.runner.clock.now_ms() + 1000 * delay for delay in delays.values()])
+        self.runner.send([OutgoingBatch(queue, None, batch, None, Timing(dues))])
+
     def join(self, name: str = "g", queue: str = QUEUE, **settings: Any) -> Group:
         return self.admin.join(SubscriptionSpec(queue, name, config(**settings)))
 
@@ -106,11 +113,15 @@ class Client:
             offsets = range(delivery.base_offset + delivery.first, delivery.base_offset + delivery.last)
         self.runner.ack(group.id, delivery.lease_id, offsets)
 
-    def nack(self, group: Group, delivery: Delivery, delay: float | None = 0, reason: str = "no") -> None:
+    def nack(self, group: Group, delivery: Delivery, delay: float | None = 0, reason: str = "no", offsets=None) -> None:
         lease_id = delivery.lease_id
         self.runner.update_lease(
-            lambda engine, now_ms: engine.decide_nack(now_ms, group.id, lease_id, None, delay, reason)
+            lambda engine, now_ms: engine.decide_nack(now_ms, group.id, lease_id, offsets, delay, reason)
         )
+
+    def reject(self, group: Group, delivery: Delivery, offsets: Sequence[int] | None = None) -> None:
+        lease_id = delivery.lease_id
+        self.runner.update_lease(lambda engine, now_ms: engine.decide_reject(now_ms, group.id, lease_id, offsets, "no"))
 
     def browse(self, queue: str = QUEUE, partition: int = 0, offset: int = 0, count: int = 10_000) -> list[str]:
         return bodies(self.admin.browse(queue, partition, offset, count, None))
@@ -119,6 +130,14 @@ class Client:
         """As many rounds as it takes to have two snapshots and to drop what they cover."""
         for _ in range(3):
             self.store.maintenance.work(full_round=True)
+            while self.store.maintenance.reclaimer.active:
+                self.store.maintenance.work(full_round=False)
+
+    def rest(self) -> None:
+        """Maintain a store on a simulated clock until it is at rest."""
+        self.maintain()
+        self.runner.clock.advance(61)
+        self.maintain()
 
     def close(self) -> None:
         self.store.close()
@@ -146,6 +165,12 @@ def open_client(
 
 def simulated(capacity_bytes: int = 1 << 30) -> SimulatedDisk:
     return SimulatedDisk(random.Random(11), capacity_bytes=capacity_bytes)
+
+
+def disk_bytes(disk: Disk, root: str) -> int:
+    """The size of a store's files."""
+    folders = [f"{root}/{name}" for name in ("log", "index", "snapshots", "timers")]
+    return sum(disk.open(f"{each}/{name}", read_only=True).size() for each in folders for name in disk.list(each))
 
 
 def bodies(deliveries: Sequence[Delivery]) -> list[str]:

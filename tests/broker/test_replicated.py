@@ -440,7 +440,7 @@ def test_compaction_reaches_followers_without_a_rebuild(cluster, old, monkeypatc
         client.store.maintenance.compactor.min_dirty = 1
         compact(client)
         kept = stored(client)
-        assert len(kept) == 3
+        assert len(kept) == 2
         client = cluster.lead(name)
         assert stored(client) == kept
 

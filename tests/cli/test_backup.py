@@ -2,13 +2,16 @@
 
 import json
 import os
+import shutil
 import stat
 import uuid
 from pathlib import Path
 
 import pytest
 
-from openmessaging.cli.backup import bar
+from openmessaging.cli.backup import bar, when
+from tests.broker.maintenance.test_disk_space import churn
+from tests.broker.stores import open_client
 from tests.cli.conftest import Oms, Terminal
 from tests.servers import serving
 
@@ -40,6 +43,50 @@ def test_a_store_that_a_server_has(oms_cli: Oms, tmp_path: Path) -> None:
             oms_cli("restore", str(tmp_path / "backup"), "--store", where)
             (queue,) = oms_cli.json("queue", "list", "--url", f"oms:embedded://{where}")
             assert queue["messages"] == number + 1
+
+
+def free_segments(directory: Path) -> None:
+    client = open_client(directory)
+    churn(client, 3)
+    client.send("invoice", queue="default://invoices")
+    client.close()
+
+
+def test_backups_go_on_when_the_store_has_freed_what_follows_the_last(oms_cli: Oms, tmp_path: Path) -> None:
+    target = tmp_path / "backup"
+    for _ in range(3):
+        free_segments(oms_cli.directory)
+        spans = oms_cli.json("backup", str(target))["restorable"]
+    for count, span in zip((1, 2, 3), spans, strict=True):
+        where = str(tmp_path / f"restored{count}")
+        assert oms_cli.json("restore", str(target), "--store", where, "--to", when(span["to_ms"]))["verified"]
+        assert oms_cli.json("queue", "describe", "invoices", "--url", where)["messages"] == count
+    for to in (str(spans[0]["last_index"] + 1), when(spans[0]["to_ms"] + 1)):
+        refusal = oms_cli.error("restore", str(target), "--store", str(tmp_path / "gap"), "--to", to)
+        assert f"`--to {spans[1]['first_index']}`" in refusal["next_step"]
+    (target / "backup.json").unlink()
+    for name in ("log", "snapshots", "series-2"):
+        shutil.rmtree(target / name)
+    free_segments(oms_cli.directory)
+    assert when(spans[2]["from_ms"]) in oms_cli("backup", str(target)).stdout
+    assert sorted(each.name for each in target.glob("series-*")) == ["series-3", "series-4"]
+    for _ in range(2):
+        free_segments(tmp_path / "restored3")
+    assert "before it was restored" in oms_cli.error("backup", str(target), "--store", where)["reason"]
+
+
+def test_the_time_of_an_idle_stores_backup_can_be_restored(filled: Oms, tmp_path: Path) -> None:
+    for _ in range(3):
+        made = filled.json("backup", str(tmp_path / "backup"))
+    found = filled.json("restore", made["target"], "--store", str(tmp_path / "again"), "--to", when(made["time_ms"]))
+    assert found["verified"]
+
+
+def test_a_refused_backup_does_not_keep_the_store_from_freeing_space(filled: Oms, tmp_path: Path) -> None:
+    filled("backup", str(tmp_path / "backup"))
+    with serving(str(tmp_path / "another")) as server:
+        filled.error("backup", str(tmp_path / "backup"), "--url", server.url)
+        assert not server.node.driver.runner.backup_pins.any(0)
 
 
 def test_a_bar_on_a_terminal(terminal: Terminal, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,6 +3,7 @@ from pathlib import Path
 
 import pytest
 
+from openmessaging import blocking
 from openmessaging.broker import entry as log_entry
 from openmessaging.cli.store import describe
 from openmessaging.model.batch import OWN_IDS, encode, encode_shared
@@ -41,6 +42,28 @@ def test_info(whole: Oms) -> None:
     text = whole("store", "info", str(whole.directory)).stdout
     assert "closed in order  yes" in text
     assert segment(whole).name in text
+
+
+def test_info_says_what_holds_the_space_also_of_a_running_store(oms_cli: Oms) -> None:
+    with blocking.connect(oms_cli.directory) as mq:
+        mq.table("prices").put("a", bytes(4000))
+        mq.resource_manager().create_queue("jobs")
+        with mq.create_pull_consumer("jobs", "slow"):
+            pass
+        mq.send("jobs", bytes(3000))
+        mq.send("jobs", bytes(2000), delay=3600)
+        mq.send("letters", bytes(1000))
+        live = oms_cli.json("store", "info", str(oms_cli.directory))["live"]
+    assert [(each["queue"], each["reason"], each["live_bytes"] // 1000) for each in live] == [
+        ("default://prices", "table", 4),
+        ("default://jobs", "unacknowledged", 3),
+        ("default://jobs", "delayed", 2),
+        ("default://letters", "no_group", 1),
+    ]
+    assert oms_cli.json("store", "info", str(oms_cli.directory))["live"] == live
+    assert "not acknowledged by slow" in oms_cli("store", "info", str(oms_cli.directory)).stdout
+    (oms_cli.directory / "index" / "1.idx").unlink()
+    assert "live bytes are unknown" in oms_cli("store", "info", str(oms_cli.directory)).stderr
 
 
 def test_verify_a_whole_store(whole: Oms) -> None:

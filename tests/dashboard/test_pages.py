@@ -43,8 +43,14 @@ def test_the_overview_moves(visit):
     painted = "each => each.getContext('2d').getImageData(0, 0, each.width, each.height).data.some(value => value > 0)"
     assert plot.locator("canvas").evaluate(painted)
     expect(page.get_by_role("img", name=re.compile(r"Latency of a send.*p99: [\d.]+ ms"))).to_be_visible()
-    page.get_by_role("table").get_by_role("link", name="flights", exact=True).click()
+    page.get_by_role("region", name="Busy queues").get_by_role("link", name="flights", exact=True).click()
     expect(page.get_by_role("heading", name="flights", exact=True)).to_be_focused()
+
+
+def test_the_overview_says_what_holds_the_disk(visit):
+    disk = visit().get_by_role("region", name="Disk space")
+    expect(disk).to_contain_text(re.compile(r"B live, in a log of [1-9]"))
+    expect(disk.get_by_role("row", name=re.compile(r"dead-letter [1-9]")).first).to_be_visible()
 
 
 def test_lines_are_there_at_once(visit):

@@ -61,6 +61,38 @@ def test_a_store_keeps_the_shapes_of_the_releases() -> None:
         assert all(new > old for new, old in zip(second["formats"], first["formats"], strict=True))
 
 
+STUCK = """
+import sys
+import openmessaging.blocking as oms
+
+with oms.connect("oms:embedded://" + sys.argv[1], {"segment_bytes": 1 << 18}) as mq, mq.create_producer() as producer:
+    mq.resource_manager().create_queue("prices", compact=True)
+    producer.send([producer.create_message("prices", bytes(1000), key=str(number)) for number in range(150)])
+    producer.send(producer.create_message("jobs", b"delay", delay=86400))
+    with mq.create_pull_consumer("jobs", group="workers") as consumer:
+        producer.send(producer.create_message("jobs", b"retry"))
+        consumer.receive(timeout=60).nack(delay=86400)
+        for _ in range(100):
+            producer.send(producer.create_message("jobs", bytes(50_000), delay=0.001))
+        for _ in range(100):
+            consumer.receive(timeout=60).ack()
+"""
+
+
+@pytest.mark.parametrize("then", since(FIRST), indirect=True)
+def test_a_store_that_a_release_could_not_free_shrinks_and_stays_readable_for_it(then: Path, tmp_path: Path) -> None:
+    run(then, "-c", STUCK, str(tmp_path))
+    assert len(list(tmp_path.glob("log/*.seg"))) > 30
+    with blocking.connect(tmp_path, {"segment_bytes": 1 << 18}) as mq:
+        until(lambda: len(list(tmp_path.glob("log/*.seg"))) <= 3)
+        assert len(list(mq.table("prices"))) == 150
+        assert len(mq.resource_manager().list_delayed("jobs")) == 1
+    assert verify(str(tmp_path)).whole
+    assert "retry" in oms(
+        then, "receive", "jobs", "--group", "new", "--max", "1", "--url", f"oms:embedded://{tmp_path}"
+    )
+
+
 @pytest.fixture
 def cluster(then: Path, tmp_path: Path) -> Iterator[LocalCluster]:
     """Three running nodes of the release. Without their `environment`, they start with today's code."""

@@ -35,7 +35,7 @@ def rot(disk: SimulatedDisk, root: str, clock: SimulatedClock, model: DeliveryMo
 def _flip(disk: SimulatedDisk, directory: str) -> None:
     """Flip a bit of one of the files, mostly where something was written."""
     chance = disk.random
-    names = disk.list(directory)
+    names = [name for name in disk.list(directory) if name not in ("index", "log", "snapshots", "timers")]
     if not names:
         return
     path = f"{directory}/{chance.choice(names)}"

@@ -20,12 +20,12 @@ def test_a_seed_replays_exactly_and_compacts():
 
 def test_a_pass_that_drops_too_much_is_detected(monkeypatch, capsys):
     monkeypatch.setattr(Pass, "_tombstones_before", lambda self: (1 << 60, 1 << 60))
-    plain = Pass._keep
+    plain = Pass._survivors
 
     def keep(self, stored, lost_before):
         stored[2][0].data = b""  # the first of each batch is taken for a tombstone
-        plain(self, stored, lost_before)
+        return plain(self, stored, lost_before)
 
-    monkeypatch.setattr(Pass, "_keep", keep)
+    monkeypatch.setattr(Pass, "_survivors", keep)
     assert main(TableRun, ["--seeds", "3"]) == 1
     assert "3 seeds" in capsys.readouterr().out

@@ -34,6 +34,23 @@ def test_the_batch_that_holds_an_offset(maybe_disk: SimulatedDisk | None) -> Non
     assert indexes.find_time(2, 0) is None
 
 
+def test_sizes_of_ranges_and_the_batch_at_a_byte(maybe_disk: SimulatedDisk | None) -> None:
+    chance, indexes, sizes, first = random.Random(1), PartitionIndexes(maybe_disk, "/index"), [], 0
+    for _ in range(60):
+        for _ in range(chance.choice((1, 127, 128, 300))):
+            sizes.append(chance.randint(1, 1000))
+            indexes.add(1, 2 * len(sizes) - 2, 2, len(sizes) - 1, sizes[-1], 0)
+        start = chance.randrange(first, len(sizes))
+        end = chance.randrange(start, len(sizes))
+        size = sum(sizes[start:end])
+        assert indexes.size(1, 2 * start + 1, 2 * end) == (end - start, size)
+        assert {indexes.at_byte(1, 2 * start, size + x).base_offset for x in (0, sizes[end] - 1)} == {2 * end}
+        assert indexes.at_byte(1, 2 * start, sum(sizes[start:])) is None
+        assert indexes.end_before(1, end + 1) == 2 * end + 2
+        if chance.random() < 0.2:
+            indexes.trim(1, 2 * (first := start))
+
+
 def test_several_readers_in_turn(maybe_disk: SimulatedDisk | None) -> None:
     indexes = filled(maybe_disk)
     readers = [0, 300, 1_500]

@@ -17,6 +17,7 @@ from openmessaging import schemas
 from openmessaging.streaming import Scan, send
 from openmessaging.streaming.rows import MESSAGE_COLUMNS
 from tests.streaming.conftest import column, fill
+from tests.waiting import PATIENCE, until
 
 MESSAGE = list(MESSAGE_COLUMNS)
 
@@ -52,6 +53,21 @@ def test_a_compacted_queue_gives_the_newest_row_of_each_key(mq):
     for key, body in (("apple", {"eur": 3}), ("pear", {"eur": 4}), ("apple", {"eur": 5}), ("pear", b"")):
         mq.send("prices", body, key=key)
     assert Scan(mq, "prices").to_arrow().select(["_key", "eur"]).to_pylist() == [{"_key": "apple", "eur": 5}]
+
+
+def test_messages_deleted_behind_a_retry_are_an_error_only_if_the_scan_has_counted_on_them(tmp_path):
+    with oms.connect(tmp_path, {"flush": "never", "segment_bytes": 1 << 16}) as mq:
+        for _ in range(100):
+            mq.send("q", bytes(3000))
+        scan = Scan(mq, "q", schema=bytes)
+        with mq.create_pull_consumer("q") as consumer:
+            consumer.receive(PATIENCE).nack(delay=3600)
+            for _ in range(99):
+                consumer.receive(PATIENCE).ack()
+        until(lambda: len(list((tmp_path / "log").glob("*.seg"))) == 1)
+        with pytest.raises(oms.OMSRuntimeException, match="of the offsets 0 to 99 are deleted"):
+            scan.to_arrow()
+        assert len(Scan(mq, "q", schema=bytes).to_arrow()) == mq.resource_manager().describe_queue("q").messages
 
 
 def test_messages_that_were_deleted_meanwhile_are_an_error(mq):

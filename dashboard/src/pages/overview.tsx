@@ -2,6 +2,7 @@
 import { useData } from "../use";
 import { useLive } from "../live";
 import { brief, count, millis, plain, rate, span } from "../format";
+import { DiskSpace } from "../parts/disk";
 import { Backlog, SendLatency, Throughput } from "../parts/lines";
 import { Failure, Page, Tile } from "../parts/page";
 import { type Column, Table } from "../parts/table";
@@ -67,6 +68,7 @@ export function OverviewPage() {
           empty={<>No queue moves at the moment. <a href={to("queues")}>All queues</a></>}
         />
       </section>
+      <DiskSpace />
     </Page>
   );
 }

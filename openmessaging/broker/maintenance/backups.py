@@ -7,12 +7,14 @@ segments from being reclaimed meanwhile.
 from __future__ import annotations
 
 import hashlib
+import os
 
 from openmessaging.broker import snapshot
 from openmessaging.broker.runner import Runner
 from openmessaging.model.backup import STATE, BackupPlan, BackupSegment
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, error
-from openmessaging.storage.backup import users_in
+from openmessaging.storage.backup import IDENTITY, users_in
+from openmessaging.storage.files import STORE_ID, contents, replace_whole
 from openmessaging.storage.log import Log
 from openmessaging.storage.segment.format import SEGMENT_HEADER_BYTES
 
@@ -68,9 +70,23 @@ class BackupAdmin:
         if base_position == STATE:
             return state[at : at + size]
         assert isinstance(runner.local_log, Log)
+        if base_position == IDENTITY:
+            with runner.reclaiming:
+                return _identity(runner.local_log)[at : at + size]
         return runner.local_log.raw(base_position, at, size)
 
     def end_backup(self, backup_id: int) -> None:
         """Release a backup's pin."""
         with self.runner.lock:
             self.runner.backup_pins.end(backup_id)
+
+
+def _identity(log: Log) -> bytes:
+    """A store's id, made at its first backup; empty if that fails. It is not backed up: a restored store is another."""
+    path = os.path.join(log.root, STORE_ID)
+    try:
+        if not log.disk.exists(path):
+            replace_whole(log.disk, path, [hashlib.sha256(log.salt.to_bytes(8)).hexdigest()[:32].encode(), b"\n"])
+        return contents(log.disk, path)
+    except OSError:  # a full disk must not keep a store from being backed up
+        return b""

@@ -1,36 +1,52 @@
-"""Compaction: keeps only the newest message per key. One partition at a time, in small steps.
+"""Compaction: keeps only the newest message per key. Partitions take turns, one pass at a time.
 
-A pass finds each key's newest offset among the new messages, then appends the partition's surviving messages to the log
-again. A final entry switches to the new batches and their index, and `reclaim` can drop the old ones. A crash thus
-leaves the old or the new data, never a mixture. See `docs/design/compaction.md`.
+See `docs/design/compaction.md`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import logging
+from dataclasses import dataclass
+from math import inf
 
-from openmessaging.broker.entry import AnyOperation, Compact, Entry, Generation, Placed, Trim, decode
 from openmessaging.broker.maintenance.gil_yield import GilYield
-from openmessaging.broker.queue import Partition
+from openmessaging.broker.maintenance.rewrite import Rewrite, Stored, batch_end, segment_bytes
+from openmessaging.broker.maintenance.steps import Steps, cost, step
+from openmessaging.broker.queue import THINNED, Partition
 from openmessaging.broker.runner import Runner
-from openmessaging.model.batch import HEADER, HOLE, Batch, thin
-from openmessaging.model.batch import decode as decode_batch
+from openmessaging.model.batch import HOLE
+from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.kafka import stored as kafka
-from openmessaging.model.message import Record
 from openmessaging.model.offset_table import OffsetTable
-from openmessaging.storage.index import IndexEntry, IndexRewrite
 
+_LOG = logging.getLogger("openmessaging.store")
 MAX_KEYS = 1 << 20
 """Approximate maximum of new keys per pass (24 to 72 MB); the rest waits for the next."""
 MIN_DIRTY = 1_000
-"""Minimum new messages for a pass."""
-STEP_MESSAGES = 10_000
-"""Approximate messages read per step; other maintenance waits meanwhile."""
-_GROUP_BATCHES = 256
-_GROUP_BYTES = 1 << 20
+MIN_BYTES = 1 << 20
+"""A pass needs that many new messages, or this many new bytes."""
+REVIEW_INTERVAL = 3_600.0
+"""Seconds after which a table with few changes is read to see whether they have freed much."""
+_REVIEW_RATE = 10_000
+"""A large table waits longer, so that on average no more than this many bytes a second are read."""
+_GAIN = 0.25
+"""The share of its bytes that such a table must lose to be rewritten."""
 
-Stored = tuple[IndexEntry, bytes, list[Record]]
-"""An input batch: its index entry, bytes and messages."""
+
+@dataclass(slots=True)
+class _Turns:
+    """What is remembered of a partition's passes."""
+
+    read_at: float
+    """When it was last read, or first seen."""
+    dirty: int = 0
+    """The new messages that were then found not to be worth a pass."""
+    has_tombstones: bool = True
+    failures: int = 0
+    retry_at: float = 0.0
+    seen: tuple[object, ...] = ()
+    """Its state when it was last found not to be due, which holds until `look_at`."""
+    look_at: float = 0.0
 
 
 class Compactor:
@@ -41,49 +57,97 @@ class Compactor:
         self.max_keys = MAX_KEYS
         self._runner = runner
         self._gil_yield = gil_yield
-        self._pass: Pass | None = None
-        self._steps: Iterator[int] = iter(())
+        self._steps: Steps[None] | None = None
+        self._turns: dict[int, _Turns] = {}
 
     @property
     def active(self) -> bool:
-        """Whether a pass has begun and is not done."""
-        return self._pass is not None
+        """Whether a round has begun and is not done."""
+        return self._steps is not None
 
-    @property
-    def keep_from(self) -> int | None:
-        """Entries of the log from this index on belong to the pass; None without one."""
-        return None if self._pass is None else self._pass.first_index
-
-    @property
-    def partition(self) -> Partition | None:
-        """The partition of the pass."""
-        return None if self._pass is None else self._pass.partition
-
-    def begin(self) -> None:
-        """Start a pass on a partition with as many new messages as the last pass kept. Raises as `repair_indexes`."""
-        if self._pass is not None:
+    def begin(self, *, at_rest: bool = False) -> None:
+        """Start a round, in which each partition that is due has one pass. Raises as `repair_indexes`."""
+        if self._steps is not None:
             return
         self.repair_indexes()
         runner = self._runner
         with runner.lock:
-            queues = [queue for queue in runner.engine.queues.values() if queue.compact]
-        for partition in [partition for queue in queues for partition in queue.partitions]:
-            clean = max(partition.compacted - partition.start - partition.holes, 0)
-            dirty = _cleanable_end(runner, partition) - max(partition.compacted, partition.start)
-            if dirty >= max(clean, self.min_dirty) or (dirty > 0 and self._is_overdue(partition)):
-                self._pass = Pass(runner, partition, self.max_keys)
-                self._steps = self._pass.steps()
-                return
+            tables = [each for queue in runner.engine.queues.values() if queue.compact for each in queue.partitions]
+        self._turns = {each.id: self._turns.get(each.id) or _Turns(runner.clock.monotonic()) for each in tables}
+        if tables:
+            self._steps = self._round(tables, at_rest)
 
-    def _is_overdue(self, partition: Partition) -> bool:
-        """Whether a batch other than the newest has waited for a pass longer than its Kafka topic allows."""
+    def step(self) -> None:
+        """Run one step of the round, if any. Raises OMSRuntimeException 1501 and abandons the round."""
+        steps, self._steps = self._steps, None
+        if steps is not None and step(steps, self._gil_yield):
+            self._steps = steps
+
+    def stop(self) -> None:
+        """Abandon the round."""
+        steps, self._steps = self._steps, None
+        if steps is not None:
+            steps.close()
+
+    def _round(self, tables: list[Partition], at_rest: bool) -> Steps[None]:
+        runner = self._runner
+        min_bytes = min(MIN_BYTES, segment_bytes(runner) // (4 * len(tables)) + 1)  # many small tables add up
+        for partition in tables:
+            turns, now = self._turns[partition.id], runner.clock.monotonic()
+            state = partition.visible, partition.start, at_rest, partition.queue.topic, self.min_dirty
+            if (state == turns.seen and now < turns.look_at) or now < turns.retry_at:
+                continue
+            try:
+                while runner.indexes.add_up(partition.id):
+                    yield cost(1 << 20)
+                if (due := self._due(partition, turns, min_bytes, at_rest)) is None:
+                    turns.seen = state
+                else:
+                    yield from due.steps()
+                    left = max(due.end - partition.compacted, 0)
+                    self._turns[partition.id] = _Turns(runner.clock.monotonic(), left, due.has_tombstones)
+            except OMSRuntimeException as failure:  # it must neither take the others' turns nor fill the log
+                turns.retry_at = now + min(2**turns.failures - 1, REVIEW_INTERVAL)
+                turns.failures += 1
+                if turns.failures == 3 and failure.code == Code.STORAGE_SERVICE_ERROR:
+                    _LOG.warning("%s cannot be compacted: %s", runner.contents.place_of(partition.id), failure)
+                raise
+            yield cost(messages=100)
+
+    def _due(self, partition: Partition, turns: _Turns, min_bytes: int, at_rest: bool) -> Pass | None:
+        """The pass that a partition is due for; otherwise sets when to look again."""
+        runner, now = self._runner, self._runner.clock.monotonic()
+        start, clean_end, end = partition.start, partition.clean_end, _cleanable_end(runner, partition)
+        turns.look_at = now
+        if end < max(partition.compacted, start + 1) or partition.id in runner.rewriting:
+            return None
+        clean_bytes = runner.indexes.size(partition.id, start, clean_end).bytes
+        dirty_bytes = runner.indexes.size(partition.id, clean_end, end).bytes
+        clean, dirty, share = clean_end - start - partition.holes, end - clean_end, 0.5 if at_rest else 1.0
+        enough = dirty >= self.min_dirty or dirty_bytes >= min_bytes
+        overdue_in = self._overdue_in(partition) if dirty else inf
+        if (enough and dirty_bytes >= share * clean_bytes) or overdue_in <= 0:
+            return Pass(runner, partition, end, self.max_keys)
+        # Few bytes may replace or delete many, which only reading the table tells.
+        review_at = inf
+        if enough or clean_bytes >= min_bytes:
+            if dirty > 2 * turns.dirty and dirty >= share * clean:
+                review_at = now
+            elif dirty > turns.dirty or turns.has_tombstones:
+                review_at = turns.read_at + max(REVIEW_INTERVAL, clean_bytes / _REVIEW_RATE)
+        if review_at <= now:
+            return Pass(runner, partition, end, self.max_keys, min_gain=_GAIN)
+        if end >= (runner.contents.before(partition.id, partition.visible) or 0):  # no view or minimum lag holds it
+            turns.look_at = min(review_at, now + min(overdue_in, 60.0))
+        return None
+
+    def _overdue_in(self, partition: Partition) -> float:
+        """Seconds until the oldest new batch has waited for a pass longer than its Kafka topic allows."""
         topic = partition.queue.topic
         if topic is None or (lag_ms := topic.settings.get("max.compaction.lag.ms")) is None:
-            return False
-        oldest = self._runner.indexes.next(partition.id, max(partition.compacted, partition.start))
-        if oldest is None or oldest.base_offset + oldest.count >= partition.visible:
-            return False
-        return oldest.timestamp_ms + int(lag_ms) <= self._runner.clock.now_ms()
+            return inf
+        oldest = self._runner.indexes.next(partition.id, partition.clean_end)
+        return inf if oldest is None else (oldest.timestamp_ms + int(lag_ms) - self._runner.clock.now_ms()) / 1000
 
     def repair_indexes(self) -> None:
         """Rebuild indexes that a completed pass could not write, before a snapshot or the next pass needs them. Raises
@@ -97,171 +161,94 @@ class Compactor:
                 if partition_id in runner.engine.partitions:
                     runner.contents.repair(partition_id)
 
-    def step(self) -> None:
-        """Run one step of the active pass, if any. Raises OMSRuntimeException 1501 and abandons the pass."""
-        if self._pass is None:
-            return
-        try:
-            read = 0
-            while read < STEP_MESSAGES and (more := next(self._steps)):
-                read += more
-                self._gil_yield()
-        except StopIteration:
-            self._pass = None
-        except BaseException:
-            self._pass.new.discard()
-            self._pass = None
-            raise
-
 
 def _cleanable_end(runner: Runner, partition: Partition) -> int:
-    """The offset from which messages are younger than a Kafka topic's minimum compaction lag."""
-    topic, end = partition.queue.topic, partition.visible
-    if topic is None or not (lag_ms := int(topic.settings.get("min.compaction.lag.ms", 0))):
-        return end
-    young = runner.indexes.find_time(partition.id, runner.clock.now_ms() - lag_ms)
-    return end if young is None else min(max(young.base_offset, partition.compacted), end)
+    """The end of a pass: not past any open view, and in a topic before the newest batch and the minimum lag."""
+    with runner.lock:
+        topic, end = partition.queue.topic, partition.visible
+        if topic is not None:
+            end -= 1
+            if lag_ms := int(topic.settings.get("min.compaction.lag.ms", 0)):
+                end = min(end, runner.live.stored_before(partition, runner.clock.now_ms() - lag_ms))
+        if (seen := runner.views.earliest_end(partition.id, runner.clock.monotonic())) is not None:
+            end = min(end, seen)
+        return batch_end(runner, partition, end)
 
 
-class Pass:
-    """One compaction of one partition."""
+class Pass(Rewrite):
+    """One compaction of one partition. It writes nothing unless it frees the share `min_gain` of the bytes."""
 
-    def __init__(self, runner: Runner, partition: Partition, max_keys: int) -> None:
-        self._runner = runner
-        self.partition = partition
-        self.new: IndexRewrite = runner.indexes.rewrite(partition.id)
-        self.first_index = runner.storage.max_index() + 1
-        self._number = partition.generation + 1
-        self._start = partition.start
-        self._end = self._limit()
+    def __init__(self, runner: Runner, partition: Partition, end: int, max_keys: int, min_gain: float = 0.0) -> None:
+        super().__init__(runner, partition, end, (partition.generation + 1) & ~THINNED)
         self._keys = OffsetTable()
         self._max_keys = max_keys
-        self._kept = 0
-        self._first_kept = self._end
-        self._group: list[tuple[Placed, Batch]] = []
-        self._group_bytes = 0
+        self._min_gain = min_gain
+        self.has_tombstones = False
+        """Whether some have survived that a later pass may remove."""
 
-    def steps(self) -> Iterator[int]:
-        """Run the pass, yielding the messages read per step, or 0 to be resumed later. Raises 1501."""
-        for entry, _, records in self._batches(max(self.partition.compacted, self._start)):
+    @property
+    def end(self) -> int:
+        """The offset before which it ends."""
+        return self._end
+
+    def _select(self) -> Steps[bool]:
+        for entry, _, records in map(self._read, self._entries(self.partition.clean_end)):
             for offset, record in enumerate(records, entry.base_offset):
                 if record.message_key is not None:
                     self._keys.put(record.message_key, offset)
             if len(self._keys) >= self._max_keys:
-                self._end = min(self._end, entry.base_offset + entry.count)
-            yield entry.count
+                self._end = min(self._end, max(entry.base_offset + entry.count, self.partition.compacted))
+            yield cost(entry.size, entry.count)
         lost_before = self._tombstones_before()
-        for stored in self._batches(self._start):
-            self._keep(stored, lost_before)
-            yield stored[0].count
-        self._write()
-        while not self._commit():
-            yield 0
+        if self._min_gain and (yield from self._gain(lost_before)) < self._min_gain:
+            return False
+        for stored in map(self._read, self._entries(self._start)):
+            self._keep(stored, self._survivors(stored, lost_before))
+            yield cost(stored[0].size, stored[0].count)
+        return True
 
-    def _limit(self) -> int:
-        """The end offset of the pass: before the newest batch, which always stays, and not past any open view."""
-        runner, partition = self._runner, self.partition
-        with runner.lock:
-            seen = runner.views.earliest_end(partition.id, runner.clock.monotonic())
-            limit = min(partition.visible - 1, _cleanable_end(runner, partition))
-            limit = limit if seen is None else min(limit, seen)
-            return max(runner.contents.before(partition.id, limit + 1) or 0, self._start)
+    def _gain(self, lost_before: tuple[int, int]) -> Steps[float]:
+        """Estimate the share of the bytes that the pass would free."""
+        size = kept = 1.0
+        for entry, data, records in map(self._read, self._entries(self._start)):
+            weights = [len(each.data) + len(each.message_key or "") + (each is not HOLE) for each in records]
+            places = self._survivors((entry, data, records), lost_before)
+            size += entry.size
+            kept += entry.size * sum(weights[place] for place in places) / max(sum(weights), 1)
+            yield cost(entry.size, entry.count)
+        return 1 - kept / size
 
     def _tombstones_before(self) -> tuple[int, int]:
-        """The offset and store time before which tombstones may be removed."""
+        """The offset and store time before which tombstones may be removed. As in Kafka, its groups have no say."""
         runner, queue = self._runner, self.partition.queue
         with runner.lock:
-            settled = self.partition.consumed_before() if queue.groups else self._end
-            age_ms = int(float(queue.config.get("tombstone_age", 86_400)) * 1000)
-            return settled, runner.clock.now_ms() - age_ms
-
-    def _batches(self, start: int) -> Iterator[Stored]:
-        """The batches from an offset to the end of the pass. Damage ends the pass: nothing may be lost by it."""
-        runner, number = self._runner, self.partition.id
-        at = start
-        while at < self._end:
-            with runner.lock:
-                entry = runner.indexes.next(number, at)
-            if entry is None or entry.base_offset >= self._end:
-                return
-            data = runner.storage.read(entry.position, entry.size)
-            at = entry.base_offset + entry.count
-            yield entry, data, decode_batch(kafka.as_native(data, hidden=self.partition.hides(data, at - 1)))[2]
-
-    def _keep(self, stored: Stored, lost_before: tuple[int, int]) -> None:
-        """Buffer a batch's surviving messages for writing."""
-        entry, data, records = stored
-        base = entry.base_offset
-        dies = entry.timestamp_ms < lost_before[1]
-        empty = kafka.empty_values(data) if dies and kafka.is_kafka(data) else ()  # in Kafka only null is a tombstone
-        kept = [
-            place
-            for place, record in enumerate(records)
-            if record is not HOLE
-            and base + place >= self._start
-            and (
-                record.message_key is None
-                or (
-                    self._keys.get(record.message_key) <= base + place
-                    and (record.data or not dies or place in empty or base + place >= lost_before[0])
-                )
-            )
-        ]
-        if not kept:
-            return
-        if len(kept) == len(records):
-            batch = Batch(data[: HEADER.size], data[HEADER.size :], entry.count)
-        else:
-            batch = kafka.thin(data, kept) if kafka.is_kafka(data) else thin(data, kept)
-        first = base + kept[0]
-        self._first_kept = min(self._first_kept, first)
-        self._kept += len(kept)
-        placed = Placed(self.partition.id, first, batch.count, entry.timestamp_ms)
-        if self._group and (len(self._group) == _GROUP_BATCHES or self._group_bytes + batch.size > _GROUP_BYTES):
-            self._write()
-        self._group.append((placed, batch))
-        self._group_bytes += batch.size
-
-    def _write(self) -> None:
-        """Append the buffered batches and add them to the new index."""
-        group, self._group, self._group_bytes = self._group, [], 0
-        if not group:
-            return
-        runner = self._runner
-        operations = [Generation(self.partition.id, self._number)]
-        with runner.lock:
-            entry = Entry(runner.clock.now_ms(), operations, [x for x, _ in group], [batch for _, batch in group])
-            index = runner.stage_locked(entry, reserved=False)
-        stored = runner.storage.get(index)
-        for (placed, _), (start, size) in zip(group, decode(stored.body)[1], strict=True):
-            at = stored.body_position + start
-            self.new.add(IndexEntry(placed.base_offset, placed.count, at, size, placed.store_ms))
-        runner.flush()
-
-    def _commit(self) -> bool:
-        """Switch to the new batches; False while a view needs the old ones. Skips a partition that was purged or
-        deleted meanwhile."""
-        runner, partition = self._runner, self.partition
-        with runner.lock:
-            runner.tick_locked()
-            if runner.engine.partitions.get(partition.id) is not partition or partition.start != self._start:
-                self.new.discard()
-                return True
-            seen = runner.views.earliest_end(partition.id, runner.clock.monotonic())
-            if seen is not None and seen < self._end:
-                return False
-            start = max(min(self._first_kept, partition.consumed_before()), self._start)
-            if partition.queue.topic is not None:  # Kafka's readers take a later start for a loss
-                start = self._start
-            elif not partition.queue.groups:
-                start = self._first_kept
-            holes = self._end - start - self._kept
-            operations: list[AnyOperation] = [
-                Trim(partition.id, start),
-                Compact(partition.id, self._number, self._end, holes, self.first_index),
+            floors = [
+                group.cursors[self.partition.number].floor()
+                for group in queue.groups.values()
+                if not group.kafka_type and not any(cursor.committed for cursor in group.cursors)
             ]
-            runner.stage_locked(Entry(runner.clock.now_ms(), operations))
-        runner.flush()
-        runner.indexes.replace(self.new, self._end)
-        partition.indexed = self._number
-        return True
+            age_ms = int(float(queue.config.get("tombstone_age", 86_400)) * 1000)
+            return min(floors, default=self._end), runner.clock.now_ms() - age_ms
+
+    def _survivors(self, stored: Stored, lost_before: tuple[int, int]) -> list[int]:
+        """The places of a batch's messages that stay."""
+        entry, data, records = stored
+        empty = None
+        places = []
+        for place, record in enumerate(records):
+            offset, key = entry.base_offset + place, record.message_key
+            if record is HOLE or offset < self._start or (key is not None and self._keys.get(key) > offset):
+                continue
+            if key is not None and not record.data and offset != self._visible - 1:  # as in Kafka, the newest stays
+                if empty is None:  # in Kafka only null is a tombstone
+                    empty = kafka.empty_values(data) if kafka.is_kafka(data) else ()
+                if place not in empty:
+                    if offset < lost_before[0] and entry.timestamp_ms < lost_before[1]:
+                        continue
+                    self.has_tombstones = True
+            places.append(place)
+        return places
+
+    def _holds_locked(self) -> bool:
+        seen = self._runner.views.earliest_end(self.partition.id, self._runner.clock.monotonic())
+        return seen is None or seen >= self._end

@@ -9,8 +9,10 @@ from typing import NamedTuple, TypeVar
 from openmessaging.broker.admin import describe_group
 from openmessaging.broker.group import Group
 from openmessaging.broker.maintenance.counters import Count, GroupCounters
+from openmessaging.broker.maintenance.live import Holder
 from openmessaging.broker.replay.browser import Browser
 from openmessaging.broker.runner import Runner
+from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Delivery
 
 T = TypeVar("T")
@@ -25,6 +27,7 @@ class StoreTotals(NamedTuple):
     stored_bytes: int
     segments: int
     written_bytes: int
+    rewritten_bytes: int
     failed: bool
 
 
@@ -87,8 +90,16 @@ class StoreFigures:
                 written - storage.min_position(),
                 len(storage.segments()),
                 written,
+                runner.rewritten_bytes,
                 runner.failure is not None,
             )
+
+    def holders(self) -> list[Holder]:
+        """Return what keeps bytes alive, the largest first; nothing if the indexes cannot be read. May block."""
+        try:
+            return self._runner.live.holders()
+        except OMSRuntimeException:
+            return []
 
     def has_messages_in_flight(self) -> bool:
         """Whether consumers, other than routes, hold messages that they have not settled."""

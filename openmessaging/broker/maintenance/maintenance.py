@@ -22,8 +22,9 @@ from openmessaging.broker.maintenance.writeback import Writeback
 from openmessaging.broker.routes.router import Router
 from openmessaging.broker.runner import COMMIT_DELAY, Runner
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.storage.index import IndexDamaged
 from openmessaging.storage.memory import MemorySnapshots
-from openmessaging.storage.snapshot import SnapshotStore
+from openmessaging.storage.snapshot import KEPT, SnapshotStore
 from openmessaging.storage.timer_file import in_order
 from openmessaging.storage.timer_index import FAR_MS, TimerIndex
 from openmessaging.system import Clock
@@ -34,6 +35,8 @@ if TYPE_CHECKING:
 _LOG = logging.getLogger("openmessaging.store")
 ROUND = 1.0
 """Seconds between rounds of maintenance."""
+REST_AFTER = 5.0
+"""Seconds without a new message after which a store is at rest, and is cleaned more thoroughly."""
 PAUSE = 0.1
 """Seconds until the next try when something failed."""
 _NEVER = float("inf")
@@ -72,7 +75,9 @@ class Maintenance:
         self.snapshots = snapshots
         self._flush_interval = flush_interval if flush == "interval" else None
         self._gil_yield = GilYield(runner.clock)
-        self._reclaimer = Reclaimer(runner, self._gil_yield)
+        self._stored = -1, -1, 0.0
+        """The end of the log and the messages ever stored at the last round, and since when those are as many."""
+        self.reclaimer = Reclaimer(runner, self._gil_yield, self._release)
         self.compactor = Compactor(runner, self._gil_yield)
         self._writeback = Writeback(runner)
         self.router = Router(runner)
@@ -94,6 +99,12 @@ class Maintenance:
         runner.alarm.on_soon = self._wake.set
         self.router.on_ready = self._wake.set
 
+    @property
+    def active(self) -> bool:
+        """Whether work has begun that `work` should go on with at once."""
+        signing = self.signer is not None and self.signer.active
+        return self.reclaimer.active or self.compactor.active or self.router.active or signing
+
     def start(self) -> None:
         """Start the store's threads."""
         self._runner.start_writer()
@@ -109,6 +120,8 @@ class Maintenance:
         self._writeback.stop()
         if self._thread.is_alive():
             self._thread.join()
+        self.reclaimer.stop()
+        self.compactor.stop()
         if self.disk_log is not None:
             self.disk_log.stop()
 
@@ -155,7 +168,7 @@ class Maintenance:
             due = min(next_round, self._runner.commit_at, now + self._until_deadline())
             if self._runner.polled:
                 due = min(due, now + COMMIT_DELAY)
-            if self.compactor.active or self.router.active or (self.signer is not None and self.signer.active):
+            if self.active:
                 due = now
             elif (again := self.router.next_try()) is not None:
                 due = min(due, again)
@@ -225,16 +238,44 @@ class Maintenance:
             entries = runner.storage.max_index() - self._snapshot_index
             if snapshot_is_due(grown, entries, self.snapshot_entries):
                 self.snapshot()
-            keep_from = self.compactor.keep_from
-            if self.signer is not None:
-                keep_from = self.signer.keep_from(runner.storage.max_index() + 1 if keep_from is None else keep_from)
-            self._reclaimer.run(self.snapshots.covered_index(), keep_from)
-            if self._reclaimer.blocked:  # reclaiming needs a second snapshot
+        try:
+            self._clean(full_round)
+        except IndexDamaged as damage:
+            with runner.lock:
+                if damage.partition_id in runner.engine.partitions:
+                    runner.contents.repair(damage.partition_id)
+
+    def _clean(self, full_round: bool) -> None:
+        """Run a step each of reclaiming and compaction. A failure of one does not hold up the other."""
+        at_rest = full_round and self._is_at_rest()
+        if full_round:
+            self.reclaimer.begin(at_rest=at_rest)
+        if self.reclaimer.active:
+            self.compactor.repair_indexes()  # they tell which batches are live
+        try:
+            self.reclaimer.step()
+        finally:
+            if full_round:
+                self.compactor.begin(at_rest=at_rest)
+            self.compactor.step()
+
+    def _is_at_rest(self) -> bool:
+        runner, now = self._runner, self._runner.clock.monotonic()
+        position, before, since = self._stored
+        with runner.lock:
+            if position != runner.storage.max_position():
+                stored = sum(partition.end for partition in runner.engine.partitions.values())
+                self._stored = runner.storage.max_position(), stored, since if stored == before else now
+        return now - self._stored[2] >= REST_AFTER
+
+    def _release(self, end_index: int) -> bool:
+        """Write the snapshots that deleting the entries below an index takes; False while some are not signed."""
+        if self.signer is not None and self.signer.keep_from(end_index) < end_index:
+            return False
+        for _ in range(KEPT):
+            if end_index > self.snapshots.covered_index() + 1:
                 self.snapshot(again=True)
-                self._reclaimer.run(self.snapshots.covered_index(), keep_from)
-            self._reclaimer.expire_topics(self.compactor.partition)
-            self.compactor.begin()
-        self.compactor.step()
+        return end_index <= self.snapshots.covered_index() + 1
 
     def _commit(self) -> None:
         self._runner.commit_at = _NEVER  # first, so that entries staged meanwhile get their own sync

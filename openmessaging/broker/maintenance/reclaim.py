@@ -1,337 +1,376 @@
-"""Reclaims disk space: applies retention and deletes segments that are no longer needed.
+"""Frees disk space: appends the live batches of the oldest segment again, and deletes it.
 
-Queues share segments, so one slow queue could hold the space of all. If little of the oldest segment is live, that part
-is appended again, the index is updated, and the segment is deleted.
+That is done at once if they are few. Otherwise it waits until the garbage in the whole log pays for the copying. See
+`docs/design/disk-space.md`.
 """
 
 from __future__ import annotations
 
+import logging
 from array import array
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from itertools import accumulate
+from typing import NamedTuple
 
-from openmessaging.broker.entry import Entry, Generation, Placed, Reclaim, Trim, decode
+from openmessaging.broker.entry import PLACE, Entry, Generation, Placed, Reclaim, Trim, decode
 from openmessaging.broker.maintenance.gil_yield import GilYield
-from openmessaging.broker.queue import TOPIC_RETENTION_MS, Partition
+from openmessaging.broker.maintenance.live import Needed
+from openmessaging.broker.maintenance.retention import EXPIRE_INTERVAL, Retention
+from openmessaging.broker.maintenance.rewrite import Copies, Thinning, batch_end, has_room, segment_bytes
+from openmessaging.broker.maintenance.steps import Steps, cost, step
+from openmessaging.broker.queue import Partition
 from openmessaging.broker.runner import Runner
-from openmessaging.broker.timers import delays
-from openmessaging.broker.timers.delayed_partition import DelayedPartition
-from openmessaging.broker.topics import trimming
 from openmessaging.model.batch import HEADER, Batch
-from openmessaging.storage.interface import SegmentInfo
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException
+from openmessaging.storage.interface import SegmentInfo, StoredEntry
+from openmessaging.storage.log import Log
 
+_LOG = logging.getLogger("openmessaging.store")
 COPY_SHARE = 0.25
-"""A segment is copied forward when at most this share of its bytes is still needed."""
-EXPIRE_INTERVAL = 60.0
-"""Seconds between the checks of `expire_topics`."""
-_COPY_BATCHES = 256
-_COPY_BYTES = 1 << 20
-"""Maximum bytes copied per entry, which bounds how long the lock is held."""
+"""A segment is copied forward at once when at most this share of its bytes is live."""
+BUSY, AT_REST, DISK_SHORT, DISK_FULL = 3.0, 2.0, 1.25, 1.02
+"""How large the full segments may be, as a multiple of the live bytes. With n, 1/(n-1) of what is sent is copied."""
+_THIN_SHARE = 2 / 3
+"""A partition is thinned out only if at most this share of its bytes is live."""
+_ENTRY_BYTES = 64
+"""The overhead of an entry. The output of each pass needs one of its own."""
+_SURVEY_PAUSE = 20
+"""While senders are at work, measuring all partitions takes at most one part in so many of the time."""
 
 
 class SegmentBatches:
     """One partition's batches in a segment: end offsets and cumulative sizes, 16 bytes per batch."""
 
     def __init__(self) -> None:
-        self.ends = array("Q")
-        self.bytes = array("Q")
+        self._ends = array("Q")
+        self._bytes = array("Q")
+        self._ordered = True
 
     def add(self, end: int, size: int) -> None:
         """Add a batch; a copy of an older one may follow newer ones."""
-        if self.ends and end < self.ends[-1]:
-            at = bisect_right(self.ends, end)
-            self.ends.insert(at, end)
-            self.bytes.insert(at, self.bytes[at - 1] if at else 0)
-            for later in range(at, len(self.bytes)):
-                self.bytes[later] += size
-        else:
-            self.ends.append(end)
-            self.bytes.append(size + (self.bytes[-1] if self.bytes else 0))
+        if self._ends and end < self._ends[-1]:
+            self._ordered = False
+        self._ends.append(end)
+        self._bytes.append(size)
+
+    def finish(self) -> None:
+        """Prepare for lookups, after the last `add`."""
+        if not self._ordered:
+            order = sorted(range(len(self._ends)), key=self._ends.__getitem__)
+            self._ends, self._bytes = (array("Q", map(each.__getitem__, order)) for each in (self._ends, self._bytes))
+        self._bytes = array("Q", accumulate(self._bytes, initial=0))
 
     def beyond(self, limit: int) -> int:
         """Bytes of the batches that do not end at or before an offset."""
-        dead = bisect_right(self.ends, limit)
-        return self.bytes[-1] - (self.bytes[dead - 1] if dead else 0)
+        return self._bytes[-1] - self._bytes[bisect_right(self._ends, limit)]
 
     def last_end(self, limit: int) -> int:
         """The end of the last batch that ends at or before an offset, 0 for none."""
-        dead = bisect_right(self.ends, limit)
-        return self.ends[dead - 1] if dead else 0
+        dead = bisect_right(self._ends, limit)
+        return self._ends[dead - 1] if dead else 0
+
+
+Held = dict[tuple[int, int], SegmentBatches]
+"""A segment's batches by partition id and the generation that they are the output of, 0 for none."""
+
+
+class _Survey(NamedTuple):
+    """The bytes of all partitions."""
+
+    live: float
+    kept: float
+    """What copying would keep: also the garbage between live messages, which only a pass removes."""
+    mixed: list[Partition]
+    """The partitions that thinning could shrink."""
 
 
 class Reclaimer:
-    """Applies retention and drops segments. Called by one thread."""
+    """Applies retention and drops segments, on the maintenance thread.
 
-    def __init__(self, runner: Runner, gil_yield: GilYield) -> None:
+    `release` is called with an index before the entries below it are deleted, and returns whether they may be.
+    """
+
+    def __init__(self, runner: Runner, gil_yield: GilYield, release: Callable[[int], bool]) -> None:
         self._runner = runner
         self._gil_yield = gil_yield
-        self._scanned: tuple[int, dict[int, SegmentBatches]] | None = None
-        self._delayed: list[tuple[int, int, int, int]] = []
-        """Delayed batches of the scanned segment: (partition id, start, end, bytes)."""
-        self._windows: dict[int, tuple[int, int, int, int]] = {}
-        self._expire_at = 0.0
-        self.blocked = False
-        """Whether the oldest segment only waits for a snapshot to cover it."""
+        self._release = release
+        self.retention = Retention(runner)
+        self._steps: Steps[None] | None = None
+        self._at_rest = False
+        self._scanned: tuple[int, Held] | None = None
+        self._done: tuple[int, float] | None = None
+        """The end of the log and the allowed size when nothing was left to do, which holds until `_look_at`."""
+        self._look_at = self._survey_at = 0.0
+        self._failed: dict[int, float] = {}
+        """When thinning may be tried again, by partition id."""
+        self._wanted_room = 0
+        """The bytes for which the disk had no room when it was last tried."""
 
-    def run(self, covered: int, keep_from: int | None = None) -> int:
-        """Delete unneeded segments up to entry `covered` (by a snapshot) and before `keep_from` (a running compaction);
-        return their number. Raises OMSRuntimeException 1501."""
-        dropped = 0
+    @property
+    def active(self) -> bool:
+        """Whether a round has begun and is not done."""
+        return self._steps is not None
+
+    def begin(self, *, at_rest: bool) -> None:
+        """Start a round, unless one is running."""
+        self._at_rest = at_rest
+        if self._steps is None:
+            self._steps = self._round()
+
+    def step(self) -> None:
+        """Run one step of the round, if any. Raises OMSRuntimeException 1501 and abandons the round."""
+        steps, self._steps = self._steps, None
+        if steps is not None and step(steps, self._gil_yield):
+            self._steps = steps
+
+    def stop(self) -> None:
+        """Abandon the round."""
+        steps, self._steps = self._steps, None
+        if steps is not None:
+            steps.close()
+
+    def _round(self) -> Steps[None]:
+        runner = self._runner
         while True:
-            self.blocked = False
-            segments = self._runner.storage.segments()
+            segments = runner.storage.segments()
+            yield from self.retention.expire(segments[-1].base_index)
             if len(segments) < 2 or self._backup_running():
-                return dropped
-            first, end_index = segments[0], segments[1].base_index
-            if keep_from is not None and end_index > keep_from:
-                return dropped
-            if end_index > self._runner.engine.reclaimed and not self._vacate(first, end_index, covered):
-                return dropped
-            self.blocked = end_index > covered + 1
-            if self.blocked or not self._drop(end_index):
-                return dropped
-            dropped += 1
+                return
+            oldest, end_index = segments[0], segments[1].base_index
+            if end_index > runner.engine.reclaimed:
+                if not (yield from self._is_due(oldest, end_index)) or not self._may_go(end_index):
+                    return
+                if not (yield from self._vacate(oldest, end_index)):
+                    return
+            if not self._may_go(end_index) or not self._drop(end_index):
+                return
 
-    def expire_topics(self, compacting: Partition | None) -> None:
-        """Trim Kafka's topics by their limits, also where other queues keep the segment. Raises 1501.
-
-        The partition that is being compacted is left for the next time, since its pass would have to begin again.
-        """
-        runner, starts = self._runner, {}
-        if not runner.engine.topics or runner.clock.monotonic() < self._expire_at:
-            return
-        self._expire_at = runner.clock.monotonic() + EXPIRE_INTERVAL
-        for queue in list(runner.engine.topics.values()):
-            for partition in queue.partitions:
-                start = self._expired_before(partition, runner.clock.now_ms())
-                if start > partition.start and partition is not compacting:
-                    starts[partition] = start
-                self._gil_yield()
-        if starts:
-            trimming.trim(runner, starts)
-
-    def _vacate(self, segment: SegmentInfo, end_index: int, covered: int) -> bool:
-        """Trim or copy all batches of a segment; False if too many are live or no snapshot covers it yet."""
-        held = self._scan(segment, end_index)
-        limits = self._limits(set(map(abs, held)), end_index)
-        delayed_partitions = {number for number, _, _, _ in self._delayed}
-        counted = limits.keys() - delayed_partitions
-        live = sum(of.beyond(limits[abs(number)]) for number, of in held.items() if abs(number) in counted)
-        live += self._waiting_bytes()
-        if live > segment.size_bytes * COPY_SHARE:
-            return False
-        if end_index > covered + 1:
-            self.blocked = True
-            return False
-        self._repack()
-        groups = self._live(segment.base_index, end_index, limits) if live else ()
-        self._switch([self._copy(group) for group in groups], held, limits)
-        if self._runner.replicated:
-            self._runner.change(lambda _, now_ms: Entry(now_ms, (Reclaim(end_index),)))
-        return True
+    def _may_go(self, end_index: int) -> bool:
+        return all(end_index <= first for first in self._runner.rewriting.values()) and self._release(end_index)
 
     def _backup_running(self) -> bool:
-        """Whether a backup is running."""
         runner = self._runner
         with runner.lock:
             return runner.backup_pins.any(runner.clock.monotonic())
 
-    def _switch(self, copies: list[int], held: dict[int, SegmentBatches], limits: dict[int, int]) -> None:
-        """Trim a segment's dead batches, and point the index to `copies`, the entries that now hold its live ones."""
+    # ---- whether to copy -----------------------------------------------------------------------------------------
+
+    def _is_due(self, oldest: SegmentInfo, end_index: int) -> Steps[bool]:
+        """Whether to vacate the oldest segment now."""
+        runner, clock = self._runner, self._runner.clock
+        factor = self._factor()
+        state = runner.storage.max_position(), factor
+        if state == self._done and clock.monotonic() < self._look_at:
+            return False
+        if self._kept_in((yield from self._scan(oldest, end_index))) <= oldest.size_bytes * COPY_SHARE:
+            return True
+        if (began := clock.monotonic()) < self._survey_at and factor == BUSY:
+            return False
+        survey = yield from self._survey()
+        active = runner.storage.segments()[-1]
+        full = active.base_position - oldest.base_position
+        if full > factor * survey.live + min(segment_bytes(runner), oldest.size_bytes) // 4:
+            for partition in survey.mixed:
+                yield from self._thin(partition, active.base_position)
+            kept = (yield from self._survey()).kept if survey.mixed else survey.kept
+            # Garbage that only a pass can remove must not keep the log turning.
+            least = factor if factor < AT_REST else factor * _THIN_SHARE
+            if runner.storage.max_position() - oldest.base_position > least * kept:
+                return True
+        now = clock.monotonic()
+        self._done, self._look_at = state, now + EXPIRE_INTERVAL
+        self._survey_at = now + min(_SURVEY_PAUSE * (now - began), 10.0)
+        return False
+
+    def _factor(self) -> float:
+        log = self._runner.local_log
+        if isinstance(log, Log) and log.room() < 4 * log.segment_bytes:
+            return DISK_FULL if log.in_headroom else DISK_SHORT
+        return AT_REST if self._at_rest else BUSY
+
+    def _survey(self) -> Steps[_Survey]:
         runner = self._runner
         with runner.lock:
+            partitions = [each for each in runner.engine.partitions.values() if each.start < each.end]
+        all_live = all_kept = 0.0
+        mixed = []
+        for partition in partitions:
+            while runner.indexes.add_up(partition.id):
+                yield cost(1 << 20)
+            batches, kept = runner.indexes.size(partition.id, _kept_from(runner.live.needed(partition)), partition.end)
+            if kept:
+                live, placed = min(runner.live.of_partition(partition), kept), 1 + PLACE.size * batches / kept
+                if partition is runner.engine.prepared.prepared_partition:
+                    kept = live
+                elif live < kept:
+                    mixed.append(partition)
+                elif partition.queue.compact and self._at_rest:  # each new row may have replaced an old one
+                    live -= min(runner.indexes.size(partition.id, partition.clean_end, partition.end).bytes, kept // 3)
+                overhead = _ENTRY_BYTES if partition.generation else 0
+                all_live += live * placed + overhead
+                all_kept += kept * placed + overhead
+            yield cost(messages=100)
+        return _Survey(all_live, all_kept, mixed)
+
+    def _thin(self, partition: Partition, position: int) -> Steps[None]:
+        """Remove a partition's settled messages that were stored before a position, if they are many."""
+        runner, now = self._runner, self._runner.clock.monotonic()
+        self._failed = {number: at for number, at in self._failed.items() if at > now}
+        if partition.id in self._failed or partition.queue.compact:
+            return
+        needed = runner.live.needed(partition)
+        end = min(needed.all_from, partition.visible, runner.indexes.end_before(partition.id, position))
+        end = max(batch_end(runner, partition, end), partition.compacted)
+        kept = runner.indexes.size(partition.id, _kept_from(needed), end).bytes
+        if runner.live.size(needed, end) + 4 * _ENTRY_BYTES > kept * _THIN_SHARE:
+            return
+        try:
+            yield from Thinning(runner, needed, end).steps()
+        except OMSRuntimeException as failure:
+            self._failed[partition.id] = now + EXPIRE_INTERVAL
+            if failure.kind == ErrorKind.DAMAGED:
+                self._failed[partition.id] = now + 86_400
+                _LOG.warning("%s keeps its settled messages: %s", runner.contents.place_of(partition.id), failure)
+            raise
+
+    def _scan(self, segment: SegmentInfo, end_index: int) -> Steps[Held]:
+        """List a segment's batches, once."""
+        if self._scanned is None or self._scanned[0] != segment.base_index:
+            held: Held = defaultdict(SegmentBatches)
+            for stored in self._entries(segment, end_index):
+                entry, spans = decode(stored.body)
+                label = entry.operations[0] if entry.operations else None
+                generation = label.number if isinstance(label, Generation) else 0
+                for placed, (_, size) in zip(entry.placed, spans, strict=True):
+                    held[placed.partition_id, generation].add(placed.base_offset + placed.count, size)
+                yield cost(stored.size, len(spans))
+            for batches in held.values():
+                batches.finish()
+            self._scanned = segment.base_index, held
+        return self._scanned[1]
+
+    def _entries(self, segment: SegmentInfo, end_index: int) -> Iterator[StoredEntry]:
+        first = max(segment.base_index, self._runner.engine.reclaimed)  # an earlier leader's segments ended elsewhere
+        return self._runner.storage.entries(first, end_index - 1)
+
+    def _kept_in(self, held: Held, *, trimmed: bool = False) -> int:
+        """The bytes of a segment that must be copied, at most. `trimmed`: the partitions' starts move no further."""
+        runner, size = self._runner, 0
+        for (number, generation), batches in held.items():
+            partition = runner.engine.partitions.get(number)
+            if partition is not None and generation in (0, partition.generation):
+                start = partition.start if trimmed else _kept_from(runner.live.needed(partition))
+                size += batches.beyond(start if generation else max(start, partition.compacted))
+        return size
+
+    # ---- copying and deleting ------------------------------------------------------------------------------------
+
+    def _vacate(self, segment: SegmentInfo, end_index: int) -> Steps[bool]:
+        """Trim or copy all batches of a segment; False if the disk has no room for that."""
+        runner = self._runner
+        held = yield from self._scan(segment, end_index)
+        self._trim(held)
+        if kept := self._kept_in(held, trimmed=True):
+            if not has_room(runner, min(self._wanted_room, kept)):
+                return False
+            try:
+                yield from self._copy(segment, end_index)
+            except OMSRuntimeException as failure:
+                if failure.kind == ErrorKind.DISK_FULL:
+                    text = "the disk is too full to free space: up to %s bytes must be moved first. Make room for them"
+                    _LOG.log(logging.DEBUG if self._wanted_room else logging.ERROR, text, f"{kept:,}")
+                    self._wanted_room = segment_bytes(runner) // 8
+                raise
+        self._wanted_room = 0
+        if runner.replicated:
+            runner.change(lambda _, now_ms: Entry(now_ms, (Reclaim(end_index),)))
+        return True
+
+    def _trim(self, held: Held) -> None:
+        """Delete the messages of a segment that all groups have settled."""
+        runner, starts = self._runner, dict[int, int]()
+        with runner.lock:  # from the decision to the entry, so that no group moves back in between
             runner.tick_locked()
-            trims = self._trims(held, limits)
-            if trims:
-                runner.stage_locked(Entry(runner.clock.now_ms(), trims))
+            for (number, _), batches in held.items():
+                if (partition := runner.engine.partitions.get(number)) is not None:
+                    end = batches.last_end(_kept_from(runner.live.needed_locked(partition)))
+                    if end > starts.get(number, partition.start):
+                        starts[number] = max(end, partition.compacted)
+            if starts:
+                runner.stage_locked(Entry(runner.clock.now_ms(), [Trim(*each) for each in starts.items()]))
         runner.flush()
-        for index in copies:  # only now: the index must never point to data that a crash can lose
-            entry = runner.storage.get(index)
-            decoded, spans = decode(entry.body)
-            for placed, (start, _) in zip(decoded.placed, spans, strict=True):
-                runner.indexes.relocate(placed.partition_id, placed.base_offset, entry.body_position + start)
-        for trim in trims:
-            runner.indexes.trim(trim.partition_id, trim.start)
+        for number, start in starts.items():
+            runner.indexes.trim(number, start)
+
+    def _copy(self, segment: SegmentInfo, end_index: int) -> Steps[None]:
+        """Append a segment's live batches again, and point the index to the copies."""
+        prepared = self._runner.engine.prepared.prepared_partition
+        undecided = prepared and self._runner.live.needed(prepared)
+        found: list[tuple[Placed, int, Batch]] = []
+        found_bytes = 0
+        for stored in self._entries(segment, end_index):
+            entry, spans = decode(stored.body)
+            for placed, (start, size) in zip(entry.placed, spans, strict=True):
+                base, position = placed.base_offset, stored.body_position + start
+                is_prepared = undecided and undecided.partition.id == placed.partition_id
+                if undecided and is_prepared and not undecided.count(base, base + placed.count):
+                    continue
+                if self._owner(placed, position):
+                    middle = start + HEADER.size
+                    batch = Batch(stored.body[start:middle], stored.body[middle : start + size], placed.count)
+                    found.append((placed, position, batch))
+                    found_bytes += size
+            if len(found) >= 1024 or found_bytes >= 1 << 20:
+                self._move(found)
+                yield cost(found_bytes, 4 * len(found))
+                found, found_bytes = [], 0
+            yield cost(stored.size, len(spans))
+        self._move(found)
+
+    def _owner(self, placed: Placed, position: int) -> Partition | None:
+        """The partition of a batch, if that still reads it from this position. Raises IndexDamaged."""
+        runner = self._runner
+        with runner.lock:  # an index is incomplete while it is rebuilt
+            partition = runner.engine.partitions.get(placed.partition_id)
+            if partition is None or placed.base_offset + placed.count <= partition.start:
+                return None
+            entry = runner.indexes.find(partition.id, placed.base_offset)
+        return partition if entry is not None and entry.position == position else None
+
+    def _move(self, found: list[tuple[Placed, int, Batch]]) -> None:
+        """Copy batches within one step. Each is checked again, since a pass may have replaced it in between."""
+        by_label: dict[Generation | None, Copies] = {}
+        for placed, position, batch in found:
+            if partition := self._owner(placed, position):
+                is_output = placed.base_offset < partition.compacted
+                label = Generation(partition.id, partition.generation) if is_output else None
+                if label not in by_label:
+                    by_label[label] = Copies(self._runner, label)
+                if not by_label[label].takes(batch):
+                    self._write(by_label[label])
+                by_label[label].add(placed, batch)
+        for copies in by_label.values():
+            self._write(copies)
+
+    def _write(self, copies: Copies) -> None:
+        for placed, position, _ in copies.write(urgent=True):
+            self._runner.indexes.relocate(placed.partition_id, placed.base_offset, position)
+            self._gil_yield()
 
     def _drop(self, end_index: int) -> bool:
         """Delete a vacated segment; False while a backup or another node needs it."""
         runner = self._runner
+        runner.flush()  # a purge or a deletion may be why a batch was not copied
         runner.indexes.sync()
         self._scanned = None
         with runner.reclaiming:  # not the runner's lock: a directory sync per file would block senders
             return not self._backup_running() and runner.storage.drop_before(end_index) > 0
 
-    def _scan(self, segment: SegmentInfo, end_index: int) -> dict[int, SegmentBatches]:
-        """A segment's batches by partition id, cached until it is deleted. Compaction output, which is out of offset
-        order, is listed under the negated id."""
-        if self._scanned is not None and self._scanned[0] == segment.base_index:
-            return self._scanned[1]
-        found: dict[int, SegmentBatches] = {}
-        self._delayed = []
-        partitions = self._runner.engine.partitions
-        for placed, data, kept in self._batches(segment.base_index, end_index):
-            key = -placed.partition_id if kept else placed.partition_id
-            held = found.get(key)
-            if held is None:
-                held = found[key] = SegmentBatches()
-            end = placed.base_offset + placed.count
-            held.add(end, len(data[1]))
-            if isinstance(partitions.get(placed.partition_id), DelayedPartition):
-                self._delayed.append((placed.partition_id, placed.base_offset, end, len(data[1])))
-        self._scanned = segment.base_index, found
-        return found
 
-    def _waiting_bytes(self) -> int:
-        """Bytes of pending delayed messages in the scanned segment."""
-        partitions = self._runner.engine.partitions
-        return sum(
-            size * delayed.pending_in(start, end) // (end - start)
-            for number, start, end, size in self._delayed
-            if isinstance(delayed := partitions.get(number), DelayedPartition)
-        )
-
-    def _repack(self) -> None:
-        """Move pending messages out of mostly fired batches, which would otherwise be kept whole until the last one
-        fires."""
-        for number, start, end, _ in self._delayed:
-            while self._repacked(number, start, end):
-                pass
-
-    def _repacked(self, number: int, start: int, end: int) -> bool:
-        """Move some of a batch's messages if worthwhile; return whether any moved."""
-        runner = self._runner
-        with runner.lock:
-            delayed = runner.engine.partitions.get(number)
-            if not isinstance(delayed, DelayedPartition) or not 0 < 2 * delayed.pending_in(start, end) <= end - start:
-                return False
-            entry = delays.decide_repack(runner.engine, runner.clock.now_ms(), delayed, range(start, end))
-            if entry.operations:
-                runner.stage_locked(entry)
-            return bool(entry.operations)
-
-    def _batches(self, base_index: int, end_index: int) -> Iterator[tuple[Placed, tuple[int, memoryview], bool]]:
-        """Each batch of a segment with its position and bytes, and whether a compaction kept it."""
-        first = max(base_index, self._runner.engine.reclaimed)  # an earlier leader's segments ended elsewhere
-        for entry in self._runner.storage.entries(first, end_index - 1):
-            self._gil_yield()
-            decoded, spans = decode(entry.body)
-            body = memoryview(entry.body)
-            kept = any(isinstance(operation, Generation) for operation in decoded.operations)
-            for placed, (start, size) in zip(decoded.placed, spans, strict=True):
-                yield placed, (entry.body_position + start, body[start : start + size]), kept
-
-    def _limits(self, partition_ids: set[int], end_index: int) -> dict[int, int]:
-        """Per partition that still exists: the offset below which messages of a segment may be deleted."""
-        runner = self._runner
-        with runner.lock:
-            now_ms = runner.tick_locked()
-            partitions = runner.engine.partitions
-            found = [partitions[number] for number in partition_ids if number in partitions]
-            consumed = [self._consumed(partition, end_index) for partition in found]
-        return {
-            partition.id: self._limit(partition, limit, now_ms)
-            for partition, limit in zip(found, consumed, strict=True)
-        }
-
-    @staticmethod
-    def _consumed(partition: Partition, end_index: int) -> int:
-        if partition.generation and partition.indexed == partition.generation and end_index <= partition.first_index:
-            return max(partition.start, partition.compacted)  # compaction rewrote the surviving messages
-        if partition.generation or partition.queue.compact:
-            return partition.start
-        groups = partition.queue.groups.values()
-        only_routed = groups and all(group.is_route for group in groups)  # the source of a route keeps its messages
-        if partition.queue.config.get("retention", "consumed") == "consumed" and not only_routed:
-            return max(partition.start, partition.consumed_before())
-        return partition.start
-
-    def _limit(self, partition: Partition, limit: int, now_ms: int) -> int:
-        """The offset below which retention allows deletion: consumed by all groups, older than `retention_age` seconds,
-        or beyond `retention_bytes`, whichever frees most."""
-        if partition.queue.compact:  # `expire_topics` trims those that have limits
-            return min(limit, partition.visible)
-        if partition.queue.topic is not None:
-            limit = max(partition.start, min(limit, self._stored_before(partition, now_ms - TOPIC_RETENTION_MS)))
-        return min(max(limit, self._expired_before(partition, now_ms)), partition.visible)
-
-    def _expired_before(self, partition: Partition, now_ms: int) -> int:
-        """The offset below which messages are beyond their queue's limit of age or size."""
-        age_ms, size = partition.queue.retention()
-        by_age = 0 if age_ms is None else self._stored_before(partition, now_ms - age_ms)
-        return by_age if size is None else max(by_age, self._within(partition, size, partition.visible))
-
-    def _stored_before(self, partition: Partition, time_ms: int) -> int:
-        """The first offset stored at or after a time; the partition's visible end if there is none."""
-        visible = partition.visible
-        entry = self._runner.indexes.find_time(partition.id, time_ms)
-        return visible if entry is None else min(entry.base_offset, visible)
-
-    def _within(self, partition: Partition, size_bytes: int, visible: int) -> int:
-        """The offset from which the newest messages fit in `size_bytes`, computed incrementally."""
-        find, number = self._runner.indexes.next, partition.id
-        start, end, held, generation = self._windows.get(number, (0, 0, 0, 0))
-        if start < partition.start or generation != partition.indexed:
-            start = end = partition.start
-            held = 0
-        while end < visible and (entry := find(number, end)) is not None:
-            held += entry.size
-            end = entry.base_offset + entry.count
-        while held > size_bytes and (entry := find(number, start)) is not None:
-            held -= entry.size
-            start = entry.base_offset + entry.count
-        self._windows[number] = start, end, held, partition.indexed
-        return start
-
-    def _live(
-        self, base_index: int, end_index: int, limits: dict[int, int]
-    ) -> Iterator[list[tuple[Placed, memoryview]]]:
-        """Yield a segment's live batches that were not copied yet, in groups that fit one entry."""
-        group: list[tuple[Placed, memoryview]] = []
-        size = 0
-        of: Partition | None = None
-        for placed, (position, data), _ in self._batches(base_index, end_index):
-            limit = limits.get(placed.partition_id)
-            end = placed.base_offset + placed.count
-            if limit is None or end <= limit:
-                continue
-            delayed = self._runner.engine.partitions.get(placed.partition_id)
-            if isinstance(delayed, DelayedPartition) and not delayed.pending_in(placed.base_offset, end):
-                continue
-            entry = self._runner.indexes.find(placed.partition_id, placed.base_offset)
-            if entry is None or entry.position != position:
-                continue
-            label = self._compacted(placed)
-            if group and (len(group) == _COPY_BATCHES or size + len(data) > _COPY_BYTES or label is not of):
-                yield group
-                group, size = [], 0
-            of = label
-            group.append((placed, memoryview(bytes(data))))  # a view would keep all of its entry in memory
-            size += len(data)
-        if group:
-            yield group
-
-    def _copy(self, group: list[tuple[Placed, memoryview]]) -> int:
-        """Append the stored bytes again, with the same offsets; returns the entry's index."""
-        of = self._compacted(group[0][0])
-        label = [Generation(of.id, of.generation)] if of is not None else []
-        runner = self._runner
-        batches = [
-            Batch(bytes(data[: HEADER.size]), bytes(data[HEADER.size :]), placed.count) for placed, data in group
-        ]
-        with runner.lock:
-            return runner.stage_locked(Entry(runner.clock.now_ms(), label, [placed for placed, _ in group], batches))
-
-    def _compacted(self, placed: Placed) -> Partition | None:
-        """The partition of a batch that a compaction kept, None for any other batch."""
-        partition = self._runner.engine.partitions.get(placed.partition_id)
-        return partition if partition is not None and placed.base_offset < partition.compacted else None
-
-    def _trims(self, held: dict[int, SegmentBatches], limits: dict[int, int]) -> list[Trim]:
-        """The `Trim` operations for the messages being deleted."""
-        partitions = self._runner.engine.partitions
-        ends = {number: of.last_end(limits[number]) for number, of in held.items() if number in limits}
-        return [
-            Trim(number, end)
-            for number, end in ends.items()
-            if number in partitions and end > partitions[number].start and not partitions[number].generation
-        ]
+def _kept_from(needed: Needed) -> int:
+    """The offset to which a partition can be trimmed. Between holes, only a pass moves its start."""
+    partition = needed.partition
+    first = min(needed.first, partition.visible)
+    return first if first >= partition.compacted else partition.start

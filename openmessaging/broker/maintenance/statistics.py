@@ -1,14 +1,13 @@
-"""Queue statistics: message totals, cheap enough to poll every second, and retained bytes."""
+"""Queue statistics: message totals, cheap enough to poll every second."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 import msgspec
 
 from openmessaging.broker import ranges
-from openmessaging.broker.queue import Partition, Queue
-from openmessaging.broker.runner import Runner
+from openmessaging.broker.queue import Queue
 
 
 class QueueTotals(msgspec.Struct, frozen=True, gc=False):
@@ -57,56 +56,3 @@ def _totals(queue: Queue) -> QueueTotals:
         sum(partition.pending for partition in queue.delayed_partitions.values()) if queue.delayed_partitions else 0
     )
     return QueueTotals(queue.name, stored, stored - gone, delayed, settled, lag, in_flight)
-
-
-class StoredBytes:
-    """Counts retained bytes incrementally, at a cost proportional to the change. Not thread-safe."""
-
-    def __init__(self, runner: Runner) -> None:
-        self._runner = runner
-        self._windows: dict[int, tuple[int, int, int, int]] = {}
-        """By partition: its generation, the offsets that were counted, from and to, and their bytes."""
-
-    def of(self, wanted: Callable[[str], bool]) -> int:
-        """Bytes of encoded batches in the queues selected by full name, excluding consumed ones that retention may
-        delete."""
-        runner = self._runner
-        with runner.lock:
-            queues = [queue for queue in runner.engine.queues.values() if wanted(queue.name)]
-            found = [(each, _first_needed(each), each.end) for queue in queues for each in queue.partitions]
-            found += [(each, each.floor, each.end) for queue in queues for each in queue.delayed_partitions.values()]
-            self._windows = {number: of for number, of in self._windows.items() if number in runner.engine.partitions}
-        return sum(self._count(*each) for each in found)
-
-    def of_partition(self, partition: Partition) -> int:
-        """Bytes of the batches that a partition holds."""
-        return self._count(partition, partition.start, partition.end)
-
-    def _count(self, partition: Partition, first: int, end: int) -> int:
-        find, number, generation = self._runner.indexes.find, partition.id, partition.indexed
-        before, start, counted, held = self._windows.get(number, (generation, first, first, 0))
-        if start > first or before != generation:  # a group moved back, or it was compacted
-            start = counted = first
-            held = 0
-        while start < first:
-            entry = find(number, start)
-            if entry is None or counted < first:  # the counted batches were deleted
-                start = counted = first
-                held = 0
-            elif entry.base_offset + entry.count > first:
-                break
-            else:
-                held -= entry.size
-                start = entry.base_offset + entry.count
-        while counted < end and (entry := self._runner.indexes.next(number, counted)) is not None:
-            held += entry.size
-            counted = entry.base_offset + entry.count
-        self._windows[number] = generation, start, counted, held
-        return held
-
-
-def _first_needed(partition: Partition) -> int:
-    queue = partition.queue
-    if queue.config.get("retention", "consumed") == "consumed" and queue.groups and not (queue.compact or queue.topic):
-        return max(partition.start, partition.consumed_before())
-    return partition.start

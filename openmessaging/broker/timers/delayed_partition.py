@@ -91,7 +91,7 @@ class DelayedPartition(Partition):
 
     def trim(self, start: int) -> None:
         """Delete the messages below an offset."""
-        self.start = start
+        super().trim(start)
         if start > self.floor:
             self._done_count -= (start - self.floor) - self.pending_in(self.floor, start)
             for number in range(self.floor // PIECE, start // PIECE):

@@ -102,28 +102,9 @@ def decide_reschedule(engine: Engine, now_ms: int, name: str, message_id: str, n
     headers = record.headers or {}
     headers["delayTime"] = max(0, new_due_ms - headers["bornTimestamp"])
     draft = Draft(engine, engine.limits, now_ms)
-    _wait_again(draft, partition, [record])
+    for batch in batches([record], now_ms):
+        draft.place_delayed(partition.queue.name, partition.number, batch, [due_ms(headers["bornTimestamp"], headers)])
     draft.operations.append(Leave(partition.id, [offset]))
-    return draft.entry()
-
-
-def decide_repack(engine: Engine, now_ms: int, partition: DelayedPartition, offsets: Sequence[int]) -> Entry:
-    """Move pending messages out of mostly finished batches to free their space, as many as fit one entry. No operations
-    if none is pending and readable."""
-    draft = Draft(engine, engine.limits, now_ms)
-    records: dict[int, Record] = {}
-    room = draft.room
-    for offset in offsets:
-        if room > 0 and partition.is_pending(offset):
-            try:
-                record = original(engine.contents, partition.id, offset)
-            except OMSRuntimeException:  # it stays where it is, and is copied as it is
-                continue
-            records[offset] = record
-            room -= size_of(record)
-    if records:
-        _wait_again(draft, partition, list(records.values()))
-        draft.operations.append(Leave(partition.id, list(records)))
     return draft.entry()
 
 
@@ -150,15 +131,6 @@ def _describe(engine: Engine, partition: DelayedPartition, offset: int) -> Delay
     due = due_ms(headers["bornTimestamp"], headers)
     name = partition.queue.name
     return DelayedInfo(headers["messageId"], name, partition.number, due, record.message_key, len(record.data))
-
-
-def _wait_again(draft: Draft, partition: DelayedPartition, records: list[Record]) -> None:
-    """Append messages to their delayed partition again."""
-    dues = [due_ms(headers["bornTimestamp"], headers) for record in records if (headers := record.headers)]
-    at = 0
-    for batch in batches(records, draft.now_ms):
-        draft.place_delayed(partition.queue.name, partition.number, batch, dues[at : at + batch.count])
-        at += batch.count
 
 
 def _find(engine: Engine, name: str, message_id: str) -> tuple[DelayedPartition, int] | None:

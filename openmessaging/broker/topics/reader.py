@@ -129,7 +129,7 @@ class TopicReader:
         if text := queue.config.get("filter"):
             matches = set(matching_offsets(stored.as_native(data), compile_condition(text), partition, entry))
             records = [each for each in records if base + each.delta in matches]
-        if data[ATTRIBUTES_AT] & EXPIRES and base >= partition.compacted:
+        if data[ATTRIBUTES_AT] & EXPIRES and base + entry.count > partition.clean_end:
             with runner.lock:
                 expiries = runner.contents.expiries(partition.id, base, base + entry.count)
             now_ms = runner.clock.now_ms()

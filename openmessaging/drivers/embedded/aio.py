@@ -14,7 +14,6 @@ from inspect import iscoroutinefunction, signature
 from typing import TYPE_CHECKING, Any
 
 from openmessaging.broker.atomic.resends import ResendSearch
-from openmessaging.broker.maintenance.statistics import StoredBytes
 from openmessaging.broker.ownership import queues_of
 from openmessaging.broker.receiving.direct import OnDelivery, WaitingFetch
 from openmessaging.broker.runner import Runner
@@ -51,7 +50,6 @@ class EmbeddedDriver(DriverDefaults):
     def __init__(self, blocking: BlockingEmbeddedDriver) -> None:
         self._blocking = blocking
         self.runner = blocking.runner
-        self._stored_bytes = StoredBytes(self.runner)
         self._senders: dict[asyncio.AbstractEventLoop, LoopSender] = {}
         self._search: ResendSearch | None = None
         self._searching = threading.Lock()
@@ -133,7 +131,7 @@ class EmbeddedDriver(DriverDefaults):
 
     def stored_bytes(self, wanted: Callable[[str], bool]) -> int:
         """Return the bytes stored in queues whose names match `wanted`. Not thread-safe."""
-        return self._stored_bytes.of(wanted)
+        return self.runner.live.of(wanted)
 
     def is_leased(self, lease_id: int) -> bool:
         """Whether a lease holds messages that are not settled."""

@@ -162,7 +162,7 @@ class ClusterNode(Node):
         if store.maintenance.disk_log is not None:  # a server reports disk problems itself
             store.maintenance.disk_log.stop()
         driver = BlockingEmbeddedDriver(store, lambda: None)
-        driver.outdated_nodes = self.outdated_nodes
+        driver.outdated_nodes = store.maintenance.reclaimer.retention.outdated_nodes = self.outdated_nodes
         return EmbeddedDriver(driver)
 
     def outdated_nodes(self) -> list[str]:

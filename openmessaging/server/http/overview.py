@@ -1,4 +1,4 @@
-"""Endpoints for broker totals and live rates."""
+"""Endpoints for broker totals, disk use and live rates."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
+from openmessaging.broker.maintenance.live import Holder
 from openmessaging.broker.maintenance.statistics import QueueTotals
 from openmessaging.model.destination import DEAD_LETTER_SUFFIX, DEFAULT_NAMESPACE, full_name
 from openmessaging.model.errors import OMSDestinationException
@@ -18,6 +19,7 @@ from openmessaging.server.http.router import Route, tagged
 from openmessaging.server.http.streams import EVENT_STREAM, event, event_stream
 from openmessaging.server.rates import RateSampler, Sample, Series
 from openmessaging.serving.security import Action
+from openmessaging.system.threads import in_thread
 from openmessaging.wire import software
 
 
@@ -41,6 +43,17 @@ class Overview(msgspec.Struct, rename="camel"):
     """Messages delivered and not yet settled."""
     dead_letters: int
     """Dead letters that were not sent back."""
+
+
+class DiskUse(msgspec.Struct, rename="camel"):
+    """What holds the store's space, among the queues that the client may see."""
+
+    log_bytes: int | None
+    """The size of the log; null unless the client may see all queues."""
+    live_bytes: int
+    """Bytes of the messages that are still needed."""
+    holders: list[Holder]
+    """The hundred largest."""
 
 
 class RatesQuery(msgspec.Struct, forbid_unknown_fields=True):
@@ -83,6 +96,20 @@ async def _letters(request: Request, totals: QueueTotals) -> int:
         return 0
 
 
+async def disk(request: Request) -> DiskUse:
+    """GET /v1/disk"""
+    seen = {each.name for each in request.driver.totals()}
+    runner = request.app.node.driver.runner
+    if runner is None:
+        return DiskUse(None, 0, [])
+    log_bytes = None
+    if request.identity.mask("") & Action.LOOK:
+        log_bytes = runner.storage.max_position() - runner.storage.min_position()
+        seen.add("")
+    holders = [each for each in await in_thread(runner.live.holders) if each.queue in seen]
+    return DiskUse(log_bytes, sum(each.live_bytes for each in holders), holders[:100])
+
+
 async def rates(request: Request) -> Series | Response:
     """GET /v1/rates"""
     query: RatesQuery = request.query
@@ -118,6 +145,10 @@ ROUTES: list[Route] = tagged(
         Route(
             method="GET", path="/v1/overview", handler=overview, summary="Totals of all queues",
             description="Only queues that the user may see count.", answer=Overview,
+        ),
+        Route(
+            method="GET", path="/v1/disk", handler=disk, summary="What holds the disk space",
+            description="Only queues that the user may see count.", answer=DiskUse,
         ),
         Route(
             method="GET", path="/v1/rates", handler=rates, query=RatesQuery, answer=Series, errors=(1403, 1404),

@@ -10,7 +10,6 @@ from typing import TypeVar
 
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry, TopicOperation
-from openmessaging.broker.maintenance.statistics import StoredBytes
 from openmessaging.broker.queue import Queue
 from openmessaging.broker.runner import Runner
 from openmessaging.broker.topics.reader import TopicReader
@@ -36,7 +35,6 @@ class Topics:
         self.runner = runner
         self.engine = runner.engine
         self.reader = TopicReader(runner)
-        self.sizes = StoredBytes(runner)
         self.scanning = asyncio.Lock()
         """Held by the one thread that may search by time or count bytes."""
         self.queue_name = partial(names.queue_name, runner.engine)

@@ -63,6 +63,13 @@ def capacity_for(entry_bytes: int, ordinary: int) -> int:
     return max(ordinary, need + max(need // 8, 512 * 1024) + 4096)
 
 
+def usable_bytes(free: int, capacity: int, spare: Spare | None) -> int:
+    """The ordinary entries that fit into a spare file, and into the segments of a size that free space allows."""
+    reserve = reserve_bytes(capacity)
+    ready = spare.capacity - reserve_bytes(spare.capacity) if spare else 0
+    return ready + max(free - 2 * reserve, 0) // capacity * (capacity - reserve)
+
+
 def fill_zeros(file: File, start: int, end: int) -> None:
     """Write zeros durably, in pieces small enough not to delay other syncs."""
     for at in range(start, end, len(ZEROS)):
@@ -80,13 +87,13 @@ class Spare:
         self.capacity = capacity
         self.path = os.path.join(directory, name + SPARE_SUFFIX)
 
-    def make(self, *, zero_fill: bool) -> None:
+    def make(self, *, zero_fill: bool, headroom: int = 0) -> None:
         """Reserve the space. Raises OSError (ENOSPC when there is none); nothing is left behind then.
 
-        As much again as a segment keeps back must stay free beside it: snapshots and indexes need room to be written
-        on a full disk, for without a snapshot no segment can be dropped.
+        `headroom` must stay free beside it, and at least twice its reserve: snapshots and indexes need room to be
+        written on a full disk, for without a snapshot no segment can be dropped.
         """
-        if self._disk.free_bytes(self._directory) < self.capacity + 2 * reserve_bytes(self.capacity):
+        if self._disk.free_bytes(self._directory) < self.capacity + max(2 * reserve_bytes(self.capacity), headroom):
             raise OSError(errno.ENOSPC, "no space for a segment", self.path)
         file = self._disk.open(self.path, create=True)
         try:

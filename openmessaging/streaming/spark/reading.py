@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import pairwise
 from typing import Any
@@ -34,6 +34,8 @@ class Range(InputPartition):
     partition: int
     start: int
     end: int
+    thinned_out: int = 0
+    """The messages that the queue lacked when a batch query was planned. A stream must miss none."""
 
 
 def bounds(mq: AccessPoint, options: Options) -> tuple[dict[int, int], dict[int, int]]:
@@ -61,8 +63,12 @@ def ranges(starts: Sequence[int], ends: Sequence[int], at_least: int | None) -> 
 
 def _all(mq: AccessPoint, info: QueueInfo, part: Range) -> Iterator[Chunk]:
     driver, reached = chunks.driver_of(mq), part.start
-    may_shrink = bool(info.config.get("compact"))
-    for chunk in chunks.read(driver, info.name, part.partition, part.start, part.end, may_shrink=may_shrink):
+    if chunks.thinned_out(mq, info) is None:
+        may_shrink = bool(info.config.get("compact"))
+        found = chunks.read(driver, info.name, part.partition, part.start, part.end, may_shrink=may_shrink)
+    else:
+        found = chunks.read_whole(mq, info.name, part.partition, part.start, part.end, part.thinned_out)
+    for chunk in found:
         reached = chunk.offsets[-1] + 1
         yield chunk
     if reached < part.end:  # either those offsets have no messages, or the partition has become shorter
@@ -81,8 +87,10 @@ class BatchReader(DataSourceReader):
         """The ranges. Those of a compacted queue are whole partitions, since a task must see all messages of a key."""
         with self._options.connect() as mq:
             start, end = bounds(mq, self._options)
-            is_compacted = chunks.driver_of(mq).describe_queue(mq.full(self._options.queue)).config.get("compact")
-        return ranges([*start.values()], [*end.values()], None if is_compacted else self._options.min_partitions)
+            info = chunks.driver_of(mq).describe_queue(mq.full(self._options.queue))
+            gone = chunks.thinned_out(mq, info) or 0
+        at_least = None if info.config.get("compact") else self._options.min_partitions
+        return [replace(each, thinned_out=gone) for each in ranges([*start.values()], [*end.values()], at_least)]
 
     def read(self, partition: InputPartition) -> Iterator[Any]:
         """The batches of a range. If there is no range, Spark passes a partition of its own."""

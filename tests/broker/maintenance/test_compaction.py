@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from openmessaging.broker.admin import Admin
+from openmessaging.broker.entry import CommitOffset, Entry
 from openmessaging.broker.maintenance import compaction
 from openmessaging.model.batch import HOLE, decode
 from openmessaging.model.message import Record
@@ -23,6 +24,7 @@ TABLE = "default://prices"
 def _small():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(compaction, "MIN_DIRTY", 4)
+        patch.setattr("openmessaging.broker.maintenance.steps.STEP_COST", 10)
         yield
 
 
@@ -117,15 +119,15 @@ def test_tombstones_go_when_they_are_old_and_settled(client, clock):
     compact(client)
     assert stored(client) == [(1, "b", "1"), (2, "a", ""), (3, "c", "1")]
     clock.advance(11)
-    for number in range(3):
+    for number in range(4):
         put(client, ("c", str(number)))
     compact(client)
     assert (2, "a", "") in stored(client)  # a group has not seen it
-    assert client.receive(group) == ["1", "", "1", "2"]
+    assert client.receive(group) == ["1", "", "3"]
     for number in range(5):
         put(client, ("c", str(number)))
     compact(client)
-    assert [key for _, key, _ in stored(client)] == ["b", "c", "c"]
+    assert [key for _, key, _ in stored(client)] == ["b", "c"]
 
 
 def test_a_group_skips_what_is_gone_and_its_lag_is_right(client):
@@ -198,10 +200,11 @@ def test_a_view_holds_compaction_back(client, clock):
     put(client, *[("a", str(body)) for body in range(9, 20)])
     put(client, ("end", ""))
     client.store.maintenance.compactor.begin()
+    client.store.maintenance.compactor.step()
+    assert runner.rewriting
     late = views.open({number: 5}, clock.monotonic())
-    for _ in range(5):
-        client.store.maintenance.compactor.step()
-    assert client.store.maintenance.compactor.active
+    compact(client)
+    assert stored(client)[0] == (0, "a", "0")
     clock.advance(61)
     assert code_of(views.renew, late, clock.monotonic()) == 1418
     compact(client)
@@ -217,8 +220,8 @@ def test_the_log_shrinks_and_other_queues_stay(tmp_path, clock):
         if number % 100 == 0:
             client.send("y" * 50, queue="default://kept")
     assert len(client.runner.storage.segments()) > 4
-    for _ in range(40):
-        client.store.maintenance.work(full_round=True)
+    compact(client)
+    client.maintain()
     assert len(client.runner.storage.segments()) <= 2
     expected = [f"399 {'x' * 50}"] * 10
     assert [body for _, _, body in stored(client)][-10:] == expected
@@ -242,12 +245,84 @@ def test_more_keys_than_one_pass_takes(client):
     assert len(left) < 300
 
 
+def test_every_table_has_its_turn_in_a_round_and_then_rests(client, clock):
+    names = [f"{TABLE}{number}" for number in range(5)]
+    for name in names:
+        client.admin.create_queue(name, 1, {"compact": True})
+        for _ in range(2):
+            client.send(*[Record(b"x", str(key)) for key in range(20)], queue=name)
+    compact(client)
+    assert [client.admin.describe_queue(name).messages for name in names] == [20] * 5
+    end = client.runner.storage.max_index()
+    clock.advance(86_400)
+    compact(client)
+    assert client.runner.storage.max_index() == end
+
+
+def test_a_table_that_fails_does_not_take_the_turns_of_others(client, monkeypatch):
+    client.admin.create_queue("default://damaged", 1, {"compact": True})
+    client.send(*[Record(b"x", "k")] * 5, queue="default://damaged")
+    place, read = client.runner.indexes.find(1, 0).position, client.runner.storage.read
+    table(client)
+    put(client, *[("k", "x")] * 5)
+    monkeypatch.setattr(client.runner.storage, "read", lambda at, size: bytes(size) if at == place else read(at, size))
+    assert code_of(compact, client) == code_of(compact, client) == 1501
+    compact(client)
+    assert len(stored(client)) == 1
+
+
+def test_bytes_count_and_not_messages(client):
+    table(client)
+    for _ in range(2):
+        put(client, ("document", "x" * 40_000))
+    compact(client)
+    assert len(stored(client)) == 1
+    before = client.runner.rewritten_bytes
+    for _ in range(50):
+        put(client, ("counter", "1"))
+        compact(client)
+    assert client.runner.rewritten_bytes == before
+
+
+def test_one_deletion_among_many_rows_frees_a_large_value_within_an_hour(client, clock):
+    table(client)
+    put(client, ("document", "x" * 40_000), *[(str(key), "x") for key in range(50)])
+    compact(client)
+    put(client, ("document", ""))
+    compact(client)
+    clock.advance(3600)
+    compact(client)
+    assert client.runner.live.of(bool) < 2000
+
+
+def test_the_tombstones_of_an_idle_table_go(client, clock):
+    table(client)
+    put(client, *[(f"{key:0100}", "") for key in range(200)])
+    compact(client)
+    clock.advance(86_401)
+    compact(client)
+    assert len(stored(client)) == 1
+
+
+def test_a_kafka_group_does_not_keep_tombstones(client, clock):
+    table(client, tombstone_age=1)
+    group = client.join("abandoned", TABLE)
+    commit = CommitOffset(group.id, group.cursors[0].partition.id, 0, 0)
+    client.runner.change(lambda _, now_ms: Entry(now_ms, [commit]))
+    put(client, ("a", "1"), ("a", ""), ("b", ""), ("c", "1"))
+    clock.advance(2)
+    compact(client)
+    assert stored(client) == [(3, "c", "1")]
+
+
 def test_a_purge_during_a_pass_wins(client):
     table(client)
     put(client, *[("a", str(number)) for number in range(10)])
     put(client, ("b", "0"))
     compactor = client.store.maintenance.compactor
     compactor.begin()
+    compactor.step()
+    assert client.runner.rewriting
     assert client.admin.purge_queue(TABLE) == 11
     compact(client)
     assert stored(client) == []

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from openmessaging.broker.maintenance import steps
 from openmessaging.broker.maintenance.reclaim import SegmentBatches
 from openmessaging.broker.store import StoreOptions, open_memory
 from openmessaging.simulation.clock import SimulatedClock
@@ -29,12 +30,12 @@ def size_of(directory: Path) -> int:
     return sum(path.stat().st_size for path in (directory / "log").glob("*.seg"))
 
 
-def test_nothing_goes_without_a_snapshot(client):
+def test_nothing_goes_without_a_snapshot(client, monkeypatch):
     group = client.join()
     fill(client)
     client.receive(group, 1000)
-    assert client.store.maintenance._reclaimer.run(-1) == 0
-    assert client.store.maintenance._reclaimer.blocked
+    monkeypatch.setattr(client.store.maintenance.snapshots, "save", lambda *_: None)
+    client.maintain()
     assert client.runner.storage.min_index() == 0
 
 
@@ -62,7 +63,7 @@ def test_without_a_group_nothing_is_consumed(client):
 
 
 def test_what_is_older_than_the_age_goes(client, clock):
-    client.admin.create_queue(QUEUE, 1, {"retention": "keep", "retention_age": 60})
+    client.admin.create_queue(QUEUE, 1, {"retention": "keep", "retention_age": 100})
     group = client.join()
     fill(client, 100)
     clock.advance(50)
@@ -70,12 +71,12 @@ def test_what_is_older_than_the_age_goes(client, clock):
     client.receive(group, 1000)
     client.maintain()
     assert first(client) == 0  # consumed, and kept all the same
-    clock.advance(20)
-    client.maintain()
-    assert 0 < first(client) <= 100
     clock.advance(60)
     client.maintain()
-    assert first(client) > 100
+    assert first(client) == 100
+    clock.advance(60)
+    client.maintain()
+    assert first(client) == 200
 
 
 def test_what_is_beyond_the_size_goes_oldest_first(client):
@@ -144,15 +145,6 @@ def test_many_small_batches_are_copied_in_groups(tmp_path):
     client.close()
 
 
-def test_a_small_batch_that_is_copied_does_not_keep_its_entry_in_memory(client):
-    client.send(b"small")
-    fill(client)
-    oldest, following = client.runner.storage.segments()[:2]
-    limits = dict.fromkeys(client.runner.engine.partitions, 0)
-    group = next(client.store.maintenance._reclaimer._live(oldest.base_index, following.base_index, limits))
-    assert all(len(data.obj) == len(data) for _, data in group)
-
-
 def test_what_is_needed_in_full_stays(client):
     client.join()
     fill(client)
@@ -160,24 +152,19 @@ def test_what_is_needed_in_full_stays(client):
     assert client.runner.storage.min_index() == 0
 
 
-def test_a_queue_deleted_while_its_messages_are_copied_leaves_nothing_behind(client):
+@pytest.mark.parametrize("done", range(0, 160, 20))
+def test_a_queue_deleted_while_its_messages_are_copied_leaves_nothing_behind(client, monkeypatch, done):
+    monkeypatch.setattr(steps, "STEP_COST", 1)
     group = client.join()
     client.send("slow", queue=SLOW)
-    client.join(queue=SLOW)
     fill(client)
     client.receive(group, 1000)
-    client.store.maintenance.snapshot()
-    reclaimer = client.store.maintenance._reclaimer
-    segments = client.runner.storage.segments()
-    held = reclaimer._scan(segments[0], segments[1].base_index)
-    limits = reclaimer._limits(set(held), segments[1].base_index)
-    groups = list(reclaimer._live(segments[0].base_index, segments[1].base_index, limits))
+    for _ in range(done):
+        client.store.maintenance.work(full_round=True)
     number = client.runner.engine.queue(SLOW).partitions[0].id
     client.admin.delete_queue(SLOW)
-    copies = [reclaimer._copy(group) for group in groups]
-    assert len(copies) == 1
-    reclaimer._switch(copies, held, limits)
-    reclaimer._drop(segments[1].base_index)
+    client.maintain()
+    assert len(client.runner.storage.segments()) == 1
     assert client.runner.indexes.next(number, 0) is None
     assert code_of(client.browse, SLOW) == 1404
     client.send("again", queue=SLOW)
@@ -297,5 +284,6 @@ def test_what_a_segment_holds_of_a_partition():
     held = SegmentBatches()
     for end, size in ((10, 100), (20, 50), (5, 7), (30, 1)):  # the third is a copy of an older one
         held.add(end, size)
+    held.finish()
     assert [held.beyond(limit) for limit in (0, 4, 5, 10, 19, 20, 30)] == [158, 158, 151, 51, 51, 1, 0]
     assert [held.last_end(limit) for limit in (0, 4, 5, 12, 99)] == [0, 0, 5, 10, 30]

@@ -1,10 +1,9 @@
 """How many bytes queues hold: what was sent, without what all groups have consumed, whatever happened in between."""
 
-import random
 import uuid
 
 import openmessaging.blocking as oms
-from openmessaging.broker.maintenance.statistics import QueueTotals, StoredBytes, totals
+from openmessaging.broker.maintenance.statistics import QueueTotals, totals
 from openmessaging.drivers.embedded import driver as embedded
 from openmessaging.model.access_point import parse
 from tests.broker.harness import QUEUE, Broker
@@ -17,7 +16,7 @@ def test_it_counts_what_is_needed_and_goes_on_from_there() -> None:
     url = f"oms:memory:{uuid.uuid4().hex}"
     with oms.connect(url) as access_point, access_point.create_producer() as producer:
         driver = embedded.open_blocking(parse(url), {})
-        counted = StoredBytes(driver.runner)
+        counted = driver.runner.live
 
         def of(name: str) -> int:
             return counted.of(lambda queue: queue == name)
@@ -44,25 +43,6 @@ def test_it_counts_what_is_needed_and_goes_on_from_there() -> None:
         assert of(ORDERS) < 6_000
         access_point.resource_manager().delete_queue("orders")
         assert of(ORDERS) == 0
-        driver.close()
-
-
-def test_counting_on_gives_what_counting_anew_gives() -> None:
-    url = f"oms:memory:{uuid.uuid4().hex}"
-    chance = random.Random(7)
-    with oms.connect(url) as access_point, access_point.create_producer() as producer:
-        driver = embedded.open_blocking(parse(url), {})
-        going_on = StoredBytes(driver.runner)
-        with access_point.create_pull_consumer("orders", group="kitchen") as consumer:
-            for _ in range(200):
-                if chance.random() < 0.6:
-                    bodies = [b"x" * chance.randrange(200) for _ in range(chance.randrange(1, 5))]
-                    producer.send([producer.create_message("orders", body) for body in bodies])
-                elif (message := consumer.receive(timeout=0.01)) is not None:
-                    message.ack()
-                    consumer.flush()
-                anew = StoredBytes(driver.runner).of(lambda _: True)
-                assert going_on.of(lambda _: True) == anew
         driver.close()
 
 

@@ -10,6 +10,7 @@ import pytest
 
 import openmessaging.blocking as oms
 from tests.servers import Serving, memory, patient, serving
+from tests.serving.security.helpers import add_user
 from tests.waiting import PATIENCE
 
 
@@ -41,6 +42,27 @@ def fresh(client: httpx.Client, queue: str | None = None) -> dict:
         seen = events(response, 4)
     assert [name for name, _ in seen] == ["series", "now", "sample", "sample"]
     return seen[-1][1]
+
+
+def test_what_holds_the_disk(node: Serving) -> None:
+    with oms.connect(node.url) as mq:
+        mq.send("letters", bytes(5000))
+    found = httpx.get(f"{node.http}/v1/disk").json()
+    size = found["liveBytes"]
+    assert 5000 < size < found["logBytes"]
+    assert found["holders"] == [{"queue": "default://letters", "reason": "no_group", "group": "", "liveBytes": size}]
+    series = f'oms_store_live_bytes{{queue="default://letters",reason="no_group"}} {size}\n'
+    assert series in httpx.get(f"{node.http}/metrics").text
+
+
+def test_a_user_sees_only_the_space_of_its_own_queues(tmp_path) -> None:
+    tokens = {name: add_user(tmp_path / "users.json", name, f"send,manage default://{name}") for name in ("ann", "bob")}
+    with serving(str(tmp_path), http={"listen": "127.0.0.1:0"}) as node:
+        for name, token in tokens.items():
+            with oms.connect(node.url, {"ACCOUNT_KEY": token}) as mq:
+                mq.send(name, b"x")
+        found = httpx.get(f"{node.http}/v1/disk", headers={"Authorization": f"Bearer {tokens['ann']}"}).json()
+    assert (found["logBytes"], [each["queue"] for each in found["holders"]]) == (None, ["default://ann"])
 
 
 def test_sums_over_all_queues(node: Serving, client: httpx.Client, queue: str) -> None:

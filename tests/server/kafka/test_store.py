@@ -6,7 +6,6 @@ from contextlib import contextmanager
 import pytest
 
 from openmessaging.broker.maintenance import compaction
-from openmessaging.broker.maintenance.statistics import StoredBytes
 from openmessaging.broker.maintenance.verify import verify
 from openmessaging.broker.queue import TOPIC_RETENTION_MS
 from openmessaging.broker.store import StoreOptions, open_store
@@ -40,7 +39,7 @@ def maintain(path, after_ms):
     clock = SimulatedClock(SystemClock().now_ms() + after_ms)
     store = open_store(str(path), StoreOptions(segment_bytes=SEGMENT_BYTES), clock=clock, background=False)
     try:
-        sizes = StoredBytes(store.runner)
+        sizes = store.runner.live
         sizes.of(bool)
         for _ in range(3):
             store.maintenance.work(full_round=True)
@@ -105,7 +104,7 @@ def test_a_topics_age_limit_holds_beside_a_topic_that_keeps_the_segment(tmp_path
 
 
 def test_compaction_keeps_binary_keys_apart_and_takes_only_null_for_a_tombstone(tmp_path):
-    pairs = [(bytes(50_000), b"\xff"), (b"", b"empty"), (b"1", b"gone"), (b"1", b"\xfe"), (None, b"gone")]
+    pairs = [(bytes(10_000), b"\xff"), (b"", b"empty"), (b"1", b"gone"), (b"1", b"\xfe"), (None, b"gone")]
     with opened(tmp_path) as (wire, _):
         times = dict.fromkeys(("retention.ms", "delete.retention.ms", "max.compaction.lag.ms"), "3600000")
         wire.create("t", settings={"cleanup.policy": "compact", **times})
@@ -113,7 +112,7 @@ def test_compaction_keeps_binary_keys_apart_and_takes_only_null_for_a_tombstone(
         assert (refused.error_code, [x.batch_index for x in refused.record_errors]) == (Error.INVALID_RECORD, [1])
         for some in (pairs, [(b"2", b"\xff")], [(bytes(5000), b"last")]):
             wire.produce("t", batch(*(record(*pair) for pair in some)))
-    assert maintain(tmp_path, 0) > 50_000
+    assert maintain(tmp_path, 0) > 15_000
     assert 5000 < maintain(tmp_path, 7_200_000) < 6000
     with opened(tmp_path) as (wire, native):
         expected = {1: b"", 3: b"1", 5: b"2", 6: bytes(5000)}

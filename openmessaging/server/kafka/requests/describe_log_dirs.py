@@ -17,7 +17,8 @@ async def handle(client: Client, request: m.DescribeLogDirsRequest) -> m.Describ
     def measure() -> None:
         for topic, queue in queues.items():
             chosen = [each for each in queue.partitions if request.topics is None or (topic, each.number) in wanted]
-            sizes = [m.DescribeLogDirsPartition(each.number, client.topics.sizes.of_partition(each)) for each in chosen]
+            size = client.topics.runner.indexes.size
+            sizes = [m.DescribeLogDirsPartition(x.number, size(x.id, x.start, x.end).bytes) for x in chosen]
             result.topics += [m.DescribeLogDirsTopic(topic, sizes)] if sizes else []
 
     with client.reporting(result):

@@ -1,0 +1,64 @@
+"""Deletes the messages that are beyond their queue's limit of age or size."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from openmessaging.broker.maintenance.steps import Steps, cost
+from openmessaging.broker.queue import Partition
+from openmessaging.broker.runner import Runner
+from openmessaging.broker.topics import trimming
+
+EXPIRE_INTERVAL = 60.0
+"""Seconds between checks while no segment fills up."""
+
+
+class Retention:
+    """Applies `retention_age` and `retention_bytes`. Called by one thread."""
+
+    def __init__(self, runner: Runner) -> None:
+        self._runner = runner
+        self._check_at = 0.0
+        self._segment = -1
+        self.outdated_nodes: Callable[[], Sequence[str]] = tuple
+        """Names the nodes of a cluster that could not read a trim between holes."""
+
+    def expire(self, segment: int) -> Steps[None]:
+        """Trim the partitions if it is time, or the newest segment is another than before. Raises 1501."""
+        runner, starts = self._runner, {}
+        if runner.clock.monotonic() < self._check_at and segment == self._segment:
+            return
+        check_at = runner.clock.monotonic() + EXPIRE_INTERVAL
+        with runner.lock:
+            limited = [queue for queue in runner.engine.queues.values() if queue.retention() != (None, None)]
+        for queue in limited:
+            for partition in queue.partitions:
+                while queue.retention()[1] is not None and runner.indexes.add_up(partition.id):
+                    yield cost(1 << 20)
+                yield cost(messages=20)
+        for partition in [each for queue in limited for each in queue.partitions if each.start < each.visible]:
+            start = self._expired_before(partition)
+            if start <= partition.start or (start < partition.compacted and self.outdated_nodes()):
+                continue
+            if partition.id in runner.rewriting:  # its pass would have to begin again
+                check_at = 0.0
+            else:
+                starts[partition] = start
+        if starts:
+            trimming.trim(runner, starts)
+        self._check_at, self._segment = check_at, segment
+
+    def _expired_before(self, partition: Partition) -> int:
+        """The offset below which messages are too old, or without which the partition still has its size."""
+        runner = self._runner
+        age_ms, size = partition.queue.retention()
+        by_age = 0 if age_ms is None else runner.live.stored_before(partition, runner.clock.now_ms() - age_ms)
+        if size is None:
+            return by_age
+        with runner.lock:  # or a purge between the two lookups would shift the bytes
+            start, end = partition.start, partition.visible
+            excess = runner.indexes.size(partition.id, start, end).bytes - size
+            if excess <= 0:
+                return by_age
+            entry = runner.indexes.at_byte(partition.id, start, excess)
+        return max(by_age, end if entry is None else min(entry.base_offset, end))

@@ -1,0 +1,59 @@
+"""What holds a store's space, read from its files without opening it."""
+
+from __future__ import annotations
+
+import os
+import random
+from contextlib import nullcontext
+from typing import cast
+
+from openmessaging.broker import snapshot
+from openmessaging.broker.engine import Engine
+from openmessaging.broker.entry import decode
+from openmessaging.broker.maintenance.live import Holder, LiveBytes
+from openmessaging.broker.stored import Contents
+from openmessaging.model.errors import error
+from openmessaging.storage import inspect
+from openmessaging.storage.cache import OpenFiles
+from openmessaging.storage.files import failed
+from openmessaging.storage.index import PartitionIndexes
+from openmessaging.storage.interface import EntryKind
+from openmessaging.storage.snapshot import SnapshotStore
+from openmessaging.system import Clock, Disk
+
+
+def holders_in(directory: str, disk: Disk, clock: Clock) -> list[Holder]:
+    """The live bytes of a store that may be in use, the largest first. It reads the log after the newest snapshot.
+
+    Raises OMSRuntimeException 1501 if files are damaged or missing, 1101 for those of a newer release.
+    """
+    engine = Engine(cast("Contents", None), random.Random(0))  # noqa: S311 - applying reads and draws nothing
+    indexes, files = PartitionIndexes(None, os.path.join(directory, "index")), OpenFiles(disk)
+    applied = -1
+    added: list[tuple[int, ...]] = []
+    try:
+        if found := SnapshotStore(disk, os.path.join(directory, "snapshots")).newest():
+            applied = found[0]
+            snapshot.load(engine, found[1])
+        ends = {number: each.end for number, each in engine.partitions.items()}
+        for item in inspect.dump(directory, disk, from_index=applied + 1):
+            if item.problem is not None or item.index <= applied:  # the last entry may be half written
+                continue
+            if item.index > applied + 1:
+                raise error(1501, f"entry {applied + 1} cannot be read", next_step="Run `oms store verify`")
+            engine.durable = applied = item.index
+            if item.kind == EntryKind.DATA:
+                entry, spans = decode(item.body)
+                engine.apply_entry(entry, applied, 0, spans, lambda *batch: added.append(batch))
+        ends = {number: max(ends.get(number, 0), each.compacted) for number, each in engine.partitions.items()}
+        for number, end in ends.items():
+            if engine.partitions[number].start < end:
+                indexes.look_at(files, number, end)
+        for number, base_offset, *rest in added:
+            if number in ends and base_offset >= ends[number]:
+                indexes.add(number, base_offset, *rest)
+        return LiveBytes(engine, indexes, nullcontext(), clock).holders()
+    except OSError as failure:
+        raise failed(f"cannot read {failure.filename or directory}", failure) from failure
+    finally:
+        files.clear()

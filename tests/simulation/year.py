@@ -1,0 +1,278 @@
+"""A year of one store: jobs, long retries, dead letters, delays, tables, limits of age and size, queues that come and
+go, backups, restores and crashes. Maintenance runs in small steps between them, and its writes may fail.
+
+Contents are compared with a model. At rest, the disk holds at most twice the model's live bytes plus three segments,
+and nothing is written. Over the year, maintenance rewrites at most 1.5 times the bodies that were sent.
+"""
+
+from __future__ import annotations
+
+import copy
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from unittest import mock
+
+from openmessaging.broker.maintenance import steps
+from openmessaging.broker.maintenance.backups import BackupAdmin
+from openmessaging.broker.maintenance.usage import holders_in
+from openmessaging.broker.store import StoreOptions, open_store
+from openmessaging.model.batch import decode
+from openmessaging.model.message import Record
+from openmessaging.model.spi import Delivery
+from openmessaging.simulation.seeds import main
+from openmessaging.storage.backup_series import series_for, series_in, write_store_backup
+from openmessaging.storage.restore import restore_backup
+from tests.broker.stores import SMALL, Client, disk_bytes
+from tests.simulation.broker import DiskFaults
+
+JOBS, BY_AGE, BY_SIZE, PASSING = (f"default://{name}" for name in ("jobs", "by-age", "by-size", "passing"))
+TABLES = "default://prices", "default://documents"
+GROUPS = {"workers": {}, "ordered": {"order": "key"}}
+DAY = 86_400
+AGE, SIZE = 10 * DAY, 20_000
+OVERHEAD = 170
+"""The most that a message takes beside its body: headers, its place in an entry, and its index entry."""
+LETTER_OVERHEAD = 300
+
+
+@dataclass
+class Model:
+    """What must be there. Each body is sent once."""
+
+    due: dict[str, dict[bytes, int]] = field(default_factory=lambda: {name: {} for name in GROUPS})
+    """By group, when each unsettled job may be delivered."""
+    dead: list[bytes] = field(default_factory=list)
+    tables: dict[str, dict[str, bytes]] = field(default_factory=lambda: {name: {} for name in TABLES})
+    by_age: dict[bytes, int] = field(default_factory=dict)
+    by_size: list[bytes] = field(default_factory=list)
+    passing: list[bytes] = field(default_factory=list)
+
+
+class YearRun(DiskFaults):
+    """One run."""
+
+    def __init__(self, seed: int) -> None:
+        super().__init__(seed)
+        self.model = Model()
+        self.backups: dict[int, Model] = {}
+        self.root = "/store"
+        self.number = self.sent = self.rewritten = self.series = 0
+        self._open()
+        admin = self.client.admin
+        admin.create_queue(JOBS, self.random.choice((1, 2)), {})
+        admin.create_queue(BY_AGE, 1, {"retention": "keep", "retention_age": AGE})
+        admin.create_queue(BY_SIZE, 1, {"retention": "keep", "retention_bytes": SIZE})
+        for name in TABLES:
+            admin.create_queue(name, 1, {"compact": True})
+        self._work()
+
+    def run(self) -> str:
+        """Run 365 days and check; return the trace hash."""
+        actions: list[Callable[[], None]] = (
+            [self._jobs] * 40 + [self._work] * 25 + [self._delay] * 8 + [self._update] * 14 + [self._limited] * 6
+            + [self._pass_by] * 2 + [self._back_up] * 3 + [self._rest] * 3
+            + [self._crash, self._kill, self._lose_indexes, self._empty_a_table, self._restore]
+        )  # fmt: skip
+        with mock.patch.object(steps, "STEP_COST", self.random.choice((150, 1_000, 10_000))):
+            for _ in range(365):
+                self.random.choice(actions)()
+                self.client.runner.flush()
+                self._maintain()
+                self.clock.advance(DAY)
+            self._rest()
+            assert self.rewritten <= 1.5 * self.sent, f"{self.rewritten:,} bytes were rewritten for {self.sent:,}"
+            for _ in range(400):
+                self.clock.advance(DAY)
+                self._step(False)
+            self._work(failures=0)
+            assert not any(self.model.due.values()), "jobs are lost"
+            self._rest()
+        return self.disk.trace_hash()
+
+    def _open(self) -> None:
+        self.disk.fail_write_in = self.disk.fail_sync_in = 0
+        options = StoreOptions(segment_bytes=SMALL)
+        store = open_store(self.root, options, disk=self.disk, clock=self.clock, chance=self.random, background=False)
+        self.client = Client(store)
+        self.client.sequence = self.number
+
+    def _bodies(self, count: int, sizes: tuple[int, ...] = (100, 1_000, 3_000)) -> list[bytes]:
+        first, self.number = self.number, self.number + count
+        size = self.random.choice(sizes)
+        self.sent += count * size
+        return [(b"%d" % number).ljust(size) for number in range(first, self.number)]
+
+    # ---- what users do
+
+    def _jobs(self) -> None:
+        for _ in range(self.random.randint(1, 4)):
+            bodies = self._bodies(self.random.choice((1, 4, 10)))
+            self.client.send(*[Record(body, body[:8].decode()) for body in bodies], queue=JOBS)
+            for due in self.model.due.values():
+                due.update(dict.fromkeys(bodies, 0))
+
+    def _delay(self) -> None:
+        delays = {body: self.random.choice((1,) * 12 + (30, 360)) * DAY for body in self._bodies(12)}
+        for due in self.model.due.values():
+            due.update({body: self.clock.now_ms() + 1000 * delay for body, delay in delays.items()})
+        self.client.send_later(delays, queue=JOBS)
+
+    def _work(self, failures: float = 0.02) -> None:
+        client = self.client
+        for name, settings in GROUPS.items():
+            group, due = client.join(name, JOBS, max_delivery=100, **settings), self.model.due[name]
+            while found := client.fetch(group):
+                for delivery, offset, record in _messages(found):
+                    assert record.data in due, f"{record.data[:8]!r} came again"
+                    assert due.pop(record.data) <= self.clock.now_ms(), f"{record.data[:8]!r} came early"
+                    if self.random.random() >= failures:
+                        client.ack(group, delivery, [offset])
+                    elif name == "workers" and self.random.random() < 0.5:
+                        self.model.dead.append(record.data)
+                        client.reject(group, delivery, [offset])
+                    else:
+                        delay = self.random.choice((1, 7, 300)) * DAY
+                        due[record.data] = self.clock.now_ms() + 1000 * delay
+                        client.nack(group, delivery, delay, offsets=[offset])
+            assert min(due.values(), default=sys.maxsize) > self.clock.now_ms() - 2000 * DAY, "a job is overdue"
+
+    def _update(self) -> None:
+        name, keys, count, size = self.random.choice(((TABLES[0], 150, 30, 300), (TABLES[1], 3, 1, 20_000)))
+        self._put(name, [(str(self.random.randrange(keys)), body) for body in self._bodies(count, (size,))])
+
+    def _empty_a_table(self) -> None:
+        name = self.random.choice(TABLES)
+        self._put(name, [(key, b"") for key in ["none", *self.model.tables[name]]])
+
+    def _put(self, name: str, rows: list[tuple[str, bytes]]) -> None:
+        self.client.send(*[Record(body, key) for key, body in rows], queue=name)
+        self.model.tables[name] = {key: body for key, body in (self.model.tables[name] | dict(rows)).items() if body}
+
+    def _limited(self) -> None:
+        for old, large in zip(self._bodies(4), self._bodies(4, (1_000, 8_000)), strict=True):
+            self.model.by_age[old] = self.client.send(old, queue=BY_AGE).store_ms
+            self.client.send(large, queue=BY_SIZE)
+            self.model.by_size.append(large)
+
+    def _pass_by(self) -> None:
+        if self.model.passing:
+            self.random.choice((self.client.admin.delete_queue, self.client.admin.purge_queue))(PASSING)
+        self.model.passing = [] if self.model.passing else self._bodies(40)
+        for body in self.model.passing:
+            self.client.send(body, queue=PASSING)
+
+    def _back_up(self) -> None:
+        admin = BackupAdmin()
+        admin.runner = self.client.runner
+        plan = admin.begin_backup()
+        read = partial(admin.read_backup, plan.id)
+        self.series += write_store_backup(self.disk, f"{self.root}-backup", plan, read, lambda *_: self._step())[1]
+        admin.end_backup(plan.id)
+        self.backups[plan.index] = copy.deepcopy(self.model)
+
+    def _restore(self) -> None:
+        if self.backups:
+            index, self.model = self.random.choice(list(self.backups.items()))
+            source = series_for(series_in(self.disk, f"{self.root}-backup"), index, None)
+            self.root, self.backups = self.root + "+", {}
+            restore_backup(self.disk, source, self.root, index, lambda *_: None)
+            self._kill()
+            self._rest()
+
+    def _lose_indexes(self) -> None:
+        self.disk.kill()
+        for folder in (f"{self.root}/index", f"{self.root}/timers"):
+            for name in self.disk.list(folder):
+                self.disk.remove(f"{folder}/{name}")
+        self._open()
+
+    # ---- maintenance, and the checks
+
+    def _step(self, full_round: bool = True) -> None:
+        runner = self.client.runner
+        before = runner.rewritten_bytes
+        self.client.store.maintenance.work(full_round=full_round)
+        self.rewritten += runner.rewritten_bytes - before
+
+    def _maintain(self) -> None:
+        self._step()
+        fails = self.random.random() < 0.04
+        if fails:
+            self.random.choice((self._fail_write, self._fail_sync))()
+        for _ in range(self.random.randrange(6)):
+            self._try(partial(self._step, False))
+        if fails:
+            self.disk.fail_write_in = self.disk.fail_sync_in = 0
+            self._try(self.client.runner.flush)
+
+    def _rest(self) -> None:
+        for seconds in (0, 61, 10, 1, 1):
+            self.clock.advance(seconds)
+            self._step()
+            for _ in range(5_000):
+                if self.client.store.maintenance.active:
+                    self._step(False)
+        assert not self.client.store.maintenance.active, "maintenance does not end"
+        live, size = self._check_contents(), disk_bytes(self.disk, self.root)
+        assert size <= 2 * live + 3 * SMALL, f"{size:,} bytes on disk for {live:,} live ones"
+        runner = self.client.runner
+        assert runner.live.of(bool) <= 1.5 * live + SMALL // 2, "a quota counts too much"
+        assert holders_in(self.root, self.disk, self.clock) == runner.live.holders()
+        before = runner.rewritten_bytes
+        for _ in range(10):
+            self.clock.advance(1)
+            self._step()
+        assert runner.rewritten_bytes == before, "an idle store writes"
+
+    def _check_contents(self) -> int:
+        """Compare the queues with the model, and return its live bytes."""
+        model, now_ms = self.model, self.clock.now_ms()
+        for name, rows in model.tables.items():
+            newest = {record.message_key: record.data for record in self._read(name)}
+            assert {key: body for key, body in newest.items() if body} == rows, f"{name} differs"
+        dead, passing, by_age, by_size, _ = (
+            [record.data for record in self._read(name)]
+            for name in (f"{JOBS}.workers.dead-letter", PASSING, BY_AGE, BY_SIZE, JOBS)
+        )
+        assert (dead, passing) == (model.dead, model.passing)
+        assert {body for body, ms in model.by_age.items() if now_ms - ms <= 1000 * AGE} <= set(by_age)
+        assert all(now_ms - model.by_age[body] <= 1000 * (AGE + 62) for body in by_age), "messages outlive their age"
+        assert by_size == model.by_size[len(model.by_size) - len(by_size) :]
+        assert by_size == model.by_size or _size(by_size) >= SIZE, "retention by size has deleted too much"
+        assert sum(map(len, by_size[1:])) < SIZE
+        delayed = self.client.admin.describe_queue(JOBS).delayed
+        for name, due in model.due.items():
+            assert self.client.admin.describe_group(JOBS, name).lag + delayed == len(due)
+        jobs = {body for due in model.due.values() for body in due}
+        values = [body for rows in model.tables.values() for body in rows.values()]
+        return _size([*jobs, *values, *dead, *passing, *by_age, *by_size]) + LETTER_OVERHEAD * len(dead)
+
+    def _read(self, name: str) -> list[Record]:
+        if name not in self.client.runner.engine.queues:
+            return []
+        info, found = self.client.admin.describe_queue(name), []
+        for partition in range(info.partitions):
+            at = 0
+            while messages := _messages(self.client.admin.browse(name, partition, at, 100, None)):
+                found += [record for _, _, record in messages]
+                at = messages[-1][1] + 1
+        assert info.messages == len(found), f"{name} reports {info.messages} messages, and has {len(found)}"
+        return found
+
+
+def _messages(deliveries: list[Delivery]) -> list[tuple[Delivery, int, Record]]:
+    return [
+        (each, each.base_offset + place, record)
+        for each in deliveries
+        for place, record in enumerate(decode(each.data)[2][each.first : each.last], each.first)
+    ]
+
+
+def _size(bodies: list[bytes]) -> int:
+    return sum(len(body) + OVERHEAD for body in bodies)
+
+
+if __name__ == "__main__":
+    sys.exit(main(YearRun))
