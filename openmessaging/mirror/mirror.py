@@ -7,13 +7,16 @@ source that cannot be read by offset is consumed by a group, which acknowledges 
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import nullcontext, suppress
+from itertools import pairwise
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
+from openmessaging.mirror.hold import PREFIX, Hold
 from openmessaging.mirror.plan import Plan, Step, general_losses, step_of
 from openmessaging.mirror.reader import Taken, after, base_of, begin_at, taken
 from openmessaging.mirror.writer import PATIENCE, State, Writer
@@ -34,6 +37,7 @@ from openmessaging.model.spi import (
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
 
+_LOG = logging.getLogger("openmessaging.mirror")
 MESSAGES = 1_000
 """Messages in one step: read, stored, and then the position moves."""
 MAX_BYTES = 8 << 20
@@ -41,6 +45,8 @@ FINISH = 5.0
 """Seconds that a mirror which is stopped waits for the batch that it is writing."""
 WAIT = 1.0
 """Seconds that a following mirror waits at the end of a partition before checking for new priority partitions."""
+HOLD_INTERVAL = 10.0
+"""Seconds between the moves of the group that holds messages in the source."""
 QUIET = 2.0
 """Seconds without a message after which a source that is consumed counts as read to its end."""
 REMEMBERED = 100_000
@@ -99,11 +105,13 @@ class Mirror:
         """Copy the queues and return the number of messages copied.
 
         Raises the systems' errors, OMSMessageFormatException 1413 for a body too large for the target, and
-        OMSRuntimeException 1418 if the saved positions do not match the source or the target.
+        OMSRuntimeException 1418 if the saved positions do not match the source or the target. It raises 1501, after
+        copying the rest, if a directory or `oms serve` has deleted messages that were not copied.
         """
         source, target = await self._from.get_driver(), await self._to.get_driver()
         state, producers = State(self._state_path), _Producers(target, self.name)
         copied = 0
+        gaps: list[str] = []
 
         def count(queue: str, more: int) -> None:
             nonlocal copied
@@ -115,9 +123,11 @@ class Mirror:
                 for step in plan.steps:
                     run = _Run(source, target, step, self.name, state, producers, self._start, self._follow, count)
                     await run.prepare()
-                    group.create_task(run.copy())
+                    group.create_task(run.copy(gaps if self._from.is_own else None))
         except BaseExceptionGroup as failures:
             raise _first(failures) from failures
+        if gaps:
+            raise _lost(gaps)
         return copied
 
 
@@ -135,6 +145,16 @@ class _Producers:
             if number not in self._opened:
                 self._opened[number] = await self._target.open_producer(f"mirror.{self._name}.{number}")
         return self._opened[number]
+
+
+class _Start(NamedTuple):
+    """Where the copying of a partition begins."""
+
+    producer: ProducerEpoch | None
+    position: int
+    since_ms: int | None
+    """When resuming from a file, the checkpoint's time."""
+    is_new: bool
 
 
 class _Run:
@@ -164,6 +184,8 @@ class _Run:
         self._was_there = step.is_there
         self._progress = progress
         self._browses = Capability.BROWSE in source.capabilities
+        self._positions: dict[int, int] = {}
+        """By partition, the offset before which all is in the target."""
         self._numbers = self._browses and Capability.UNIQUE in target.capabilities
 
     async def prepare(self) -> None:
@@ -192,25 +214,52 @@ class _Run:
             with suppress(OMSUnsupportException):  # the plan says that settings are not copied
                 await self._target.update_queue(self._queue, {"retention": "keep"})
 
-    async def copy(self) -> None:
-        """Copy until the end that the source has now, or for ever."""
+    async def copy(self, gaps: list[str] | None) -> None:
+        """Copy until the end that the source has now, or for ever.
+
+        A source that is a store of ours has `gaps`, to which deleted offsets are added. It also holds the others.
+        """
         if not self._browses:
             await self._consume()
             return
-        known = 0
+        hold, hold_at = Hold(self._source, self._queue, self._name), 0.0
         async with asyncio.TaskGroup() as group:
             while True:
                 info = await self._source.describe_queue(self._queue)
-                for number in range(known, len(info.offsets)):
-                    group.create_task(self._copy_partition(info, number))
-                known = len(info.offsets)
+                for number in range(len(self._positions), len(info.offsets)):
+                    start = await self._position(info, number)
+                    self._positions[number] = start.position
+                    group.create_task(self._copy_partition(info, number, start, gaps))
+                if gaps is not None and time.monotonic() >= hold_at:
+                    await hold.move(info, self._positions)
+                    hold_at = time.monotonic() + HOLD_INTERVAL
                 if not self._follow:
                     break
                 await asyncio.sleep(WAIT)
+                if gaps:
+                    raise _lost(gaps)
+        if gaps is not None:
+            await hold.move(await self._source.describe_queue(self._queue), self._positions)
 
-    async def _copy_partition(self, info: QueueInfo, number: int) -> None:
-        end = info.offsets[number][1]
-        producer, position, since = await self._position(info, number)
+    async def _gap(self, number: int, position: int, offsets: list[int], holes_before: int) -> list[str]:
+        """Describe the first offsets that a read from a position has passed over, if their messages were deleted."""
+        if offsets[-1] - position < len(offsets) or self._step.source.config.get("compact"):
+            return []
+        info = await self._source.describe_queue(self._queue)
+        # Kafka's transactions leave offsets without a message too, but those count as messages here.
+        has_holes = info.messages < sum(end - first for first, end in info.offsets)
+        for before, found in pairwise([position - 1, *offsets]):
+            if found > before + 1 and (before + 1 < info.offsets[number][0] or (has_holes and found > holes_before)):
+                text = f"{self._queue}, partition {number}: offsets {before + 1} to {found - 1} were deleted"
+                _LOG.warning("%s before they were copied", text)  # at once, since the position is about to pass them
+                return [text]
+        return []
+
+    async def _copy_partition(self, info: QueueInfo, number: int, start: _Start, gaps: list[str] | None) -> None:
+        first, end = info.offsets[number]
+        producer, position, since, is_new = start
+        if gaps is None:
+            position = max(position, first)
         base = base_of(info, number)
         there: set[str] = set()
         """Ids that the last run stored after its last checkpoint."""
@@ -221,6 +270,7 @@ class _Run:
                     await self._writer.write(left, producer)
             if producer is None:
                 self._state.save(self._queue, number, position)
+            self._positions[number] = position
             self._progress(self._queue, count)
 
         while self._follow or position < end:
@@ -229,16 +279,23 @@ class _Run:
             if not deliveries:
                 if self._follow:
                     continue
+                if gaps is not None:
+                    gaps += await self._gap(number, position, [end], end if is_new else 0)
                 break
             messages = taken(deliveries, base)
+            offsets = [each.offset or 0 for each in messages]
+            gap = [] if gaps is None else await self._gap(number, position, offsets, end if is_new else 0)
             position = after(deliveries, messages)
             if not self._follow:
+                position = min(position, end)  # what has arrived meanwhile is left for the next run
                 messages = [each for each in messages if each.offset is None or each.offset < end]
             if since is not None:
                 there, since = await self._writer.stored_since(since), None
             left = [each for each in messages if each.message_id not in there]
             there.difference_update([each.message_id for each in messages])  # a redriven message repeats its id
             await _finishing(store(left, position, len(messages)))
+            if gaps is not None:
+                gaps += gap
 
     async def _read(self, number: int, position: int, wait: float) -> list[Delivery]:
         """Read from the source, retrying for `PATIENCE` seconds if it is unreachable."""
@@ -251,8 +308,7 @@ class _Run:
                     raise
                 await asyncio.sleep(WAIT)
 
-    async def _position(self, info: QueueInfo, number: int) -> tuple[ProducerEpoch | None, int, int | None]:
-        """The named producer (or None), the start offset and, when resuming from a file, the checkpoint's time."""
+    async def _position(self, info: QueueInfo, number: int) -> _Start:
         first, end = info.offsets[number]
         producer = mark = None
         if self._numbers:
@@ -266,19 +322,19 @@ class _Run:
             begin = await begin_at(self._source, info, number, self._start)
             if producer is None:
                 self._state.save(self._queue, number, begin)
-            return producer, begin, None
+            return _Start(producer, begin, None, True)
         if reached > end:
             text = f"{self._queue}, partition {number} ends at {end}, the mirror {self._name!r} was at {reached}"
             raise error(1418, text, next_step="It is another queue than before: give the mirror another --name")
         if producer is None and reached > first and not self._was_there:
             text = f"{self._queue} is not in the target any more, the mirror {self._name!r} was at {reached}"
             raise error(1418, text, next_step="Give the mirror another --name to begin anew")
-        return producer, max(reached, first), None if mark is None else mark.at_ms
+        return _Start(producer, reached, None if mark is None else mark.at_ms, False)
 
     async def _consume(self) -> None:
         """Consume with the mirror's own group, and acknowledge messages once they are in the target."""
         config = GroupConfig(start=self._start, invisible_time=_INVISIBLE)
-        spec = SubscriptionSpec(self._queue, f"mirror.{self._name}", config)
+        spec = SubscriptionSpec(self._queue, PREFIX + self._name, config)
         subscription = await self._source.subscribe(spec)
         mark = self._state.mark(self._queue, 0)
         # Messages that a crashed mirror stored but did not acknowledge can be redelivered at any time, and a crashed
@@ -318,6 +374,13 @@ async def _finishing(work: Awaitable[None]) -> None:
         with suppress(TimeoutError, OMSRuntimeException):  # the next run finds out what was stored
             await asyncio.wait_for(task, FINISH)
         raise
+
+
+def _lost(gaps: list[str]) -> OMSRuntimeException:
+    more = f" (and {len(gaps) - 1:,} more gaps)" if len(gaps) > 1 else ""
+    return error(
+        1501, f"{gaps[0]} before they were copied{more}", next_step="Run the mirror again to go on without them"
+    )
 
 
 def _first(failures: BaseExceptionGroup[BaseException]) -> BaseException:
