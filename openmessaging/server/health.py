@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 
 import msgspec
 
-from openmessaging.broker.maintenance.disk_log import FULL_BYTES
+from openmessaging.broker.maintenance.disk_log import is_full
 from openmessaging.broker.runner import Runner
 
 BEAT = 0.5
@@ -104,7 +104,7 @@ def problems(
         else:
             if free < section.disk_free_bytes:
                 found["low"] = f"the disk has {free:,} bytes left, the minimum is {section.disk_free_bytes:,}"
-            if free < FULL_BYTES:
+            if is_full(free, runner):
                 found["full"] = f"the disk is full ({free:,} bytes left): sends may be refused until space is freed"
     if lag >= section.loop_lag:
         found["late"] = f"the event loop was late by {lag:.1f} s"

@@ -141,6 +141,8 @@ class Log:
         self._spare: Spare | None = None
         self._spares_made = 0
         self._keeps_headroom = False
+        self.headroom = 0
+        """The free bytes that ordinary entries must leave, as of the last segment."""
         self.in_headroom = False
         """Whether the newest segment has taken from the headroom. It is then for `reserved` entries only."""
         self._unpublished: dict[Segment, tuple[Spare, bytes]] = {}
@@ -455,8 +457,12 @@ class Log:
             if reserved and version == self._active.version and self._position + taken <= self._active.hard_end:
                 return
             if failure.errno in NO_SPACE:
+                kept = f" (the last {self.headroom:,} bytes are kept for freeing space)" if self.headroom else ""
                 raise error(
-                    1501, f"the disk of {self._directory} is full", next_step=_NO_SPACE_STEP, kind=ErrorKind.DISK_FULL
+                    1501,
+                    f"the disk of {self._directory} is full{kept}",
+                    next_step=_NO_SPACE_STEP,
+                    kind=ErrorKind.DISK_FULL,
                 ) from failure
             reason = f"cannot create a segment in {self._directory}: {failure.strerror or failure}"
             raise error(1501, reason, next_step="Check the disk and the directory's permissions") from failure
@@ -485,11 +491,12 @@ class Log:
 
     def _headroom(self) -> int:
         segments = self._list.all
-        if not self._keeps_headroom or len(segments) < 2:
-            return 0
-        space = self.disk.free_bytes(self._directory) + self._position - self.min_position()
-        largest = max(each.capacity for each in segments)
-        return min(5 * largest // 2, space // 4)  # one for the copies, one for acknowledgements, and their reserves
+        if self._keeps_headroom:
+            space = self.disk.free_bytes(self._directory) + self._position - self.min_position()
+            # A segment for the copies, one for acknowledgements, and their reserves.
+            wanted = 5 * max(each.capacity for each in segments) // 2
+            self.headroom = min(wanted, space // 4) if len(segments) > 1 else 0
+        return self.headroom
 
     def _set_in_headroom(self, inside: bool) -> None:
         with self._lock:

@@ -67,7 +67,7 @@ import openmessaging.blocking as oms
 
 with oms.connect("oms:embedded://" + sys.argv[1], {"segment_bytes": 1 << 18}) as mq, mq.create_producer() as producer:
     mq.resource_manager().create_queue("prices", compact=True)
-    producer.send([producer.create_message("prices", bytes(1000), key=str(number)) for number in range(150)])
+    producer.send([producer.create_message("prices", bytes(1000), message_key=str(key)) for key in range(150)])
     producer.send(producer.create_message("jobs", b"delay", delay=86400))
     with mq.create_pull_consumer("jobs", group="workers") as consumer:
         producer.send(producer.create_message("jobs", b"retry"))

@@ -7,7 +7,7 @@ segments from being reclaimed meanwhile.
 from __future__ import annotations
 
 import hashlib
-import os
+import os.path
 
 from openmessaging.broker import snapshot
 from openmessaging.broker.runner import Runner

@@ -108,7 +108,7 @@ class Compactor:
                     self._turns[partition.id] = _Turns(runner.clock.monotonic(), left, due.has_tombstones)
             except OMSRuntimeException as failure:  # it must neither take the others' turns nor fill the log
                 turns.retry_at = now + min(2**turns.failures - 1, REVIEW_INTERVAL)
-                turns.failures += 1
+                turns.failures, turns.seen = turns.failures + 1, ()
                 if turns.failures == 3 and failure.code == Code.STORAGE_SERVICE_ERROR:
                     _LOG.warning("%s cannot be compacted: %s", runner.contents.place_of(partition.id), failure)
                 raise
@@ -118,8 +118,11 @@ class Compactor:
         """The pass that a partition is due for; otherwise sets when to look again."""
         runner, now = self._runner, self._runner.clock.monotonic()
         start, clean_end, end = partition.start, partition.clean_end, _cleanable_end(runner, partition)
-        turns.look_at = now
-        if end < max(partition.compacted, start + 1) or partition.id in runner.rewriting:
+        if partition.id in runner.rewriting:
+            return None
+        is_held = end < (runner.contents.before(partition.id, partition.visible) or 0)  # by a view or a minimum lag
+        turns.look_at = now if is_held else now + 60.0
+        if end < max(partition.compacted, start + 1):
             return None
         clean_bytes = runner.indexes.size(partition.id, start, clean_end).bytes
         dirty_bytes = runner.indexes.size(partition.id, clean_end, end).bytes
@@ -137,8 +140,7 @@ class Compactor:
                 review_at = turns.read_at + max(REVIEW_INTERVAL, clean_bytes / _REVIEW_RATE)
         if review_at <= now:
             return Pass(runner, partition, end, self.max_keys, min_gain=_GAIN)
-        if end >= (runner.contents.before(partition.id, partition.visible) or 0):  # no view or minimum lag holds it
-            turns.look_at = min(review_at, now + min(overdue_in, 60.0))
+        turns.look_at = min(turns.look_at, review_at, now + overdue_in)
         return None
 
     def _overdue_in(self, partition: Partition) -> float:

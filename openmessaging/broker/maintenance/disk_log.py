@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 from openmessaging.broker.runner import Runner
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.storage.log import Log
 from openmessaging.system import Clock
 from openmessaging.system.clock import Flag
 
@@ -100,11 +101,17 @@ class DiskLog:
         except OSError as cause:
             text = f"{where} cannot be read: {cause.strerror or cause}. Check the disk, then open the store again"
             return {"gone": (logging.ERROR, text)}
-        if free < FULL_BYTES:
+        if is_full(free, runner):
             text = f"{where} is full ({free:,} bytes left), and sends may be refused"
             return {"full": (logging.ERROR, f"{text}. Free space or let consumers catch up")}
         refused = self.refused
         return {} if refused is None else {"full": (logging.ERROR, _describe(refused))}
+
+
+def is_full(free_bytes: int, runner: Runner | None) -> bool:
+    """Whether a store with so much free space may refuse sends."""
+    log = runner and runner.local_log
+    return free_bytes < FULL_BYTES + (log.headroom if isinstance(log, Log) else 0)
 
 
 def _describe(failure: OMSRuntimeException) -> str:

@@ -19,11 +19,12 @@ from openmessaging.broker.maintenance.gil_yield import GilYield
 from openmessaging.broker.maintenance.live import Needed
 from openmessaging.broker.maintenance.retention import EXPIRE_INTERVAL, Retention
 from openmessaging.broker.maintenance.rewrite import Copies, Thinning, batch_end, has_room, segment_bytes
-from openmessaging.broker.maintenance.steps import Steps, cost, step
+from openmessaging.broker.maintenance.steps import STEP_COST, Steps, cost, step
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.runner import Runner
 from openmessaging.model.batch import HEADER, Batch
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
+from openmessaging.storage.index import IndexDamaged
 from openmessaging.storage.interface import SegmentInfo, StoredEntry
 from openmessaging.storage.log import Log
 
@@ -72,6 +73,8 @@ class SegmentBatches:
         return self._ends[dead - 1] if dead else 0
 
 
+_Found = tuple[Placed, int, Batch]
+"""A live batch with its position."""
 Held = dict[tuple[int, int], SegmentBatches]
 """A segment's batches by partition id and the generation that they are the output of, 0 for none."""
 
@@ -308,26 +311,24 @@ class Reclaimer:
         """Append a segment's live batches again, and point the index to the copies."""
         prepared = self._runner.engine.prepared.prepared_partition
         undecided = prepared and self._runner.live.needed(prepared)
-        found: list[tuple[Placed, int, Batch]] = []
-        found_bytes = 0
+        found: dict[Generation | None, list[_Found]] = defaultdict(list)
+        held = 0
         for stored in self._entries(segment, end_index):
             entry, spans = decode(stored.body)
             for placed, (start, size) in zip(entry.placed, spans, strict=True):
-                base, position = placed.base_offset, stored.body_position + start
-                is_prepared = undecided and undecided.partition.id == placed.partition_id
-                if undecided and is_prepared and not undecided.count(base, base + placed.count):
+                base, position, middle = placed.base_offset, stored.body_position + start, start + HEADER.size
+                partition = self._owner(placed, position)
+                if partition is None or (undecided and partition is prepared and not undecided.count(base, base + 1)):
                     continue
-                if self._owner(placed, position):
-                    middle = start + HEADER.size
-                    batch = Batch(stored.body[start:middle], stored.body[middle : start + size], placed.count)
-                    found.append((placed, position, batch))
-                    found_bytes += size
-            if len(found) >= 1024 or found_bytes >= 1 << 20:
-                self._move(found)
-                yield cost(found_bytes, 4 * len(found))
-                found, found_bytes = [], 0
+                label = Generation(partition.id, partition.generation) if base < partition.compacted else None
+                batch = Batch(stored.body[start:middle], stored.body[middle : start + size], placed.count)
+                found[label].append((placed, position, batch))
+                held += cost(size)
+            if held >= STEP_COST // 4:
+                yield from self._move(found)
+                held = 0
             yield cost(stored.size, len(spans))
-        self._move(found)
+        yield from self._move(found)
 
     def _owner(self, placed: Placed, position: int) -> Partition | None:
         """The partition of a batch, if that still reads it from this position. Raises IndexDamaged."""
@@ -336,23 +337,24 @@ class Reclaimer:
             partition = runner.engine.partitions.get(placed.partition_id)
             if partition is None or placed.base_offset + placed.count <= partition.start:
                 return None
-            entry = runner.indexes.find(partition.id, placed.base_offset)
+            entry = runner.indexes.next(partition.id, placed.base_offset)
+            if entry is None and (placed.base_offset >= partition.compacted or partition.queue.compact):
+                raise IndexDamaged(partition.id, f"it ends before offset {placed.base_offset}")
         return partition if entry is not None and entry.position == position else None
 
-    def _move(self, found: list[tuple[Placed, int, Batch]]) -> None:
-        """Copy batches within one step. Each is checked again, since a pass may have replaced it in between."""
-        by_label: dict[Generation | None, Copies] = {}
-        for placed, position, batch in found:
-            if partition := self._owner(placed, position):
-                is_output = placed.base_offset < partition.compacted
-                label = Generation(partition.id, partition.generation) if is_output else None
-                if label not in by_label:
-                    by_label[label] = Copies(self._runner, label)
-                if not by_label[label].takes(batch):
-                    self._write(by_label[label])
-                by_label[label].add(placed, batch)
-        for copies in by_label.values():
+    def _move(self, found: dict[Generation | None, list[_Found]]) -> Steps[None]:
+        """Copy and forget the batches. Each is checked again, since a pass may have replaced it between two steps."""
+        while found:
+            label, batches = found.popitem()
+            copies = Copies(self._runner, label)
+            for placed, position, batch in batches:
+                if self._owner(placed, position):
+                    if not copies.takes(batch):
+                        self._write(copies)
+                    copies.add(placed, batch)
+                self._gil_yield()
             self._write(copies)
+            yield cost(messages=500 + 4 * len(batches))
 
     def _write(self, copies: Copies) -> None:
         for placed, position, _ in copies.write(urgent=True):

@@ -31,22 +31,17 @@ class Retention:
         check_at = runner.clock.monotonic() + EXPIRE_INTERVAL
         with runner.lock:
             limited = [queue for queue in runner.engine.queues.values() if queue.retention() != (None, None)]
-        for queue in limited:
-            for partition in queue.partitions:
-                while queue.retention()[1] is not None and runner.indexes.add_up(partition.id):
-                    yield cost(1 << 20)
-                yield cost(messages=20)
         for partition in [each for queue in limited for each in queue.partitions if each.start < each.visible]:
+            while partition.queue.retention()[1] is not None and runner.indexes.add_up(partition.id):
+                yield cost(1 << 20)
             start = self._expired_before(partition)
-            if start <= partition.start or (start < partition.compacted and self.outdated_nodes()):
-                continue
-            if partition.id in runner.rewriting:  # its pass would have to begin again
-                check_at = 0.0
-            else:
+            if start > partition.start and not (start < partition.compacted and self.outdated_nodes()):
                 starts[partition] = start
-        if starts:
-            trimming.trim(runner, starts)
-        self._check_at, self._segment = check_at, segment
+            yield cost(messages=100)
+        # A partition with a running pass waits for the next round, or the pass would have to begin again.
+        if ready := {each: start for each, start in starts.items() if each.id not in runner.rewriting}:
+            trimming.trim(runner, ready)
+        self._check_at, self._segment = check_at if ready == starts else 0.0, segment
 
     def _expired_before(self, partition: Partition) -> int:
         """The offset below which messages are too old, or without which the partition still has its size."""

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import os
-import random
+import os.path
 from contextlib import nullcontext
-from typing import cast
 
 from openmessaging.broker import snapshot
-from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import decode
 from openmessaging.broker.maintenance.live import Holder, LiveBytes
-from openmessaging.broker.stored import Contents
+from openmessaging.broker.maintenance.verify import replay_engine
 from openmessaging.model.errors import error
 from openmessaging.storage import inspect
 from openmessaging.storage.cache import OpenFiles
@@ -27,7 +24,7 @@ def holders_in(directory: str, disk: Disk, clock: Clock) -> list[Holder]:
 
     Raises OMSRuntimeException 1501 if files are damaged or missing, 1101 for those of a newer release.
     """
-    engine = Engine(cast("Contents", None), random.Random(0))  # noqa: S311 - applying reads and draws nothing
+    engine = replay_engine()
     indexes, files = PartitionIndexes(None, os.path.join(directory, "index")), OpenFiles(disk)
     applied = -1
     added: list[tuple[int, ...]] = []

@@ -37,6 +37,11 @@ def verify(directory: str, disk: Disk | None = None) -> VerifyReport:
     return msgspec.structs.replace(report, findings=[*report.findings, *reading.findings.values()])
 
 
+def replay_engine() -> Engine:
+    """An engine that can only apply entries, which reads no stored messages and draws no numbers."""
+    return Engine(cast("Contents", None), random.Random(0))  # noqa: S311
+
+
 class _Reading:
     """One pass over a store. Of equal findings the first is kept."""
 
@@ -44,8 +49,7 @@ class _Reading:
         self._directory = directory
         self._disk = disk
         self.findings: dict[str, Finding] = {}
-        # Applying reads no stored messages and draws no numbers.
-        self._engine = Engine(cast("Contents", None), random.Random(0))  # noqa: S311
+        self._engine = replay_engine()
 
     def run(self, *, replay: bool) -> None:
         with self._at(Finding(os.path.join(self._directory, MEMBER), "", True)):

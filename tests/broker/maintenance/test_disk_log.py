@@ -50,6 +50,14 @@ def test_a_disk_that_stands_still(tmp_path, clock, caplog):
     client.close()
 
 
+def test_a_disk_with_only_the_headroom_left_is_full(clock, caplog, monkeypatch):
+    monkeypatch.setattr("openmessaging.broker.maintenance.disk_log.FULL_BYTES", 128 << 10)
+    client = open_client("/store", disk=simulated(capacity_bytes=1 << 20), clock=clock)
+    assert "kept for freeing space" in failure_of(lambda: [client.send(bytes(9000)) for _ in range(200)]).reason
+    (line,) = looks(client, clock, caplog, 1)
+    assert line.startswith("ERROR the disk of /store is full (")
+
+
 def test_a_full_disk(clock, caplog):
     caplog.set_level("INFO")
     disk = simulated(capacity_bytes=4 << 20)

@@ -3,11 +3,13 @@
 import pytest
 
 from openmessaging.broker.maintenance import steps
+from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.model.batch import EXPIRES, encode, encode_shared
 from openmessaging.model.errors import ErrorKind
 from openmessaging.model.message import Record
 from openmessaging.model.spi import OutgoingBatch
 from openmessaging.model.timing import Timing
+from openmessaging.model.transaction import Preparation, TransactionCheck
 from openmessaging.storage.log import Log
 from tests.broker.cluster import DIRECTORY, Cluster
 from tests.broker.maintenance.test_compaction import TABLE, put, stored, table
@@ -60,6 +62,27 @@ def test_a_table_at_the_beginning_of_the_log(client, disk):
     for _ in range(70):
         client.rest()
     assert disk.trace_hash() == written
+
+
+def test_messages_that_an_index_has_lost_are_not_taken_for_garbage(client):
+    client.send("kept", queue=TABLE)
+    client.runner.indexes.drop(1)  # as after a rebuild that failed
+    churn(client)
+    assert client.browse(TABLE) == ["kept"]
+
+
+def test_only_undecided_prepared_messages_stay(client, disk):
+    driver = BlockingEmbeddedDriver(client.store, lambda: None)
+    for number in range(200):
+        batch = OutgoingBatch(QUEUE, None, client.batch(f"{number:2000}"))
+        driver.prepare(Preparation(batch, str(number), "shop", TransactionCheck(expire=WEEK)))
+        if number % 100:
+            driver.end_transaction(str(number), False)
+    client.rest()
+    assert disk_bytes(disk, "/store") < 3 * SMALL
+    for name in ("0", "100"):
+        driver.end_transaction(name, True)
+    assert list(map(int, client.browse())) == [0, 100]
 
 
 def test_a_backlog_is_not_copied(client):
