@@ -53,7 +53,7 @@ def write_store_backup(
     path = next(iter(complete), directory)
     anew = bool(complete and known and identity) and has_gap(complete[path], plan)
     if anew and known != identity:
-        reason = "the backups in this directory are of another store, or of this one before it was restored"
+        reason = "the backups in this directory are of another store, or of this one before it was restored or copied"
         raise error(1418, reason, next_step="Back up into a new directory; this one can still be restored")
     written = write_backup(disk, _new_series(disk, directory, complete) if anew else path, plan, read, progress)
     if identity and known != identity:
@@ -63,7 +63,7 @@ def write_store_backup(
 
 def _identity(read: Read) -> bytes:
     try:
-        return read(IDENTITY, 0, 64)
+        return read(IDENTITY, 0, 128)
     except OMSRuntimeException as failure:
         if failure.code != Code.BAD_PARAMETER or failure.field:
             raise

@@ -75,6 +75,14 @@ def test_backups_go_on_when_the_store_has_freed_what_follows_the_last(oms_cli: O
     assert "before it was restored" in oms_cli.error("backup", str(target), "--store", where)["reason"]
 
 
+def test_a_copy_of_the_store_does_not_take_over_its_backups(oms_cli: Oms, tmp_path: Path) -> None:
+    target = str(tmp_path / "backup")
+    free_segments(oms_cli.directory)
+    oms_cli("backup", target)
+    free_segments(shutil.copytree(oms_cli.directory, tmp_path / "copy"))
+    assert "or copied" in oms_cli.error("backup", target, "--store", str(tmp_path / "copy"))["reason"]
+
+
 def test_the_time_of_an_idle_stores_backup_can_be_restored(filled: Oms, tmp_path: Path) -> None:
     for _ in range(3):
         made = filled.json("backup", str(tmp_path / "backup"))

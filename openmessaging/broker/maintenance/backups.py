@@ -82,11 +82,11 @@ class BackupAdmin:
 
 
 def _identity(log: Log) -> bytes:
-    """A store's id, made at its first backup; empty if that fails. It is not backed up: a restored store is another."""
+    """A store's id, made at its first backup; empty if that fails. A restored or copied store has another."""
     path = os.path.join(log.root, STORE_ID)
     try:
         if not log.disk.exists(path):
             replace_whole(log.disk, path, [hashlib.sha256(log.salt.to_bytes(8)).hexdigest()[:32].encode(), b"\n"])
-        return contents(log.disk, path)
+        return b"%s %x\n" % (contents(log.disk, path).strip(), log.disk.file_id(path))
     except OSError:  # a full disk must not keep a store from being backed up
         return b""
