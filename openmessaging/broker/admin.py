@@ -75,7 +75,7 @@ class Admin(RouteAdmin):
 
         def decide(engine: Engine, now_ms: int) -> Entry:
             queue = engine.queue(name)
-            starts.update((each.id, each.start) for each in queue.partitions)
+            starts.update((each.id, each.start + each.holes) for each in queue.partitions)
             starts.update((each.id, each.end - each.pending) for each in queue.delayed_partitions.values())
             entry = engine.decide_purge(now_ms, name)
             trims.extend(operation for operation in entry.operations if isinstance(operation, Trim))

@@ -140,7 +140,7 @@ class Log:
         self._last_position = opened.last_position
         self._spare: Spare | None = None
         self._spares_made = 0
-        self._keeps_headroom = False
+        self._more_headroom: int | None = None
         self.headroom = 0
         """The free bytes that ordinary entries must leave, as of the last segment."""
         self.in_headroom = False
@@ -483,19 +483,20 @@ class Log:
             self._roll(taken, version, 0)
             self._set_in_headroom(True)
 
-    def keep_headroom(self) -> None:
-        """From now on, leave room on the disk for `reserved` entries to copy one segment, so that it can be dropped."""
-        self._keeps_headroom = True
+    def keep_headroom(self, more: int = 0) -> None:
+        """From now on, leave room on the disk for `reserved` entries to copy one segment, so that it can be dropped,
+        and `more` bytes unless those are over a third of the space."""
+        self._more_headroom = more
         with suppress(OSError):
             self._set_in_headroom(self.disk.free_bytes(self._directory) < self._headroom())
 
     def _headroom(self) -> int:
         segments = self._list.all
-        if self._keeps_headroom:
+        if (more := self._more_headroom) is not None:
             space = self.disk.free_bytes(self._directory) + self._position - self.min_position()
             # A segment for the copies, one for acknowledgements, and their reserves.
             wanted = 5 * max(each.capacity for each in segments) // 2
-            self.headroom = min(wanted, space // 4) if len(segments) > 1 else 0
+            self.headroom = min(wanted, space // 4) + (more if 3 * more <= space else 0) if len(segments) > 1 else 0
         return self.headroom
 
     def _set_in_headroom(self, inside: bool) -> None:

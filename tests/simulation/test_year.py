@@ -2,7 +2,7 @@
 
 import pytest
 
-from openmessaging.broker.maintenance import compaction, live, reclaim, retention
+from openmessaging.broker.maintenance import compaction, live, reclaim, retention, thinning
 from openmessaging.simulation.seeds import run_seed
 from openmessaging.storage import backup_series
 from tests.simulation.seeding import finds
@@ -13,7 +13,7 @@ _expired_before = retention.Retention._expired_before
 MISTAKES = {
     "only sparse segments are copied": (reclaim.Reclaimer, "_factor", lambda _: 1e9),
     "copying does not wait for garbage": (reclaim.Reclaimer, "_factor", lambda _: 1.05),
-    "a retry keeps all later messages": (reclaim, "_THIN_SHARE", -1),
+    "a retry keeps all later messages": (thinning, "THIN_SHARE", -1),
     "settled messages count as live": (live.LiveBytes, "_sampled", lambda *_: 1 << 30),
     "age waits for a full segment": (retention, "EXPIRE_INTERVAL", 1e12),
     "retention deletes too much": (

@@ -216,7 +216,9 @@ class YearRun(DiskFaults):
                     self._step(False)
         assert not self.client.store.maintenance.active, "maintenance does not end"
         live, size = self._check_contents(), disk_bytes(self.disk, self.root)
-        assert size <= 2 * live + 3 * SMALL, f"{size:,} bytes on disk for {live:,} live ones"
+        # Delays that fire at once after a restore can make an entry that needs a larger segment than these small ones.
+        newest = self.disk.open(self.client.runner.storage.segments()[-1].path, read_only=True).size()
+        assert size <= 2 * live + 2 * SMALL + max(newest, SMALL), f"{size:,} bytes on disk for {live:,} live ones"
         runner = self.client.runner
         assert runner.live.of(bool) <= 1.5 * live + SMALL // 2, "a quota counts too much"
         assert holders_in(self.root, self.disk, self.clock) == runner.live.holders()

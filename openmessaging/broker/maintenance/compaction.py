@@ -6,16 +6,25 @@ See `docs/design/compaction.md`.
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
 from dataclasses import dataclass
 from math import inf
 
 from openmessaging.broker.maintenance.gil_yield import GilYield
-from openmessaging.broker.maintenance.rewrite import Rewrite, Stored, batch_end, segment_bytes
+from openmessaging.broker.maintenance.rewrite import (
+    Rewrite,
+    Stored,
+    batch_end,
+    read,
+    room_for_a_pass,
+    segment_bytes,
+    share_of,
+)
 from openmessaging.broker.maintenance.steps import Steps, cost, step
 from openmessaging.broker.queue import THINNED, Partition
 from openmessaging.broker.runner import Runner
 from openmessaging.model.batch import HOLE
-from openmessaging.model.errors import Code, OMSRuntimeException
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
 from openmessaging.model.kafka import stored as kafka
 from openmessaging.model.offset_table import OffsetTable
 
@@ -129,18 +138,22 @@ class Compactor:
         clean, dirty, share = clean_end - start - partition.holes, end - clean_end, 0.5 if at_rest else 1.0
         enough = dirty >= self.min_dirty or dirty_bytes >= min_bytes
         overdue_in = self._overdue_in(partition) if dirty else inf
-        if (enough and dirty_bytes >= share * clean_bytes) or overdue_in <= 0:
+        is_due = (enough and dirty_bytes >= share * clean_bytes) or overdue_in <= 0
+        may_not_fit = clean_bytes + dirty_bytes > room_for_a_pass(runner)
+        if is_due and not may_not_fit:
             return Pass(runner, partition, end, self.max_keys)
         # Few bytes may replace or delete many, which only reading the table tells.
         review_at = inf
-        if enough or clean_bytes >= min_bytes:
-            if dirty > 2 * turns.dirty and dirty >= share * clean:
+        if enough or is_due or clean_bytes >= min_bytes:
+            if (dirty > 2 * turns.dirty and dirty >= share * clean) or (
+                may_not_fit and dirty > 1.1 * turns.dirty + clean / 8
+            ):
                 review_at = now
             elif dirty > turns.dirty or turns.has_tombstones:
                 review_at = turns.read_at + max(REVIEW_INTERVAL, clean_bytes / _REVIEW_RATE)
         if review_at <= now:
             return Pass(runner, partition, end, self.max_keys, min_gain=_GAIN)
-        turns.look_at = min(turns.look_at, review_at, now + overdue_in)
+        turns.look_at = min(turns.look_at, review_at, now + max(overdue_in, 1.0))
         return None
 
     def _overdue_in(self, partition: Partition) -> float:
@@ -194,7 +207,7 @@ class Pass(Rewrite):
         return self._end
 
     def _select(self) -> Steps[bool]:
-        for entry, _, records in map(self._read, self._entries(self.partition.clean_end)):
+        for entry, _, records in self._batches(self.partition.clean_end):
             for offset, record in enumerate(records, entry.base_offset):
                 if record.message_key is not None:
                     self._keys.put(record.message_key, offset)
@@ -202,23 +215,29 @@ class Pass(Rewrite):
                 self._end = min(self._end, max(entry.base_offset + entry.count, self.partition.compacted))
             yield cost(entry.size, entry.count)
         lost_before = self._tombstones_before()
-        if self._min_gain and (yield from self._gain(lost_before)) < self._min_gain:
+        if self._min_gain and not (yield from self._pays(lost_before)):
             return False
-        for stored in map(self._read, self._entries(self._start)):
+        for stored in self._batches(self._start):
             self._keep(stored, self._survivors(stored, lost_before))
             yield cost(stored[0].size, stored[0].count)
         return True
 
-    def _gain(self, lost_before: tuple[int, int]) -> Steps[float]:
-        """Estimate the share of the bytes that the pass would free."""
-        size = kept = 1.0
-        for entry, data, records in map(self._read, self._entries(self._start)):
-            weights = [len(each.data) + len(each.message_key or "") + (each is not HOLE) for each in records]
-            places = self._survivors((entry, data, records), lost_before)
-            size += entry.size
-            kept += entry.size * sum(weights[place] for place in places) / max(sum(weights), 1)
-            yield cost(entry.size, entry.count)
-        return 1 - kept / size
+    def _batches(self, start: int) -> Iterator[Stored]:
+        return (read(self._runner, self.partition, entry) for entry in self._entries(start))
+
+    def _pays(self, lost_before: tuple[int, int]) -> Steps[bool]:
+        """Whether the pass would free enough. Raises OMSRuntimeException 1501 if the disk has no room for it."""
+        size = kept = 0.0
+        for stored in self._batches(self._start):
+            size += stored[0].size
+            kept += stored[0].size * share_of(stored, self._survivors(stored, lost_before))
+            yield cost(stored[0].size, stored[0].count)
+        if kept > (1 - self._min_gain) * size:
+            return False
+        if kept > room_for_a_pass(self._runner):
+            text = f"the disk has no room for a second copy of the rows of {self.partition.queue.name}"
+            raise error(1501, text, next_step=f"Make room for {kept:,.0f} bytes", kind=ErrorKind.DISK_FULL)
+        return True
 
     def _tombstones_before(self) -> tuple[int, int]:
         """The offset and store time before which tombstones may be removed. As in Kafka, its groups have no say."""

@@ -46,6 +46,12 @@ class Needed(msgspec.Struct, frozen=True):
     between: list[int]
     """As bounds, see `ranges`. A delayed partition has its own bitmap instead."""
 
+    @property
+    def kept_from(self) -> int:
+        """The offset to which the partition can be trimmed. Between holes, only a pass moves its start."""
+        first = min(self.first, self.partition.visible)
+        return first if first >= self.partition.compacted else self.partition.start
+
     def count(self, start: int, end: int) -> int:
         """How many of `[start, end)` are live."""
         if isinstance(self.partition, DelayedPartition):
@@ -100,13 +106,19 @@ class LiveBytes:
         entry = self._indexes.find_time(partition.id, time_ms)
         return visible if entry is None else min(entry.base_offset, visible)
 
+    def mixed_end(self, needed: Needed) -> int:
+        """The offset from which all batches are wholly live."""
+        entry = self._indexes.next(needed.partition.id, needed.all_from)
+        if entry is None or entry.base_offset >= needed.all_from:
+            return needed.all_from
+        return entry.base_offset + entry.count
+
     def size(self, needed: Needed, end: int) -> int:
         """The live bytes below an offset at which a batch ends. An estimate where live and settled messages mix."""
         partition, first = needed.partition, needed.first
-        if needed.count(first, end) >= end - first:
+        if needed.count(partition.start, end) >= end - partition.start:
             return self._indexes.size(partition.id, first, end).bytes
-        after = self._indexes.next(partition.id, needed.all_from)
-        mixed_end = end if after is None else min(max(after.base_offset, first), end)
+        mixed_end = min(self.mixed_end(needed), end)
         middle = min(max(partition.compacted, first), mixed_end)
         # A batch that was thinned out spans more offsets than it has messages, so those are counted as a whole.
         thinned = self._sampled(needed, first, middle, lambda live, _: live > 0)
@@ -120,11 +132,11 @@ class LiveBytes:
     def _sampled(self, needed: Needed, start: int, end: int, share: Callable[[int, int], float]) -> int:
         """The bytes of a range, each batch weighted by a function of its live offsets and all its offsets."""
         found = 0.0
-        for entry, size in self._samples(needed.partition.id, start, end):
+        for entry, size in self.samples(needed.partition.id, start, end):
             found += size * share(needed.count(entry.base_offset, entry.base_offset + entry.count), entry.count)
         return int(found)
 
-    def _samples(self, number: int, start: int, end: int) -> Iterator[tuple[IndexEntry, float]]:
+    def samples(self, number: int, start: int, end: int) -> Iterator[tuple[IndexEntry, float]]:
         """Batches of a range, each with the bytes that it stands for."""
         batches, size = self._indexes.size(number, start, end)
         if batches <= SAMPLES:

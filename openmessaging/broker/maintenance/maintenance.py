@@ -45,6 +45,8 @@ SNAPSHOT_BYTES = 64 << 20
 SNAPSHOT_ENTRIES = 100_000
 FAILOVER_SNAPSHOT_ENTRIES = 20_000
 """Log entries between snapshots in a cluster or a shared store. Replaying them blocks clients for about 0.3 s."""
+_SENT_PER_STEP, _MOST_STEPS = 1 << 20, 64
+"""Cleaning does a step more for so many new bytes, so that it keeps up with senders."""
 _SORTED_RUNS = 4
 """Maximum raw runs of timers that a round sorts."""
 
@@ -75,6 +77,7 @@ class Maintenance:
         self.snapshots = snapshots
         self._flush_interval = flush_interval if flush == "interval" else None
         self._gil_yield = GilYield(runner.clock)
+        self._sent = runner.storage.max_position()
         self._stored = -1, -1, 0.0
         """The end of the log and the messages ever stored at the last round, and since when those are as many."""
         self.reclaimer = Reclaimer(runner, self._gil_yield, self._release)
@@ -246,18 +249,22 @@ class Maintenance:
                     runner.contents.repair(damage.partition_id)
 
     def _clean(self, full_round: bool) -> None:
-        """Run a step each of reclaiming and compaction. A failure of one does not hold up the other."""
+        """Run some steps of reclaiming and compaction. A failure of one does not hold up the other."""
+        sent = self._runner.storage.max_position() - self._runner.rewritten_bytes
+        steps, self._sent = min(1 + max(sent - self._sent, 0) // _SENT_PER_STEP, _MOST_STEPS), sent
         at_rest = full_round and self._is_at_rest()
         if full_round:
             self.reclaimer.begin(at_rest=at_rest)
         if self.reclaimer.active:
             self.compactor.repair_indexes()  # they tell which batches are live
         try:
-            self.reclaimer.step()
+            for _ in range(steps):
+                self.reclaimer.step()
         finally:
             if full_round:
                 self.compactor.begin(at_rest=at_rest)
-            self.compactor.step()
+            for _ in range(steps):
+                self.compactor.step()
 
     def _is_at_rest(self) -> bool:
         runner, now = self._runner, self._runner.clock.monotonic()

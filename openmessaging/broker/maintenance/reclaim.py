@@ -11,15 +11,16 @@ from array import array
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import accumulate
 from typing import NamedTuple
 
 from openmessaging.broker.entry import PLACE, Entry, Generation, Placed, Reclaim, Trim, decode
 from openmessaging.broker.maintenance.gil_yield import GilYield
-from openmessaging.broker.maintenance.live import Needed
 from openmessaging.broker.maintenance.retention import EXPIRE_INTERVAL, Retention
-from openmessaging.broker.maintenance.rewrite import Copies, Thinning, batch_end, has_room, segment_bytes
+from openmessaging.broker.maintenance.rewrite import Copies, room, segment_bytes
 from openmessaging.broker.maintenance.steps import STEP_COST, Steps, cost, step
+from openmessaging.broker.maintenance.thinning import THIN_SHARE, Thinner
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.runner import Runner
 from openmessaging.model.batch import HEADER, Batch
@@ -33,8 +34,6 @@ COPY_SHARE = 0.25
 """A segment is copied forward at once when at most this share of its bytes is live."""
 BUSY, AT_REST, DISK_SHORT, DISK_FULL = 3.0, 2.0, 1.25, 1.02
 """How large the full segments may be, as a multiple of the live bytes. With n, 1/(n-1) of what is sent is copied."""
-_THIN_SHARE = 2 / 3
-"""A partition is thinned out only if at most this share of its bytes is live."""
 _ENTRY_BYTES = 64
 """The overhead of an entry. The output of each pass needs one of its own."""
 _SURVEY_PAUSE = 20
@@ -106,8 +105,7 @@ class Reclaimer:
         self._done: tuple[int, float] | None = None
         """The end of the log and the allowed size when nothing was left to do, which holds until `_look_at`."""
         self._look_at = self._survey_at = 0.0
-        self._failed: dict[int, float] = {}
-        """When thinning may be tried again, by partition id."""
+        self._thinner = Thinner(runner)
         self._wanted_room = 0
         """The bytes for which the disk had no room when it was last tried."""
 
@@ -176,10 +174,10 @@ class Reclaimer:
         full = active.base_position - oldest.base_position
         if full > factor * survey.live + min(segment_bytes(runner), oldest.size_bytes) // 4:
             for partition in survey.mixed:
-                yield from self._thin(partition, active.base_position)
+                yield from self._thinner.thin(partition, active.base_position)
             kept = (yield from self._survey()).kept if survey.mixed else survey.kept
             # Garbage that only a pass can remove must not keep the log turning.
-            least = factor if factor < AT_REST else factor * _THIN_SHARE
+            least = factor if factor < AT_REST else factor * THIN_SHARE
             if runner.storage.max_position() - oldest.base_position > least * kept:
                 return True
         now = clock.monotonic()
@@ -189,54 +187,43 @@ class Reclaimer:
 
     def _factor(self) -> float:
         log = self._runner.local_log
-        if isinstance(log, Log) and log.room() < 4 * log.segment_bytes:
+        if isinstance(log, Log) and log.room() < max(4 * log.segment_bytes, log.headroom + log.segment_bytes):
             return DISK_FULL if log.in_headroom else DISK_SHORT
         return AT_REST if self._at_rest else BUSY
 
     def _survey(self) -> Steps[_Survey]:
+        """Measure all partitions, and keep senders out of the room that the largest pass will need."""
         runner = self._runner
         with runner.lock:
             partitions = [each for each in runner.engine.partitions.values() if each.start < each.end]
         all_live = all_kept = 0.0
-        mixed = []
+        mixed, passes, newest = [], [], runner.storage.segments()[-1].base_position
         for partition in partitions:
             while runner.indexes.add_up(partition.id):
                 yield cost(1 << 20)
-            batches, kept = runner.indexes.size(partition.id, _kept_from(runner.live.needed(partition)), partition.end)
+            needed, size = runner.live.needed(partition), partial(runner.indexes.size, partition.id)
+            batches, kept = size(needed.kept_from, partition.end)
             if kept:
                 live, placed = min(runner.live.of_partition(partition), kept), 1 + PLACE.size * batches / kept
                 if partition is runner.engine.prepared.prepared_partition:
                     kept = live
+                elif partition.queue.compact:
+                    dirty = size(partition.clean_end, partition.end).bytes
+                    passes.append((kept - dirty or kept) if 16 * dirty > kept else 0)
+                    live -= min(dirty, kept // 3) if self._at_rest else 0  # each new row may have replaced an old one
                 elif live < kept:
                     mixed.append(partition)
-                elif partition.queue.compact and self._at_rest:  # each new row may have replaced an old one
-                    live -= min(runner.indexes.size(partition.id, partition.clean_end, partition.end).bytes, kept // 3)
+                    live = min(live, max(kept - (yield from self._thinner.garbage(needed, newest)), 0))
+                    passes.append(live - size(needed.all_from, partition.end).bytes if 4 * live < 3 * kept else 0)
                 overhead = _ENTRY_BYTES if partition.generation else 0
                 all_live += live * placed + overhead
                 all_kept += kept * placed + overhead
             yield cost(messages=100)
+        self._thinner.remember_only(mixed)
+        if isinstance(runner.local_log, Log) and not runner.replicated:
+            with runner.lock:  # appends change the same fields
+                runner.local_log.keep_headroom(max([0, *passes]))
         return _Survey(all_live, all_kept, mixed)
-
-    def _thin(self, partition: Partition, position: int) -> Steps[None]:
-        """Remove a partition's settled messages that were stored before a position, if they are many."""
-        runner, now = self._runner, self._runner.clock.monotonic()
-        self._failed = {number: at for number, at in self._failed.items() if at > now}
-        if partition.id in self._failed or partition.queue.compact:
-            return
-        needed = runner.live.needed(partition)
-        end = min(needed.all_from, partition.visible, runner.indexes.end_before(partition.id, position))
-        end = max(batch_end(runner, partition, end), partition.compacted)
-        kept = runner.indexes.size(partition.id, _kept_from(needed), end).bytes
-        if runner.live.size(needed, end) + 4 * _ENTRY_BYTES > kept * _THIN_SHARE:
-            return
-        try:
-            yield from Thinning(runner, needed, end).steps()
-        except OMSRuntimeException as failure:
-            self._failed[partition.id] = now + EXPIRE_INTERVAL
-            if failure.kind == ErrorKind.DAMAGED:
-                self._failed[partition.id] = now + 86_400
-                _LOG.warning("%s keeps its settled messages: %s", runner.contents.place_of(partition.id), failure)
-            raise
 
     def _scan(self, segment: SegmentInfo, end_index: int) -> Steps[Held]:
         """List a segment's batches, once."""
@@ -264,7 +251,7 @@ class Reclaimer:
         for (number, generation), batches in held.items():
             partition = runner.engine.partitions.get(number)
             if partition is not None and generation in (0, partition.generation):
-                start = partition.start if trimmed else _kept_from(runner.live.needed(partition))
+                start = partition.start if trimmed else runner.live.needed(partition).kept_from
                 size += batches.beyond(start if generation else max(start, partition.compacted))
         return size
 
@@ -276,7 +263,7 @@ class Reclaimer:
         held = yield from self._scan(segment, end_index)
         self._trim(held)
         if kept := self._kept_in(held, trimmed=True):
-            if not has_room(runner, min(self._wanted_room, kept)):
+            if room(runner) < min(self._wanted_room, kept):
                 return False
             try:
                 yield from self._copy(segment, end_index)
@@ -298,7 +285,7 @@ class Reclaimer:
             runner.tick_locked()
             for (number, _), batches in held.items():
                 if (partition := runner.engine.partitions.get(number)) is not None:
-                    end = batches.last_end(_kept_from(runner.live.needed_locked(partition)))
+                    end = batches.last_end(runner.live.needed_locked(partition).kept_from)
                     if end > starts.get(number, partition.start):
                         starts[number] = max(end, partition.compacted)
             if starts:
@@ -369,10 +356,3 @@ class Reclaimer:
         self._scanned = None
         with runner.reclaiming:  # not the runner's lock: a directory sync per file would block senders
             return not self._backup_running() and runner.storage.drop_before(end_index) > 0
-
-
-def _kept_from(needed: Needed) -> int:
-    """The offset to which a partition can be trimmed. Between holes, only a pass moves its start."""
-    partition = needed.partition
-    first = min(needed.first, partition.visible)
-    return first if first >= partition.compacted else partition.start

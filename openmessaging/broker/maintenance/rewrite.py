@@ -7,16 +7,26 @@ A pass appends the surviving messages to the log again. A final entry switches t
 
 from __future__ import annotations
 
+import sys
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 
-from openmessaging.broker import ranges
 from openmessaging.broker.entry import Compact, Entry, Generation, Placed, Trim, decode
-from openmessaging.broker.maintenance.live import Needed
-from openmessaging.broker.maintenance.steps import Steps, cost
-from openmessaging.broker.queue import THINNED, Partition
+from openmessaging.broker.maintenance.steps import Steps
+from openmessaging.broker.queue import Partition
 from openmessaging.broker.runner import Runner
-from openmessaging.model.batch import HEADER, HOLE, SPARSE, Batch, damaged, encode, encode_shared, is_whole, thin
+from openmessaging.model.batch import (
+    HEADER,
+    HOLE,
+    SPARSE,
+    Batch,
+    damaged,
+    encode,
+    encode_shared,
+    is_whole,
+    size_of,
+    thin,
+)
 from openmessaging.model.batch import decode as decode_batch
 from openmessaging.model.kafka import stored as kafka
 from openmessaging.model.message import Record
@@ -60,7 +70,7 @@ class Copies:
         runner, placed, batches = self._runner, self._placed, self._batches
         if not placed:
             return []
-        reserved = urgent and has_room(runner, self.size)  # never what is kept for acknowledgements
+        reserved = urgent and room(runner) >= self.size  # never what is kept for acknowledgements
         with runner.lock:
             entry = Entry(runner.clock.now_ms(), [self._label] if self._label else [], placed, batches)
             index = runner.stage_locked(entry, reserved=reserved)
@@ -70,6 +80,21 @@ class Copies:
         runner.flush()  # an index must never point to data that a crash can lose
         spans = decode(stored.body)[1]
         return [(each, stored.body_position + start, size) for each, (start, size) in zip(placed, spans, strict=True)]
+
+
+def read(runner: Runner, partition: Partition, entry: IndexEntry) -> Stored:
+    """Read and decode a batch. Raises OMSRuntimeException 1501 for damage."""
+    data = runner.storage.read(entry.position, entry.size)
+    if not is_whole(data):
+        raise damaged(f"the bytes at offset {entry.base_offset} have changed")
+    hidden = partition.hides(data, entry.base_offset + entry.count - 1)
+    return entry, data, decode_batch(kafka.as_native(data, hidden=hidden))[2]
+
+
+def share_of(stored: Stored, places: Sequence[int]) -> float:
+    """Estimate the share of a batch's bytes that some of its messages take."""
+    sizes = [0 if each is HOLE else size_of(each) for each in stored[2]]
+    return sum(sizes[place] for place in places) / max(sum(sizes), 1)
 
 
 def batch_end(runner: Runner, partition: Partition, offset: int) -> int:
@@ -82,9 +107,16 @@ def segment_bytes(runner: Runner) -> int:
     return runner.local_log.segment_bytes if isinstance(runner.local_log, Log) else 8 << 20
 
 
-def has_room(runner: Runner, size: int) -> bool:
-    """Whether a store's disk can take so many bytes more."""
-    return not isinstance(runner.local_log, Log) or runner.local_log.room() >= size
+def room(runner: Runner) -> int:
+    """How many more bytes a store's disk takes."""
+    return runner.local_log.room() if isinstance(runner.local_log, Log) else sys.maxsize
+
+
+def room_for_a_pass(runner: Runner, written: int = 0) -> int:
+    """How much more a pass may write. It leaves room to copy a segment, unless it is small: then it may be the only
+    way out of a full disk."""
+    free, segment = room(runner), segment_bytes(runner)
+    return max(free - segment, min(free, segment // 2 - written))
 
 
 class Rewrite(ABC):
@@ -133,13 +165,6 @@ class Rewrite(ABC):
             at = entry.base_offset + entry.count
             yield entry
 
-    def _read(self, entry: IndexEntry) -> Stored:
-        data = self._runner.storage.read(entry.position, entry.size)
-        if not is_whole(data):
-            raise damaged(f"the bytes at offset {entry.base_offset} have changed")
-        hidden = self.partition.hides(data, entry.base_offset + entry.count - 1)
-        return entry, data, decode_batch(kafka.as_native(data, hidden=hidden))[2]
-
     def _keep(self, stored: Stored, places: Sequence[int]) -> None:
         """Buffer some of a batch's messages for writing."""
         entry, data, records = stored
@@ -167,8 +192,8 @@ class Rewrite(ABC):
                 self._copies.add(Placed(self.partition.id, self._end - 1, 1, ms), hole)
 
     def _write(self) -> None:
-        # A small pass may be the only way out of a full disk. A large one would take the room that reclaiming needs.
-        for placed, position, size in self._copies.write(urgent=self._kept_bytes <= segment_bytes(self._runner) // 4):
+        fits = self._copies.size <= room_for_a_pass(self._runner, self._kept_bytes - self._copies.size)
+        for placed, position, size in self._copies.write(urgent=fits):
             try:
                 self._new.add(IndexEntry(placed.base_offset, placed.count, position, size, placed.store_ms))
             except OSError as failure:
@@ -193,30 +218,3 @@ class Rewrite(ABC):
         runner.flush()
         runner.indexes.replace(self._new, self._end)
         partition.indexed = self._number
-
-
-class Thinning(Rewrite):
-    """A pass that removes settled messages from between those that still wait, for a retry or a delay."""
-
-    def __init__(self, runner: Runner, needed: Needed, end: int) -> None:
-        super().__init__(runner, needed.partition, end, (needed.partition.generation + 1) | THINNED)
-        self._needed = needed
-
-    def _select(self) -> Steps[bool]:
-        count = self._needed.count
-        for entry in self._entries(self._needed.first):
-            base = entry.base_offset
-            if not (live := count(base, base + entry.count)):
-                yield cost()
-                continue
-            stored = self._read(entry)
-            places = [place for place, record in enumerate(stored[2]) if record is not HOLE]
-            self._keep(stored, places if live == entry.count else [x for x in places if count(base + x, base + x + 1)])
-            yield cost(entry.size, entry.count)
-        return True
-
-    def _holds_locked(self) -> bool:
-        """False if a group has moved back or joined, or the queue now keeps its messages."""
-        now = self._runner.live.needed_locked(self.partition)
-        spans = [*ranges.pairs(now.between), (now.all_from, self._end)]
-        return all(self._needed.count(start, end) >= end - start for start, end in spans if start < self._end)

@@ -245,8 +245,48 @@ def test_a_disk_that_a_backlog_has_filled_comes_back_behind_a_table(client, disk
     assert (len(stored(client)), client.browse()[0]) == (100, "retry")
 
 
+def fill_up(client, send):
+    full = failure_of(lambda: [(send(), client.maintain()) for _ in range(10_000)])
+    assert full.kind == ErrorKind.DISK_FULL
+
+
+def test_a_full_disk_comes_back_although_more_waits_for_a_retry_than_it_has_room_for(client, disk):
+    disk.capacity_bytes, group = 100 * SMALL, client.join()
+    fill_up(client, lambda: client.send(*[bytes(1000)] * 20))
+    retries = 0
+    while found := client.fetch(group, 20):
+        client.nack(group, found[0], WEEK, offsets=[found[0].base_offset])
+        client.ack(group, found[0], range(found[0].base_offset + 1, found[0].base_offset + 20))
+        retries += 1
+    assert 1000 * retries > client.runner.storage.room()
+    client.rest()
+    assert disk_bytes(disk, "/store") < 2 * 1200 * retries + 3 * SMALL
+    assert client.admin.describe_group(QUEUE, "g").lag == retries
+
+
+def test_a_table_of_a_quarter_of_the_disk_can_be_overwritten_for_ever(client, disk):
+    disk.capacity_bytes = 60 * SMALL
+    table(client)
+    for number in range(1000):
+        put(client, (str(number % 100), "x" * 9500))
+        client.maintain()
+    assert len({key for _, key, _ in stored(client)}) == 100
+
+
+def test_small_retries_do_not_keep_a_large_neighbour(client, disk):
+    group = client.join()
+    for _ in range(30):
+        first = client.send(bytes(20_000), *"abcd").base_offset
+        (delivery,) = client.fetch(group)
+        client.ack(group, delivery, [first])
+        client.nack(group, delivery, WEEK)
+    client.rest()
+    assert disk_bytes(disk, "/store") < 3 * SMALL
+    assert len(client.browse()) == client.admin.purge_queue(QUEUE)
+
+
 def test_without_room_for_the_copies_the_log_says_so_once(disk, clock, monkeypatch, caplog):
-    monkeypatch.setattr(Log, "keep_headroom", lambda _: None)
+    monkeypatch.setattr(Log, "keep_headroom", lambda *_: None)
     client = open_client("/store", disk=disk, clock=clock)
     for _ in range(100):
         client.send(bytes(1000), queue=TABLE)

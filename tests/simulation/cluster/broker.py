@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from openmessaging.broker.maintenance.restore import index_at
+from openmessaging.broker.queue import THINNED
 from openmessaging.broker.replicated import ReplicatedStore
 from openmessaging.broker.store import Store, StoreOptions, open_store
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
@@ -192,7 +193,7 @@ class BrokerRun(Run[BrokerNode]):
             assert node.stored() == stored, f"equal replicas: {first.name} and {node.name} hold different messages"
             self.reached["stored messages compared"] += len(stored)
         partitions = first.state.engine.partitions.values()
-        self.reached["compactions"] += sum(partition.generation for partition in partitions)
+        self.reached["compactions"] += sum(partition.generation & ~THINNED for partition in partitions)
         self.reached["messages removed by retention"] += sum(each.start for each in partitions if each.queue.config)
         if self.random.random() < 0.25:
             node = self.cluster.wait_for_leader()
