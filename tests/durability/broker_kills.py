@@ -29,12 +29,12 @@ VICTIMS = ("broker", "send", "consume")
 class Fleet:
     """All processes of now, and what those before them said."""
 
-    def __init__(self, directory: str, chance: random.Random) -> None:
+    def __init__(self, directory: str, chance: random.Random, environment: dict[str, str] | None = None) -> None:
         self.chance = chance
         self.findings = Findings()
         self.lines: list[str] = []
         self.made = 0
-        self.broker = OmsServer(Path(directory)).start()
+        self.broker = OmsServer(Path(directory), environment=environment).start()
         self.clients = [(role, self.start(role)) for role in ROLES]
 
     def start(self, role: str) -> Sharer:

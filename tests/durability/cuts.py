@@ -16,10 +16,12 @@ import sys
 import tempfile
 import time
 
-from openmessaging.serving.native.settings import Limits
+from openmessaging.transport.connection import SILENT_HEARTBEATS
 from tests.durability.broker_kills import Fleet
 from tests.durability.findings import Findings
 
+HEARTBEAT = 2.0
+"""Seconds. With the default, a send would time out before a silent peer is dropped."""
 DROP = """
 add table inet cut
 add chain inet cut input {{ type filter hook input priority 0; }}
@@ -41,13 +43,13 @@ def run(rounds: int, longest: float, seed: int) -> Findings:
     """So many cuts, then the check."""
     chance = random.Random(seed)
     with tempfile.TemporaryDirectory(prefix="oms-cuts-") as directory:
-        fleet = Fleet(directory, chance)
+        fleet = Fleet(directory, chance, {"OMS_SERVE_LIMITS_HEARTBEAT": str(HEARTBEAT)})
         try:
             for number in range(rounds):
                 if not fleet.progress(f"before cut {number}"):
                     break
                 dead = number % 10 == 9
-                cut(fleet.broker.port, 2.5 * Limits().heartbeat if dead else chance.uniform(0.05, longest))
+                cut(fleet.broker.port, (SILENT_HEARTBEATS + 2) * HEARTBEAT if dead else chance.uniform(0.05, longest))
                 if not fleet.progress(f"after cut {number}"):
                     break
             fleet.finish()
