@@ -20,7 +20,7 @@ from openmessaging.broker.maintenance.rewrite import (
     segment_bytes,
     share_of,
 )
-from openmessaging.broker.maintenance.steps import Steps, cost, step
+from openmessaging.broker.maintenance.steps import Rounds, Steps, cost
 from openmessaging.broker.queue import THINNED, Partition
 from openmessaging.broker.runner import Runner
 from openmessaging.model.batch import HOLE
@@ -58,21 +58,15 @@ class _Turns:
     look_at: float = 0.0
 
 
-class Compactor:
+class Compactor(Rounds):
     """Compacts a store's queues, on the maintenance thread."""
 
     def __init__(self, runner: Runner, gil_yield: GilYield) -> None:
         self.min_dirty = MIN_DIRTY
         self.max_keys = MAX_KEYS
+        super().__init__(gil_yield)
         self._runner = runner
-        self._gil_yield = gil_yield
-        self._steps: Steps[None] | None = None
         self._turns: dict[int, _Turns] = {}
-
-    @property
-    def active(self) -> bool:
-        """Whether a round has begun and is not done."""
-        return self._steps is not None
 
     def begin(self, *, at_rest: bool = False) -> None:
         """Start a round, in which each partition that is due has one pass. Raises as `repair_indexes`."""
@@ -85,18 +79,6 @@ class Compactor:
         self._turns = {each.id: self._turns.get(each.id) or _Turns(runner.clock.monotonic()) for each in tables}
         if tables:
             self._steps = self._round(tables, at_rest)
-
-    def step(self) -> None:
-        """Run one step of the round, if any. Raises OMSRuntimeException 1501 and abandons the round."""
-        steps, self._steps = self._steps, None
-        if steps is not None and step(steps, self._gil_yield):
-            self._steps = steps
-
-    def stop(self) -> None:
-        """Abandon the round."""
-        steps, self._steps = self._steps, None
-        if steps is not None:
-            steps.close()
 
     def _round(self, tables: list[Partition], at_rest: bool) -> Steps[None]:
         runner = self._runner
@@ -145,9 +127,8 @@ class Compactor:
         # Few bytes may replace or delete many, which only reading the table tells.
         review_at = inf
         if enough or is_due or clean_bytes >= min_bytes:
-            if (dirty > 2 * turns.dirty and dirty >= share * clean) or (
-                may_not_fit and dirty > 1.1 * turns.dirty + clean / 8
-            ):
+            are_many = dirty > 2 * turns.dirty and dirty >= share * clean
+            if are_many or (may_not_fit and 8 * (dirty - turns.dirty) > clean + turns.dirty):  # sooner on a short disk
                 review_at = now
             elif dirty > turns.dirty or turns.has_tombstones:
                 review_at = turns.read_at + max(REVIEW_INTERVAL, clean_bytes / _REVIEW_RATE)

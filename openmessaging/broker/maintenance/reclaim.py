@@ -19,7 +19,7 @@ from openmessaging.broker.entry import PLACE, Entry, Generation, Placed, Reclaim
 from openmessaging.broker.maintenance.gil_yield import GilYield
 from openmessaging.broker.maintenance.retention import EXPIRE_INTERVAL, Retention
 from openmessaging.broker.maintenance.rewrite import Copies, room, segment_bytes
-from openmessaging.broker.maintenance.steps import STEP_COST, Steps, cost, step
+from openmessaging.broker.maintenance.steps import STEP_COST, Rounds, Steps, cost
 from openmessaging.broker.maintenance.thinning import THIN_SHARE, Thinner
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.runner import Runner
@@ -88,18 +88,17 @@ class _Survey(NamedTuple):
     """The partitions that thinning could shrink."""
 
 
-class Reclaimer:
+class Reclaimer(Rounds):
     """Applies retention and drops segments, on the maintenance thread.
 
     `release` is called with an index before the entries below it are deleted, and returns whether they may be.
     """
 
     def __init__(self, runner: Runner, gil_yield: GilYield, release: Callable[[int], bool]) -> None:
+        super().__init__(gil_yield)
         self._runner = runner
-        self._gil_yield = gil_yield
         self._release = release
         self.retention = Retention(runner)
-        self._steps: Steps[None] | None = None
         self._at_rest = False
         self._scanned: tuple[int, Held] | None = None
         self._done: tuple[int, float] | None = None
@@ -109,28 +108,11 @@ class Reclaimer:
         self._wanted_room = 0
         """The bytes for which the disk had no room when it was last tried."""
 
-    @property
-    def active(self) -> bool:
-        """Whether a round has begun and is not done."""
-        return self._steps is not None
-
     def begin(self, *, at_rest: bool) -> None:
         """Start a round, unless one is running."""
         self._at_rest = at_rest
         if self._steps is None:
             self._steps = self._round()
-
-    def step(self) -> None:
-        """Run one step of the round, if any. Raises OMSRuntimeException 1501 and abandons the round."""
-        steps, self._steps = self._steps, None
-        if steps is not None and step(steps, self._gil_yield):
-            self._steps = steps
-
-    def stop(self) -> None:
-        """Abandon the round."""
-        steps, self._steps = self._steps, None
-        if steps is not None:
-            steps.close()
 
     def _round(self) -> Steps[None]:
         runner = self._runner
