@@ -187,7 +187,9 @@ class TestApp(Recording):
         clock = self._time.clock
         end = clock.monotonic() + seconds
         await self.settle(stuck=STUCK / 10)
+        earlier = set(self._running)
         while (left := end - clock.monotonic()) > 1e-9:
+            earlier = set(self._running)
             iterations = 0
             while self._time.has_ready_callbacks() and iterations < IDLE_ITERATIONS:
                 await asyncio.sleep(0)
@@ -198,6 +200,8 @@ class TestApp(Recording):
             waits_for = [each for each in (deadline, self._time.until_timer(idle=idle), *windows) if each is not None]
             self._time.move(min([left, *waits_for]) if min(waits_for, default=left) > 0 else min(left, 0.001))
             await self.settle(stuck=STUCK / 10)
+        if self._running - earlier:  # no further step ends their short waits, so they get as long as after a send
+            await self.settle()
 
     async def settle(self, *, stuck: float = STUCK) -> None:
         """Wait until the listeners and windows have handled all due messages. Raises what a window job raises.
@@ -247,7 +251,8 @@ class TestApp(Recording):
             return False
         if self._running and not alive:
             return True
-        return any(context[_current] in alive for context in self._time.timer_contexts() if _current in context)
+        left = [seconds for each, seconds in self._time.timers() if _current in each and each[_current] in alive]
+        return min(left, default=0.0) > 0  # on a busy machine a short timer may be due and not have fired yet
 
     def _watch(self, callee: Callee, planned: Planned) -> Planned:
         calls = self._calls.setdefault(callee.function, [])

@@ -55,9 +55,10 @@ class VirtualTime:
         """Whether the loop has ready callbacks, including timers that have become due."""
         return self._moves_loop and bool(self._loop._ready)  # type: ignore[attr-defined] # what `call_soon` fills
 
-    def timer_contexts(self) -> list[Context]:
-        """The context variables of the code that set each timer of the loop."""
-        return [handle._context for handle in self._timers()]  # type: ignore[attr-defined] # `get_context` is of 3.12
+    def timers(self) -> list[tuple[Context, float]]:
+        """For each timer of the loop, the context variables of the code that set it and the seconds until it is due."""
+        now = self._loop.time()
+        return [(each._context, each.when() - now) for each in self._timers()]  # type: ignore[attr-defined] # public in 3.12
 
     def _timers(self) -> Iterator[asyncio.TimerHandle]:
         if self._moves_loop:

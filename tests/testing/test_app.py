@@ -160,3 +160,18 @@ async def test_weeks_pass_at_once_and_a_programs_own_timers_are_not_left_out() -
         assert ticks == 14 * 24
         await test.advance(61.0)
         assert [call.message.delivery_count for call in test.calls(work)] == [1]
+
+
+async def test_a_call_that_begins_as_the_clock_stops_may_wait_as_long_as_after_a_send() -> None:
+    app = oms.App("oms:memory:never-opened")
+
+    @app.listener("jobs")
+    async def work(job: str) -> None:
+        await asyncio.sleep(0.05)  # a database
+
+    async with TestApp(app) as test:
+        await test.send("jobs", "now")
+        await test.send("jobs", "later", delay=60.0)
+        assert test.received(work) == ["now"]
+        await test.advance(60.0)
+        assert test.received(work) == ["now", "later"]
