@@ -34,6 +34,7 @@ GROUP = {"name": "kitchen", "queue": ORDERS, "lag": 1, "in_flight": 0, "retrying
 GROUP |= {"dead_letter_queue": f"{ORDERS}.kitchen.dead-letter", "oldest_ms": BORN, "config": CONFIG, "expired": 0}
 DELIVERY = {"destination": ORDERS, "partition": 0, "base_offset": 0, "store_ms": BORN, "data": BATCH, "first": 0}
 DELIVERY |= {"last": 1, "lease_id": 0, "attempt": 1, "deadline_ms": 0}
+PAGE = {"deliveries": [DELIVERY], "history": f"5e-1-1-{BORN}", "first": 0, "partitions": 2}
 PARTS = {"head": BATCH[: -len(PAYLOAD)], "payload": PAYLOAD, "count": 1}
 OUTGOING = {"destination": ORDERS, "partition": 0, "batch": PARTS, "priority": None, "timing": None, "unique": None}
 CHECK = {"first": 6.0, "interval": 30.0, "limit": 15, "expire": 86400.0}
@@ -92,6 +93,7 @@ CALLS: list[tuple[str, list[Any], Any]] = [
     ("list_groups", [ORDERS], [GROUP]),
     ("describe_group", [ORDERS, "kitchen"], GROUP),
     ("read", [ORDERS, 0, 0, 100, 0.5], [DELIVERY]),
+    ("read_page", [ORDERS, 0, 0, 100, 0.5, ""], PAGE),
     ("read_before", [ORDERS, 0, 1], DELIVERY),
     ("find_time", [ORDERS, 0, BORN], 0),
     ("peek", [ORDERS, "kitchen", 100, 1 << 20], [DELIVERY]),

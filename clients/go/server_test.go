@@ -366,3 +366,18 @@ func TestAllSendersThatWaitForRoomGetTheirTurn(t *testing.T) {
 		t.Errorf("%d messages are stored", n)
 	}
 }
+
+func TestAnIteratorStopsInAQueueThatWasMadeAgain(t *testing.T) {
+	needsServer(t)
+	queue := t.Name()
+	fill(queue, "old")
+	streams := started(mq.CreateStreamingConsumer(), nil)
+	it := must(streams.Seek(ctx, queue+"#0", oms.Latest))
+	check(mq.ResourceManager().DeleteQueue(ctx, queue))
+	fill(queue, "first", "second")
+	for _, step := range []func(context.Context) (*oms.Message, error){it.Next, it.Previous} {
+		if m, err := step(ctx); err == nil || !strings.Contains(err.Error(), "made again") {
+			t.Errorf("got %v, %v", m, err)
+		}
+	}
+}

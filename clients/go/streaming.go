@@ -76,6 +76,8 @@ type cursor struct {
 	queue     string
 	partition int64
 	offset    int64
+	history   string     // of the last page, with which the server checks that the offset still means the same
+	unchecked bool       // whether the server is too old for that
 	around    []*Message // consecutive messages that were read
 	at        int        // the first of them after the place
 }
@@ -98,21 +100,49 @@ func (c *cursor) seek(ctx context.Context, to Position, bounds OffsetRange) erro
 		number = call.Result
 	}
 	c.offset = min(max(number, bounds.First), bounds.Next)
-	return nil
+	_, err = c.read(ctx, c.offset, 0, 0)
+	return err
+}
+
+// read returns up to count messages from an offset, after the server has checked the history. With 0 it only checks.
+func (c *cursor) read(ctx context.Context, from, count int64, wait time.Duration) ([]wire.Delivery, error) {
+	if !c.unchecked {
+		call := &wire.ReadPageCall{
+			Destination: c.queue, Partition: c.partition, Offset: from, MaxMessages: count, Wait: wait.Seconds(), History: c.history,
+		}
+		err := c.point.call(ctx, call)
+		if err == nil {
+			c.history = call.Result.History
+			return call.Result.Deliveries, nil
+		}
+		var refusal *Error
+		if !errors.As(err, &refusal) || refusal.Field != "operation" && !errors.Is(err, ErrUnsupported) {
+			return nil, err
+		}
+		c.unchecked = c.history == ""
+	}
+	if count == 0 {
+		return nil, nil
+	}
+	call := &wire.ReadCall{Destination: c.queue, Partition: c.partition, Offset: from, MaxMessages: count, Wait: wait.Seconds()}
+	if err := c.point.call(ctx, call); err != nil {
+		return nil, err
+	}
+	return call.Result, nil
 }
 
 // peek returns the message after the place, or nil if none comes within the time.
 func (c *cursor) peek(ctx context.Context, wait time.Duration) (*Message, error) {
 	for from := c.offset; c.at == len(c.around); {
-		call := &wire.ReadCall{Destination: c.queue, Partition: c.partition, Offset: from, MaxMessages: readCount, Wait: wait.Seconds()}
-		if err := c.point.call(ctx, call); err != nil || len(call.Result) == 0 {
+		deliveries, err := c.read(ctx, from, readCount, wait)
+		if err != nil || len(deliveries) == 0 {
 			return nil, err
 		}
-		messages, err := decodeDeliveries(call.Result)
+		messages, err := decodeDeliveries(deliveries)
 		if err != nil {
 			return nil, err
 		}
-		last := call.Result[len(call.Result)-1]
+		last := deliveries[len(deliveries)-1]
 		if last.BaseOffset+last.Last <= from {
 			return nil, newError(CodeServerError, "", "the server has answered a read from offset %d with earlier messages", from)
 		}
@@ -126,7 +156,10 @@ func (c *cursor) peek(ctx context.Context, wait time.Duration) (*Message, error)
 func (c *cursor) peekBack(ctx context.Context) (*Message, error) {
 	for before := c.offset; c.at == 0; {
 		call := &wire.ReadBeforeCall{Destination: c.queue, Partition: c.partition, Offset: before}
-		if err := c.point.call(ctx, call); err != nil || call.Result == nil {
+		if err := c.point.call(ctx, call); err != nil {
+			return nil, err
+		}
+		if _, err := c.read(ctx, c.offset, 0, 0); err != nil || call.Result == nil {
 			return nil, err
 		}
 		messages, err := decodeDelivery(nil, *call.Result)
@@ -146,6 +179,8 @@ func (c *cursor) peekBack(ctx context.Context) (*Message, error) {
 func (c *cursor) pass(m *Message) { c.at, c.offset = c.at+1, m.Offset()+1 }
 
 // StreamingIterator is a place between two messages of a stream. It is not safe for concurrent use.
+//
+// Once the queue was made again, or the store was restored to before the place, reading fails with the Field "history".
 type StreamingIterator struct {
 	cursor
 	consumer *StreamingConsumer

@@ -551,7 +551,9 @@ class Engine(State):
         """Delete a queue and its groups. Dead-letter queues are kept, since their messages were not handled. Raises
         1404, and 1400 for the source or target of a route."""
         self.routes.check_unused(name)
-        return Entry(now_ms, (ops.DeleteQueue(self.queue(name).id),))
+        # The offsets of a copy that is under way would mean nothing in the next queue of this name.
+        ended = [each.name for each in self.copies.values() if name in (each.source, each.target) and each.info.left]
+        return Entry(now_ms, (*map(ops.EndCopy, ended), ops.DeleteQueue(self.queue(name).id)))
 
     def decide_purge(self, now_ms: int, name: str) -> Entry:
         """Drop all messages that are durable, the delayed ones too. Raises 1404 when missing."""

@@ -275,7 +275,7 @@ class OpenProducer(Operation, tag=34, frozen=True):
     epoch: int
 
 
-class RecordDeduplication(Operation, tag=35, frozen=True):
+class RecordDeduplication(Operation, tag=35, frozen=True, omit_defaults=True):
     """Record a batch of this entry for deduplication by sequence number, key, or both."""
 
     queue: str
@@ -290,6 +290,8 @@ class RecordDeduplication(Operation, tag=35, frozen=True):
     key: str | None
     window_ms: int
     """How long keys of this queue are remembered."""
+    metadata: str = ""
+    """See `Unique`. Releases up to 0.3 pass over it."""
 
 
 class Select(Operation, tag=40, frozen=True):

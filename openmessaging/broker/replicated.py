@@ -136,7 +136,7 @@ class ReplicatedStore:
         elif not self.apply(replica.commit_index):
             self._loaded.contents.report_damage = replica.report_damage
             try:
-                self.promote(storage, partial(_read_index, replica, storage))
+                self.promote(storage, partial(_read_index, replica, storage), replica.status().cluster_id)
             except OMSRuntimeException as failure:
                 if failure.code not in (
                     Code.SERVICE_NOT_AVAILABLE,
@@ -263,16 +263,17 @@ class ReplicatedStore:
 
     # ---- leading ---------------------------------------------------------------------------------------------------
 
-    def promote(self, storage: Storage, read_index: Callable[[], object]) -> LeaderStore:
+    def promote(self, storage: Storage, read_index: Callable[[], object], cluster_id: str) -> LeaderStore:
         """Begin to lead, once the first entry of the term is committed. Blocks for a commit.
 
-        The arguments are those of `LeaderRunner`. Raises what `storage` raises, and is then a follower again.
+        The first arguments are those of `LeaderRunner`. Raises what `storage` raises, and is then a follower again.
         """
         applier = self._applier
         applier.replay(storage.flush())
         last_ms = _time_of(applier.storage, applier.applied)
         runner = LeaderRunner(storage, applier, self._clock, read_index)
         runner.rebuild_state = partial(rebuild_state, self._snapshots)
+        runner.store_id = lambda: cluster_id
         try:
             store = LeaderStore(runner, Maintenance(runner, self._snapshots, self._snapshot_index, "always", 0), None)
             runner.change(partial(_decide_begin, last_ms, self._chance))

@@ -127,6 +127,8 @@ class Runner:
         self._lost: OMSRuntimeException | None = None
         self._recovered_from: BaseException | None = None
         """The last interruption that was recovered from."""
+        self.store_id: Callable[[], str] = str
+        """Returns the id of the store or its cluster, which a restore changes. The first call may write a file."""
         self.rebuild_state: Callable[[Runner], None] = _cannot
         """Rebuilds the engine's state from the log. Called under the lock, on any thread."""
 

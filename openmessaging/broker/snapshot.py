@@ -137,7 +137,18 @@ class _State(msgspec.Struct, array_like=True, gc=False):
     kafka: _Kafka | None = None
 
 
-_STATE = Format(_State)
+class _CheckedTransactions(_Transactions):
+    keys: msgspec.Raw  # type: ignore[assignment]
+
+
+class _CheckedState(_State):
+    """What `check` loads. Decoding the deduplication keys would hold the GIL for longer than all else, and their values
+    come unchanged from operations that were read back."""
+
+    transactions: _CheckedTransactions | None = None
+
+
+_STATE, _CHECKED = Format(_State), Format(_CheckedState)
 
 
 def dump(state: State) -> bytes:
@@ -156,7 +167,7 @@ def check(data: bytes) -> bytes:
     """Return what `dump` wrote once it has been loaded again, so that no unreadable snapshot replaces a good one or
     lets the log be trimmed. Needs no lock. Raises OMSRuntimeException 1501."""
     try:
-        _load(State(), _STATE.decode_strictly(memoryview(data)[1:]))
+        _load(State(), _CHECKED.decode_strictly(memoryview(data)[1:]))
     except Exception as cause:
         raise _unreadable(cause) from cause
     return data
@@ -266,7 +277,8 @@ def _dump_transactions(state: State) -> _Transactions:
         list(prepared.waiting.values()),
         list(prepared.decided.items()),
         list(state.once.producers.items()),
-        [(queue, list(keys.items())) for queue, keys in sorted(state.once.keys.items())],
+        # Keys are only appended and removed, so the plain dict has the same order. It is several times quicker.
+        [(queue, list(dict.items(keys))) for queue, keys in sorted(state.once.keys.items())],
     )
 
 
@@ -302,6 +314,8 @@ def load(state: State, data: bytes, note: Note = log_once) -> None:
             1501, f"damaged snapshot: {cause}", next_step="Run `oms store verify`", kind=ErrorKind.DAMAGED
         ) from cause
     _load(state, stored)
+    if stored.transactions is not None:
+        state.once.keys.update((queue, OrderedDict(keys)) for queue, keys in stored.transactions.keys)
 
 
 def _load(state: State, stored: _State) -> None:
@@ -334,7 +348,6 @@ def _load(state: State, stored: _State) -> None:
             state.create_prepared_partition(*stored.transactions.prepared_partition)
         state.prepared.load(stored.transactions.waiting, stored.transactions.decided)
         state.once.producers.update(stored.transactions.producers)
-        state.once.keys.update((queue, OrderedDict(keys)) for queue, keys in stored.transactions.keys)
 
 
 def _load_queue(state: State, stored: _Queue) -> None:

@@ -11,7 +11,7 @@ import logging
 import os
 import random
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Literal
 
 import msgspec
@@ -21,7 +21,7 @@ from openmessaging.broker.calls.direct_requests import DirectRequests
 from openmessaging.broker.calls.mailboxes import Mailboxes
 from openmessaging.broker.draft import Limits
 from openmessaging.broker.engine import Engine
-from openmessaging.broker.entry import Entry, SkipLeases
+from openmessaging.broker.entry import Entry, OpenProducer, SkipLeases
 from openmessaging.broker.group import Group
 from openmessaging.broker.maintenance.disk_log import DiskLog
 from openmessaging.broker.maintenance.maintenance import Maintenance
@@ -31,6 +31,7 @@ from openmessaging.broker.receiving.in_flight import InFlightTracker
 from openmessaging.broker.runner import Runner
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
 from openmessaging.storage.files import MEMBER, RESTORED, failed
+from openmessaging.storage.identity import store_id
 from openmessaging.storage.index import PartitionIndexes
 from openmessaging.storage.interface import Storage
 from openmessaging.storage.lock import StoreLock
@@ -49,6 +50,8 @@ LEASE_GAP = 1 << 30
 """The fewest lease ids that are skipped: more than a leader can have staged without a commit."""
 _LEASE_GAP_BITS = 36
 """Of the random part of a skip. Ids have 62 bits, which lasts for a hundred million elections."""
+_EPOCH_GAP = 1 << 20
+"""The fewest epochs of a named producer that a restore skips, to pass those that were opened after the backup."""
 
 
 class StoreOptions(msgspec.Struct, frozen=True):
@@ -187,12 +190,13 @@ def open_store(
         left, lasts = in_flight.left_behind(disk, directory)
         take_over(runner, left)
         in_flight.forget(disk, directory)
-        _disown_receipts(runner, disk, directory, chance)
+        _fence_after_restore(runner, disk, directory, chance)
     except BaseException:
         if lock is not None:
             lock.release()
         raise
     runner.rebuild_state = partial(rebuild_state, snapshots)
+    runner.store_id = cache(partial(store_id, storage))
     snapshot_index = found[0] if found is not None else -1
     disk_log = DiskLog(directory, partial(disk.free_bytes, directory), runner, clock)
     maintenance = Maintenance(runner, snapshots, snapshot_index, options.flush, options.flush_interval, disk_log)
@@ -215,6 +219,7 @@ def open_memory(
     runner = Runner(storage, load_state(None, "", storage, None, options, chance), clock, durable=False)
     snapshots = MemorySnapshots()
     runner.rebuild_state = partial(rebuild_state, snapshots)
+    runner.store_id = partial(format, chance.getrandbits(64), "016x")
     maintenance = Maintenance(runner, snapshots, -1, "never", options.flush_interval)
     if background:
         maintenance.start()
@@ -279,11 +284,19 @@ def skip_leases(engine: Engine, chance: random.Random) -> SkipLeases:
     return SkipLeases(engine.next_lease_id + LEASE_GAP + chance.getrandbits(_LEASE_GAP_BITS))
 
 
-def _disown_receipts(runner: Runner, disk: Disk, directory: str, chance: random.Random) -> None:
-    """Make the receipts worthless that the original of a restored store gave out after the backup."""
+def _fence_after_restore(runner: Runner, disk: Disk, directory: str, chance: random.Random) -> None:
+    """Make the receipts worthless that the original of a restored store gave out after the backup, and fence its named
+    producers: a mirror or a pipeline that went on would leave out what it has sent since the backup."""
+
+    def decide(engine: Engine, now_ms: int) -> Entry:
+        gap = _EPOCH_GAP + chance.randrange(_EPOCH_GAP)
+        producers = engine.once.producers.items()
+        fences = [OpenProducer(name, each.producer_id, (each.epoch + gap) % (1 << 31)) for name, each in producers]
+        return Entry(now_ms, (*fences, skip_leases(engine, chance)))
+
     path = os.path.join(directory, RESTORED)
     if disk.exists(path):
-        runner.change(lambda engine, now_ms: Entry(now_ms, (skip_leases(engine, chance),)))
+        runner.change(decide)
         runner.storage.flush()
         try:
             disk.remove(path)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+import zlib
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import nullcontext, suppress
@@ -21,8 +22,9 @@ from openmessaging.mirror.plan import Plan, Step, general_losses, step_of
 from openmessaging.mirror.reader import Taken, after, base_of, begin_at, taken
 from openmessaging.mirror.writer import PATIENCE, State, Writer
 from openmessaging.model.destination import DEFAULT_NAMESPACE, check_name, split_name
-from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, OMSUnsupportException, error
 from openmessaging.model.keys import partition_of_key
+from openmessaging.model.replay import is_stale, stale_offset
 from openmessaging.model.spi import (
     Capability,
     Delivery,
@@ -33,6 +35,7 @@ from openmessaging.model.spi import (
     SubscriptionSpec,
     missing_capability,
 )
+from openmessaging.runtime.aio.consuming.reader import Reader
 
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
@@ -109,7 +112,7 @@ class Mirror:
         copying the rest, if a directory or `oms serve` has deleted messages that were not copied.
         """
         source, target = await self._from.get_driver(), await self._to.get_driver()
-        state, producers = State(self._state_path), _Producers(target, self.name)
+        state, producers = State(self._state_path), _Producers(target, self.name, self._to.is_own)
         copied = 0
         gaps: list[str] = []
 
@@ -125,7 +128,12 @@ class Mirror:
                     await run.prepare()
                     group.create_task(run.copy(gaps if self._from.is_own else None))
         except BaseExceptionGroup as failures:
-            raise _first(failures) from failures
+            if isinstance(failure := _first(failures), OMSRuntimeException):
+                if is_stale(failure):
+                    failure.next_step = "Mirror this queue under another --name; --from TIME leaves out what is copied"
+                elif failure.kind is ErrorKind.FENCED:
+                    failure.next_step = "Unless another mirror of this name runs, start it again"
+            raise failure from failures
         if gaps:
             raise _lost(gaps)
         return copied
@@ -134,8 +142,9 @@ class Mirror:
 class _Producers:
     """A mirror's named producers, one per partition number. Its queues share them: opening one again would fence it."""
 
-    def __init__(self, target: Driver, name: str) -> None:
+    def __init__(self, target: Driver, name: str, keep_metadata: bool) -> None:
         self._target, self._name = target, name
+        self.keep_metadata = keep_metadata
         self._opened: dict[int, ProducerEpoch] = {}
         self.locks: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
         """Held while a producer is opened or used."""
@@ -155,6 +164,7 @@ class _Start(NamedTuple):
     since_ms: int | None
     """When resuming from a file, the checkpoint's time."""
     is_new: bool
+    reader: Reader
 
 
 class _Run:
@@ -257,25 +267,28 @@ class _Run:
 
     async def _copy_partition(self, info: QueueInfo, number: int, start: _Start, gaps: list[str] | None) -> None:
         first, end = info.offsets[number]
-        producer, position, since, is_new = start
+        producer, position, since, is_new, reader = start
         if gaps is None:
             position = max(position, first)
         base = base_of(info, number)
         there: set[str] = set()
         """Ids that the last run stored after its last checkpoint."""
 
-        async def store(left: list[Taken], position: int, count: int) -> None:
+        async def store(left: list[Taken], position: int, count: int, history: str) -> None:
             if left:
                 async with self._producers.locks[number] if producer else nullcontext():
-                    await self._writer.write(left, producer)
+                    await self._writer.write(left, producer, history)
             if producer is None:
-                self._state.save(self._queue, number, position)
+                self._state.save(self._queue, number, position, history)
+            elif not self._producers.keep_metadata:
+                with suppress(OSError):  # the position is in the target, so the mirror works without a file
+                    self._state.save(self._queue, number, position, history)
             self._positions[number] = position
             self._progress(self._queue, count)
 
         while self._follow or position < end:
             wait = WAIT if self._follow else 0.0
-            deliveries = await self._read(number, position, wait)
+            deliveries = await self._read(reader, position, wait)
             if not deliveries:
                 if self._follow:
                     continue
@@ -285,7 +298,7 @@ class _Run:
             messages = taken(deliveries, base)
             offsets = [each.offset or 0 for each in messages]
             gap = [] if gaps is None else await self._gap(number, position, offsets, end if is_new else 0)
-            position = after(deliveries, messages)
+            position, history = after(deliveries, messages), reader.history or _fingerprint(messages[-1])
             if not self._follow:
                 position = min(position, end)  # what has arrived meanwhile is left for the next run
                 messages = [each for each in messages if each.offset is None or each.offset < end]
@@ -293,16 +306,16 @@ class _Run:
                 there, since = await self._writer.stored_since(since), None
             left = [each for each in messages if each.message_id not in there]
             there.difference_update([each.message_id for each in messages])  # a redriven message repeats its id
-            await _finishing(store(left, position, len(messages)))
+            await _finishing(store(left, position, len(messages), history))
             if gaps is not None:
                 gaps += gap
 
-    async def _read(self, number: int, position: int, wait: float) -> list[Delivery]:
+    async def _read(self, reader: Reader, position: int, wait: float) -> list[Delivery]:
         """Read from the source, retrying for `PATIENCE` seconds if it is unreachable."""
         begin = time.monotonic()
         while True:
             try:
-                return await self._source.read(self._queue, number, position, MESSAGES, wait)
+                return await reader.read(position, MESSAGES, wait)
             except OMSRuntimeException as failure:
                 if not failure.retryable or time.monotonic() - begin > PATIENCE:
                     raise
@@ -310,26 +323,36 @@ class _Run:
 
     async def _position(self, info: QueueInfo, number: int) -> _Start:
         first, end = info.offsets[number]
-        producer = mark = None
+        producer, mark = None, self._state.mark(self._queue, number)
+        reached, history = (None, "") if mark is None else (mark.position, mark.history)
         if self._numbers:
-            producer = await self._producers.open(number)
+            producer, mark = await self._producers.open(number), None
             last = producer.sequences.get(self._queue)
-            reached = None if last is None else last + 1
-        else:
-            mark = self._state.mark(self._queue, number)
-            reached = None if mark is None else mark.position
+            reached, history = None if last is None else last + 1, producer.metadata.get(self._queue, history)
         if reached is None:
             begin = await begin_at(self._source, info, number, self._start)
+            reader = await self._reader(number, begin, "")
             if producer is None:
-                self._state.save(self._queue, number, begin)
-            return _Start(producer, begin, None, True)
+                self._state.save(self._queue, number, begin, reader.history)
+            return _Start(producer, begin, None, True, reader)
         if reached > end:
             text = f"{self._queue}, partition {number} ends at {end}, the mirror {self._name!r} was at {reached}"
             raise error(1418, text, next_step="It is another queue than before: give the mirror another --name")
         if producer is None and reached > first and not self._was_there:
             text = f"{self._queue} is not in the target any more, the mirror {self._name!r} was at {reached}"
             raise error(1418, text, next_step="Give the mirror another --name to begin anew")
-        return _Start(producer, reached, None if mark is None else mark.at_ms, False)
+        reader = await self._reader(number, reached, history)
+        return _Start(producer, reached, None if mark is None else mark.at_ms, False, reader)
+
+    async def _reader(self, number: int, position: int, history: str) -> Reader:
+        """A reader of a partition that has checked a saved history. Raises OMSRuntimeException 1418."""
+        offset, is_fingerprint, _ = history.partition("#")
+        reader = Reader(self._source, self._queue, number, "" if is_fingerprint else history)
+        await reader.check(position)
+        for message in taken(await self._read(reader, int(offset), 0.0))[:1] if is_fingerprint else ():
+            if message.offset == int(offset) and _fingerprint(message) != history:
+                raise stale_offset(self._queue, number, "the queue has other messages now")
+        return reader
 
     async def _consume(self) -> None:
         """Consume with the mirror's own group, and acknowledge messages once they are in the target."""
@@ -374,6 +397,11 @@ async def _finishing(work: Awaitable[None]) -> None:
         with suppress(TimeoutError, OMSRuntimeException):  # the next run finds out what was stored
             await asyncio.wait_for(task, FINISH)
         raise
+
+
+def _fingerprint(message: Taken) -> str:
+    """The offset and checksum of a message, in place of a history where the source gives none."""
+    return f"{message.offset or 0}#{zlib.crc32(message.record.data, zlib.crc32(message.message_id.encode())):x}"
 
 
 def _lost(gaps: list[str]) -> OMSRuntimeException:

@@ -22,6 +22,7 @@ from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.message import Record, body_too_large, partition_of_key
 from openmessaging.model.spi import Capability, Driver, OutgoingBatch, ProducerEpoch, Unique
 from openmessaging.model.timing import NEVER, Timing, expires_ms
+from openmessaging.streaming.windows.outgoing import sizes_of
 
 
 class Mark(msgspec.Struct, frozen=True):
@@ -31,6 +32,8 @@ class Mark(msgspec.Struct, frozen=True):
     """The offset before which everything is in the target."""
     at_ms: int
     """When it was saved; all later messages were sent after this time."""
+    history: str = ""
+    """What tells the source's queue from another of its name."""
 
 
 class State:
@@ -50,9 +53,9 @@ class State:
         """The checkpoint of a partition of a queue (full name); None before the first `save`."""
         return self._queues.get(queue, {}).get(number)
 
-    def save(self, queue: str, number: int, position: int) -> None:
+    def save(self, queue: str, number: int, position: int, history: str = "") -> None:
         """Record that all messages of a partition before a position are in the target."""
-        self._queues.setdefault(queue, {})[number] = Mark(position, time.time_ns() // 1_000_000)
+        self._queues.setdefault(queue, {})[number] = Mark(position, time.time_ns() // 1_000_000, history)
         self.path.parent.mkdir(parents=True, exist_ok=True)
         beside = self.path.with_name(self.path.name + ".new")
         with open(beside, "wb") as file:
@@ -84,9 +87,9 @@ class Writer:
         self._priority = Capability.PRIORITY in driver.capabilities
         self._expiry = Capability.EXPIRY in driver.capabilities
 
-    async def write(self, messages: Sequence[Taken], producer: ProducerEpoch | None = None) -> None:
-        """Store messages; returns when they are durable. `producer`: numbers them. Tries again for `PATIENCE` seconds
-        when the target cannot be reached.
+    async def write(self, messages: Sequence[Taken], producer: ProducerEpoch | None = None, history: str = "") -> None:
+        """Store messages; returns when they are durable. `producer`: numbers them, and keeps `history` with them. Tries
+        again for `PATIENCE` seconds when the target cannot be reached.
 
         Raises OMSMessageFormatException 1413 for a body that the target does not take, and what the driver raises.
         """
@@ -95,7 +98,7 @@ class Writer:
         while True:
             try:
                 if left:
-                    await self._store(left, producer)
+                    await self._store(left, producer, history)
                 return
             except OMSRuntimeException as failure:
                 if not (failure.retryable or failure.indefinite) or time.time() - begin > PATIENCE:
@@ -106,7 +109,7 @@ class Writer:
                 there = await self.stored_since(int(begin * 1000))
                 left = [each for each in messages if each.message_id not in there]
 
-    async def _store(self, messages: Sequence[Taken], producer: ProducerEpoch | None) -> None:
+    async def _store(self, messages: Sequence[Taken], producer: ProducerEpoch | None, history: str) -> None:
         batches = self.batches(messages)
         if producer is None:
             await self._driver.send(batches)
@@ -115,7 +118,7 @@ class Writer:
         assert last is not None
         number = last - len(messages) + 1
         for batch in batches:
-            batch.unique = Unique(producer.name, producer.epoch, number)
+            batch.unique = Unique(producer.name, producer.epoch, number, metadata=history)
             number += batch.batch.count
         await self._driver.commit(batches, ())
 
@@ -172,12 +175,12 @@ def _parts(records: Sequence[Record]) -> list[list[Record]]:
     """Records as lists of about a megabyte."""
     found: list[list[Record]] = [[]]
     size = 0
-    for record in records:
-        if found[-1] and size + len(record.data) > BATCH_BYTES:
+    for record, more in zip(records, sizes_of(records), strict=True):
+        if found[-1] and size + more > BATCH_BYTES:
             found.append([])
             size = 0
         found[-1].append(record)
-        size += len(record.data)
+        size += more
     return found
 
 

@@ -16,7 +16,7 @@ from typing import Any, Protocol
 from openmessaging.model.backup import BackupPlan
 from openmessaging.model.checking import Problem, Use
 from openmessaging.model.in_flight import InFlightTracker
-from openmessaging.model.replay import CopyInfo, Delivery, Refused, TableView
+from openmessaging.model.replay import CopyInfo, Delivery, Page, Refused, TableView
 from openmessaging.model.routing import Explanation, Route, RouteInfo
 from openmessaging.model.schedule import ScheduleInfo, ScheduleSpec
 from openmessaging.model.spi import (
@@ -103,6 +103,9 @@ class BlockingBrowsing(Protocol):
     def read(
         self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0
     ) -> list[Delivery]: ...
+    def read_page(
+        self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0, history: str = ""
+    ) -> Page: ...
     def read_before(self, destination: str, partition: int, offset: int) -> Delivery | None: ...
     def find_time(self, destination: str, partition: int, timestamp_ms: int) -> int: ...
 

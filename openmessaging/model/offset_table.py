@@ -13,6 +13,8 @@ from struct import Struct
 _FIRST_SLOTS = 1_024
 _split = Struct("<QQ").unpack
 
+_PARTITION_BITS = 16
+
 
 class OffsetTable:
     """A hash table with open addressing, at most two thirds full: 36 to 72 bytes a key while it doubles."""
@@ -63,3 +65,33 @@ class OffsetTable:
         for high, low, after in old:
             if after:
                 self._put(high, low, after)
+
+
+class NewestByKey:
+    """The place of each key's newest message in a queue. It is given the partitions one after the other.
+
+    A key is in several after partitions were added. Then the later store time wins, and in a tie the higher partition.
+    """
+
+    def __init__(self, partitions: int) -> None:
+        self._offsets = OffsetTable()
+        self._ranks = OffsetTable() if partitions > 1 else None
+
+    def __len__(self) -> int:
+        return len(self._offsets)
+
+    def put(self, key: str, partition: int, offset: int, stored_ms: int) -> None:
+        """Note a message."""
+        if self._ranks is not None:
+            best_ms, best = divmod(self._ranks.get(key), 1 << _PARTITION_BITS)
+            stored_ms = min(max(stored_ms, 0), 1 << 46)  # on Kafka it is any number that the sender gave
+            if best != partition and best_ms > stored_ms:
+                return
+            self._ranks.put(key, stored_ms << _PARTITION_BITS | partition)
+        self._offsets.put(key, offset)
+
+    def is_at(self, key: str, partition: int, offset: int) -> bool:
+        """Whether a key's newest message is at a place."""
+        if self._offsets.get(key) != offset:
+            return False
+        return self._ranks is None or self._ranks.get(key) % (1 << _PARTITION_BITS) == partition

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from openmessaging.model.batch import BatchHeader, decode
+from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.message import Record
 
 
@@ -48,6 +49,29 @@ def contents(delivery: Delivery) -> tuple[BatchHeader, dict[str, Any], list[Reco
     if isinstance(delivery, DecodedDelivery):
         return delivery.header, {}, delivery.records
     return decode(delivery.data)
+
+
+class Page(msgspec.Struct):
+    """Messages that were read by offset, and what a reader must know to go on."""
+
+    deliveries: list[Delivery]
+    history: str
+    """Opaque text that names the store, the queue and the last message passed. It goes with the next read."""
+    first: int
+    """The partition's first offset. Earlier messages are deleted."""
+    partitions: int
+    """The number of the queue's partitions and priority partitions."""
+
+
+def stale_offset(queue: str, partition: int, cause: str) -> OMSRuntimeException:
+    """The error for a position whose offsets may now be those of other messages."""
+    text = f"{queue}, partition {partition}: the position is no longer valid, because {cause}"
+    return error(1418, text, next_step="Read again from the beginning, or from a time", field="history")
+
+
+def is_stale(failure: OMSRuntimeException) -> bool:
+    """Whether an error is a `stale_offset`."""
+    return failure.field == "history"
 
 
 class Refused(msgspec.Struct, frozen=True):

@@ -28,7 +28,7 @@ from openmessaging.model.batch import Batch
 from openmessaging.model.checking import Problem, Use
 from openmessaging.model.errors import OMSUnsupportException, error, unsupported
 from openmessaging.model.in_flight import InFlightTracker
-from openmessaging.model.replay import CopyInfo, Refused, TableView
+from openmessaging.model.replay import CopyInfo, Page, Refused, TableView
 from openmessaging.model.replay import Delivery as Delivery
 from openmessaging.model.routing import Explanation, Route, RouteInfo
 from openmessaging.model.schedule import ScheduleInfo, ScheduleSpec
@@ -117,6 +117,8 @@ class Unique(msgspec.Struct, frozen=True, gc=False):
     """The number of the first message in its queue; the others follow. Numbers grow, gaps are allowed."""
     key: str | None = None
     """A batch of one message with this key is stored once within the queue's `deduplication_window`."""
+    metadata: str = ""
+    """Up to 256 characters that a named producer keeps with its last number in the queue. A system may ignore them."""
 
 
 class ProducerEpoch(msgspec.Struct, frozen=True):
@@ -127,6 +129,8 @@ class ProducerEpoch(msgspec.Struct, frozen=True):
     epoch: int
     sequences: dict[str, int]
     """The last stored sequence number, by full queue name."""
+    metadata: dict[str, str] = {}
+    """The last `Unique.metadata`, by full queue name."""
 
 
 Original = tuple[int, int, int]
@@ -437,6 +441,15 @@ class Browsing(Protocol):
         self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0
     ) -> list[Delivery]:
         """Read from an offset without affecting groups (lease_id 0). At the end, wait up to `wait` seconds."""
+
+    async def read_page(
+        self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0, history: str = ""
+    ) -> Page:
+        """Read as `read`, after checking the `history` of the reader's last page. With 0 messages it only checks.
+
+        Optional even with BROWSE. Raises 1418 with the field `history` if offsets that the reader has passed may now be
+        those of other messages, as in a queue that was made again or a store that was restored.
+        """
 
     async def read_before(self, destination: str, partition: int, offset: int) -> Delivery | None:
         """Return the batch that contains the message before an offset, or None at the start of the partition."""

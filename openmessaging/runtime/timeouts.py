@@ -17,7 +17,7 @@ import msgspec
 from openmessaging.drivers.interface import complete_subscription
 from openmessaging.model.access_point import AccessPoint, operation_timeout
 from openmessaging.model.errors import error
-from openmessaging.model.replay import Refused
+from openmessaging.model.replay import Page, Refused
 from openmessaging.model.spi import (
     Delivery,
     Driver,
@@ -163,6 +163,14 @@ class BoundedDriver:
         """Messages from an offset; waits at the end."""
         asked = destination, partition, offset, max_messages, wait
         found: list[Delivery] = await self._limit.call(self.inner.read, *asked, more=wait)
+        return found
+
+    async def read_page(
+        self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0, history: str = ""
+    ) -> Page:
+        """A page from an offset; waits at the end."""
+        asked = destination, partition, offset, max_messages, wait, history
+        found: Page = await self._limit.call(self.inner.read_page, *asked, more=wait)
         return found
 
     async def subscribe(self, spec: SubscriptionSpec) -> BoundedSubscription:

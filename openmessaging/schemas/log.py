@@ -22,6 +22,7 @@ from openmessaging.model.errors import OMSDestinationException, OMSRuntimeExcept
 from openmessaging.model.message import Message, Record
 from openmessaging.runtime.aio.access_point import AccessPoint
 from openmessaging.runtime.aio.admin.replay import between
+from openmessaging.runtime.aio.consuming.reader import Reader
 from openmessaging.runtime.packer import Packer
 from openmessaging.schemas.errors import ErrorCode, refusal
 from openmessaging.schemas.state import Change, State
@@ -108,7 +109,7 @@ class ChangeLog:
             return []
         if first:
             raise _lost()
-        return [message async for chunk in between(driver, QUEUE, 0, offset, end) for message in chunk]
+        return [message async for chunk in between(Reader(driver, QUEUE, 0), offset, end) for message in chunk]
 
     async def _append(self, proposal: _Proposal) -> None:
         driver = await self._access_point.get_driver()

@@ -15,7 +15,7 @@ from openmessaging.system.disk import Disk
 MEMBER = "MEMBER"
 """The file that makes a directory a member of a cluster."""
 STORE_ID = "id"
-"""The file by which a backup directory knows its store."""
+"""The file with a store's id."""
 RESTORED = "restored"
 """The empty file that marks a store which was restored from a backup and not opened since."""
 

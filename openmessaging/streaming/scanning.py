@@ -14,12 +14,13 @@ import pyarrow as pa
 from openmessaging.model.conversion import shown
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.model.message import Record
-from openmessaging.model.offset_table import OffsetTable
+from openmessaging.model.offset_table import NewestByKey
 from openmessaging.model.replay import TableView
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.positions import Position
 from openmessaging.runtime.threads.access_point import AccessPoint
 from openmessaging.runtime.threads.admin.replay import resolve
+from openmessaging.runtime.threads.consuming.reader import Reader
 from openmessaging.streaming import chunks
 from openmessaging.streaming.bodies import Bodies, Values, registry_of
 from openmessaging.streaming.chunks import Chunk
@@ -83,6 +84,8 @@ class Scan:
         self._mq, self._thinned_out = mq, chunks.thinned_out(mq, info)
         self._to_latest = end == "latest"
         self._ranges = list(zip(resolve(self._driver, info, start), resolve(self._driver, info, end), strict=True))
+        self._readers = [Reader(self._driver, self.queue, partition) for partition in range(len(self._ranges))]
+        self._check_ranges()
         self._on_unreadable, self._progress = on_unreadable, progress
         self._skipped: set[tuple[int, int]] = set()
         self._values = Values(self.queue, registry_of(mq, registry))
@@ -97,10 +100,13 @@ class Scan:
 
     def __iter__(self) -> Iterator[Any]:
         try:
+            self._check_ranges()
             for chunk in self._newest() if self._is_compacted else self._all():
+                self._readers[chunk.partition].check(0)
                 yield self._rows.batch(chunk, self._refuse)
                 if self._progress is not None:
                     self._progress(len(chunk.records))
+            self._check_ranges()
         except Exception as failure:
             self._failure = failure
             raise
@@ -116,6 +122,11 @@ class Scan:
     def to_arrow(self) -> Any:
         """Read the whole range into a `pyarrow.Table`."""
         return pa.Table.from_batches(self, self.schema)
+
+    def _check_ranges(self) -> None:
+        """Raise OMSRuntimeException 1418 if the ranges are no longer those of the same messages."""
+        for reader, (_, end) in zip(self._readers, self._ranges, strict=False):
+            reader.check(end)
 
     def _narrow(self, ranges: Sequence[Range]) -> None:
         """Read no more than these offsets of each partition. The columns stay."""
@@ -148,20 +159,21 @@ class Scan:
                 view = driver.open_view(self.queue)
                 stack.callback(driver.close_view, view.id)
             present = (view or driver.describe_queue(self.queue)).offsets
-            for partition, (start, end) in enumerate(self._ranges):
-                last = present[partition][1] if self._to_latest else end
-                read = partial(self._viewed, view, partition, start, last)
-                newest, found = OffsetTable(), 0
-                for chunk in read():
-                    for _, key, offset in _keyed(chunk):
-                        newest.put(key, offset)
-                for chunk in read():
-                    places = [at for at, key, offset in _keyed(chunk) if newest.get(key) == offset]
-                    found += len(places)
-                    if places := [at for at in places if chunk.records[at].data]:
-                        yield chunk.only(places)
-                if found < len(newest):  # no view has held compaction back
-                    raise error(1501, f"{self.queue} was compacted while it was read", next_step="Read it again")
+            reads = [
+                partial(self._viewed, view, partition, start, present[partition][1] if self._to_latest else end)
+                for partition, (start, end) in enumerate(self._ranges)
+            ]
+            newest, found = NewestByKey(len(reads)), 0
+            for chunk in (chunk for read in reads for chunk in read()):
+                for at, key, offset in _keyed(chunk):
+                    newest.put(key, chunk.partition, offset, chunk.times[at] or 0)
+            for chunk in (chunk for read in reads for chunk in read()):
+                places = [at for at, key, offset in _keyed(chunk) if newest.is_at(key, chunk.partition, offset)]
+                found += len(places)
+                if places := [at for at in places if chunk.records[at].data]:
+                    yield chunk.only(places)
+            if found < len(newest):  # no view has held compaction back
+                raise error(1501, f"{self.queue} was compacted while it was read", next_step="Read it again")
 
     def _viewed(self, view: TableView | None, partition: int, start: int, end: int) -> Iterator[Chunk]:
         for chunk in chunks.read(self._driver, self.queue, partition, start, end, may_shrink=True):

@@ -63,6 +63,7 @@ OPERATIONS = {
     "describe_group": Operation(errors=(1404,)),
     "delete_group": Operation(writes=True, blocks=True, done_before=(1404, None), errors=(1404,)),
     "read": Operation(errors=(1404,)),
+    "read_page": Operation(errors=(1404,)),
     "read_before": Operation(errors=(1404,)),
     "find_time": Operation(errors=(1404,)),
     "seek_group": Operation(writes=True, blocks=True, idempotent=True, errors=(1404,)),

@@ -290,6 +290,7 @@ std::vector<Message> ResourceManager::browse(std::string_view queue, std::string
         }
         if (messages.size() >= max_messages) break;
         ++stream.number;
+        stream.history.clear();
     }
     messages.resize(std::min(messages.size(), max_messages));
     return messages;
@@ -331,6 +332,7 @@ std::map<std::string, Message, std::less<>> ResourceManager::table(std::string_v
             }
         }
         ++stream.number;
+        stream.history.clear();
     }
     std::erase_if(rows, [](const auto& row) { return row.second.data().empty(); });
     return rows;

@@ -23,6 +23,24 @@ std::optional<std::int64_t> number_behind(std::string_view prefix, std::string_v
     return number;
 }
 
+/// Up to `most` messages from an offset, after the server has checked the stream's history. With 0 it only checks.
+std::vector<wire::Delivery> read_page(detail::Client& client, detail::Partition& stream, std::int64_t offset,
+                                      std::int64_t most, detail::Clock::time_point deadline) {
+    if (!stream.unchecked) {
+        try {
+            auto page = client.call(wire::op::ReadPage{stream.queue, stream.number, offset, most, 0.0, stream.history},
+                                    deadline);
+            stream.history = std::move(page.history);
+            return std::move(page.deliveries);
+        } catch (const RuntimeException& refusal) {
+            if (refusal.field() != "operation" && refusal.kind() != Kind::unsupported) throw;
+            stream.unchecked = stream.history.empty();
+        }
+    }
+    if (most == 0) return {};
+    return client.call(wire::op::Read{stream.queue, stream.number, offset, most, 0.0}, deadline);
+}
+
 }  // namespace
 
 namespace detail {
@@ -40,16 +58,14 @@ std::int64_t offset_at(Client& client, const Partition& stream, std::tuple<std::
          "Use earliest, latest, offset:N or ts:MS.", "position");
 }
 
-std::vector<Message> read_from(Client& client, const Partition& stream, std::int64_t& offset,
-                               std::size_t max_messages) {
+std::vector<Message> read_from(Client& client, Partition& stream, std::int64_t& offset, std::size_t max_messages) {
     const auto most = static_cast<std::int64_t>(std::min(max_messages, messages_per_read));
     const auto deadline = client.deadline();
     std::vector<Message> messages;
     // Compaction may have removed all messages of an answer.
     while (messages.empty()) {
         auto behind = offset;
-        for (const auto& delivery :
-             client.call(wire::op::Read{stream.queue, stream.number, offset, most, 0.0}, deadline)) {
+        for (const auto& delivery : read_page(client, stream, offset, most, deadline)) {
             decode_delivery(delivery, nullptr, messages);
             behind = std::max(behind, delivery.base_offset + delivery.last);
         }
@@ -84,6 +100,7 @@ struct StreamingIterator::State {
         const auto deadline = client->deadline();
         for (auto before = offset; at == 0;) {
             const auto delivery = client->call(wire::op::ReadBefore{stream.queue, stream.number, before}, deadline);
+            read_page(*client, stream, offset, 0, deadline);
             if (!delivery) return false;
             std::vector<Message> messages;
             detail::decode_delivery(*delivery, nullptr, messages);
@@ -152,6 +169,7 @@ StreamingIterator StreamingConsumer::seek(std::string_view stream, std::string_v
         const auto ends = client.call(wire::op::DescribeQueue{found.queue}, client.deadline()).offsets;
         if (*partition < std::ssize(ends)) {
             const auto offset = detail::offset_at(client, found, ends[static_cast<std::size_t>(*partition)], position);
+            read_page(client, found, offset, 0, client.deadline());
             using State = StreamingIterator::State;
             return StreamingIterator{std::make_unique<State>(State{client_, std::move(found), offset})};
         }

@@ -97,6 +97,8 @@ void put(Writer& out, const Done& value);
 void get(Reader& in, Done& value);
 void put(Writer& out, const Started& value);
 void get(Reader& in, Started& value);
+void put(Writer& out, const Page& value);
+void get(Reader& in, Page& value);
 void put(Writer& out, const ProducerEpoch& value);
 void get(Reader& in, ProducerEpoch& value);
 void put(Writer& out, const Batch& value);

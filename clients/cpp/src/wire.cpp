@@ -515,15 +515,16 @@ void get(Reader& in, Timing& value) {
 }
 
 void put(Writer& out, const Unique& value) {
-    out.map(4);
+    out.map(5);
     out.text("producer"); put(out, value.producer);
     out.text("epoch"); put(out, value.epoch);
     out.text("sequence"); put(out, value.sequence);
     out.text("key"); put(out, value.key);
+    out.text("metadata"); put(out, value.metadata);
 }
 
 void get(Reader& in, Unique& value) {
-    static constexpr std::string_view names[] = {"producer", "epoch", "sequence", "key"};
+    static constexpr std::string_view names[] = {"producer", "epoch", "sequence", "key", "metadata"};
     MapFields fields(in, names, 0b0);
     while (fields.next()) {
         switch (fields.place()) {
@@ -531,6 +532,7 @@ void get(Reader& in, Unique& value) {
             case 1: get(in, value.epoch); break;
             case 2: get(in, value.sequence); break;
             case 3: get(in, value.key); break;
+            case 4: get(in, value.metadata); break;
             default: in.skip();
         }
     }
@@ -1024,16 +1026,39 @@ void get(Reader& in, Started& value) {
     }
 }
 
-void put(Writer& out, const ProducerEpoch& value) {
+void put(Writer& out, const Page& value) {
     out.map(4);
+    out.text("deliveries"); put(out, value.deliveries);
+    out.text("history"); put(out, value.history);
+    out.text("first"); put(out, value.first);
+    out.text("partitions"); put(out, value.partitions);
+}
+
+void get(Reader& in, Page& value) {
+    static constexpr std::string_view names[] = {"deliveries", "history", "first", "partitions"};
+    MapFields fields(in, names, 0b1111);
+    while (fields.next()) {
+        switch (fields.place()) {
+            case 0: get(in, value.deliveries); break;
+            case 1: get(in, value.history); break;
+            case 2: get(in, value.first); break;
+            case 3: get(in, value.partitions); break;
+            default: in.skip();
+        }
+    }
+}
+
+void put(Writer& out, const ProducerEpoch& value) {
+    out.map(5);
     out.text("name"); put(out, value.name);
     out.text("producer_id"); put(out, value.producer_id);
     out.text("epoch"); put(out, value.epoch);
     out.text("sequences"); put(out, value.sequences);
+    out.text("metadata"); put(out, value.metadata);
 }
 
 void get(Reader& in, ProducerEpoch& value) {
-    static constexpr std::string_view names[] = {"name", "producer_id", "epoch", "sequences"};
+    static constexpr std::string_view names[] = {"name", "producer_id", "epoch", "sequences", "metadata"};
     MapFields fields(in, names, 0b1111);
     while (fields.next()) {
         switch (fields.place()) {
@@ -1041,6 +1066,7 @@ void get(Reader& in, ProducerEpoch& value) {
             case 1: get(in, value.producer_id); break;
             case 2: get(in, value.epoch); break;
             case 3: get(in, value.sequences); break;
+            case 4: get(in, value.metadata); break;
             default: in.skip();
         }
     }
@@ -1432,6 +1458,20 @@ Bytes op::Read::arguments() const {
 }
 
 op::Read::Result op::Read::read(const Blob& value) { return decode<Result>(value); }
+
+Bytes op::ReadPage::arguments() const {
+    Writer out;
+    out.array(6);
+    put(out, destination);
+    put(out, partition);
+    put(out, offset);
+    put(out, max_messages);
+    put(out, wait);
+    put(out, history);
+    return out.take();
+}
+
+op::ReadPage::Result op::ReadPage::read(const Blob& value) { return decode<Result>(value); }
 
 Bytes op::ReadBefore::arguments() const {
     Writer out;

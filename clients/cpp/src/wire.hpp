@@ -114,6 +114,8 @@ struct Unique {
     std::int64_t sequence{};
     /// A batch of one message with this key is stored once within the queue's `deduplication_window`.
     std::optional<std::string> key{};
+    /// Up to 256 characters that a named producer keeps with its last number in the queue. A system may ignore them.
+    std::string metadata{};
 };
 
 /// One batch of a SEND, which may be part of a transaction.
@@ -322,6 +324,17 @@ struct Started {
     std::vector<std::tuple<std::int64_t, std::int64_t, std::int64_t>> leases{};
 };
 
+/// Messages that were read by offset, and what a reader must know to go on.
+struct Page {
+    std::vector<Delivery> deliveries{};
+    /// Opaque text that names the store, the queue and the last message passed. It goes with the next read.
+    std::string history{};
+    /// The partition's first offset. Earlier messages are deleted.
+    std::int64_t first{};
+    /// The number of the queue's partitions and priority partitions.
+    std::int64_t partitions{};
+};
+
 /// An open named producer. Earlier epochs of the same name are fenced off.
 struct ProducerEpoch {
     std::string name{};
@@ -329,6 +342,8 @@ struct ProducerEpoch {
     std::int64_t epoch{};
     /// The last stored sequence number, by full queue name.
     std::map<std::string, std::int64_t, std::less<>> sequences{};
+    /// The last `Unique.metadata`, by full queue name.
+    std::map<std::string, std::string, std::less<>> metadata{};
 };
 
 /// An encoded batch: `head` (48 bytes and the shared headers) and `payload` (the records).
@@ -597,6 +612,20 @@ struct Read {
     double wait{};
     using Result = std::vector<Delivery>;
     static constexpr Declared declared{"read", true, 0, ""};
+    [[nodiscard]] Bytes arguments() const;
+    static Result read(const Blob& value);
+};
+
+/// Read as `read`, after checking the `history` of the reader's last page. With 0 messages it only checks.
+struct ReadPage {
+    std::string destination{};
+    std::int64_t partition{};
+    std::int64_t offset{};
+    std::int64_t max_messages{};
+    double wait{};
+    std::string history{};
+    using Result = Page;
+    static constexpr Declared declared{"read_page", true, 0, ""};
     [[nodiscard]] Bytes arguments() const;
     static Result read(const Blob& value);
 };

@@ -121,5 +121,16 @@ TEST_F(Extras, LongQueueWithPrioritiesIsCopiedAndWalkedWhole) {
     EXPECT_FALSE(iterator.has_next());
 }
 
+TEST_F(Extras, AnIteratorStopsInAQueueThatWasMadeAgain) {
+    Producer producer{point};
+    producer.send(Message{queue, "old"});
+    auto iterator = StreamingConsumer{point}.seek(queue + "#0", "latest");
+    ResourceManager{point}.delete_queue(queue);
+    producer.send(Message{queue, "first"});
+    producer.send(Message{queue, "second"});
+    EXPECT_EQ(code_of([&] { iterator.next(); }), Code::bad_parameter);
+    EXPECT_EQ(code_of([&] { iterator.previous(); }), Code::bad_parameter);
+}
+
 }  // namespace
 }  // namespace oms

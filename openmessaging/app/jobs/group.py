@@ -71,7 +71,7 @@ class GroupJobs:
         """Look a job up. Raises OMSDestinationException 1404 if the group keeps no results; the codec's error."""
         partition, entry = await self._entry(job_id)
         unknown: Job[Any] = Job(job_id, JobState.UNKNOWN)
-        stored = None if entry is None else await self._states.message(partition, entry)
+        stored = None if entry is None else await self._states.message(partition, entry, job_id)
         report = None if stored is None else report_of(stored)
         if entry is None or stored is None or report is None:
             if found := await self._dead(job_id, None, 0.0) or await self._waiting(job_id, 0):
@@ -139,7 +139,7 @@ class GroupJobs:
                 return redriven
             if keep and letter.stored_ms + keep * 1000 <= _now_ms():
                 return Job(job_id, JobState.UNKNOWN)
-            if message := await letters.message(partition, letter):
+            if message := await letters.message(partition, letter, job_id):
                 reason = str(message.properties.get(f"{dead_letter.PREFIX}reason", ""))
                 return Job(job_id, JobState.FAILED, letter.attempt, error=reason)
         return None
@@ -170,6 +170,9 @@ class GroupJobs:
         floors = await self._floors()
         for partition, (start, end) in enumerate(info.offsets):
             floor = max(start, floors[partition] if partition < len(floors) else 0)
+            # A seek or a restore moves the group back. Usually a concurrent lookup has only seen a later floor.
+            if floor < (dropped := self._backlog.start(partition)) and await self._floor(partition) < dropped:
+                self._backlog.forget(partition)
             entry = (await self._backlog.entries(partition, floor, end)).get(job_id)
             if entry is not None and entry.redrives >= redrives and not entry.has_lapsed(_now_ms()):
                 return True

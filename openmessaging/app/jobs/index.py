@@ -8,9 +8,12 @@ from collections.abc import Callable
 from itertools import takewhile
 
 from openmessaging.app.jobs.state import Entry
+from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Message
+from openmessaging.model.replay import is_stale
 from openmessaging.model.spi import Driver
 from openmessaging.runtime.aio.admin.replay import between
+from openmessaging.runtime.aio.consuming.reader import Reader
 from openmessaging.runtime.positions import messages_of
 
 Take = Callable[[dict[str, Entry], Message], None]
@@ -18,11 +21,12 @@ Take = Callable[[dict[str, Entry], Message], None]
 
 
 class _Partition:
-    def __init__(self) -> None:
+    def __init__(self, reader: Reader) -> None:
+        self.reader = reader
         self.entries: dict[str, Entry] = {}
         self.position: int | None = None
         """The next offset to read; None before the first read."""
-        self.lock = asyncio.Lock()
+        self.start = 0
 
 
 class Index:
@@ -32,19 +36,21 @@ class Index:
         self.queue = queue
         self._driver = driver
         self._take = take
-        self._partitions: defaultdict[int, _Partition] = defaultdict(_Partition)
+        self._partitions: dict[int, _Partition] = {}
+        self._locks: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def entries(self, partition: int, start: int, end: int, since_ms: int = 0) -> dict[str, Entry]:
         """The entries of a partition up to at least `end`, without those before `start` or stored before a time."""
-        part = self._partitions[partition]
-        async with part.lock:
-            if part.position is not None and part.position > end and await self._was_replaced(partition, part.position):
-                part.entries, part.position = {}, None
+        async with self._locks[partition]:
+            part = self._partitions.get(partition)
+            if part is None or await self._was_replaced(part, end):
+                part = self._partitions[partition] = _Partition(Reader(self._driver, self.queue, partition))
             if part.position is None:
                 late = since_ms > 0 and start < end
                 part.position = await self._driver.find_time(self.queue, partition, since_ms) if late else start
-            entries = part.entries
-            async for messages in between(self._driver, self.queue, partition, max(part.position, start), end):
+                await part.reader.check(part.position)
+            entries, part.start = part.entries, max(start, part.start)
+            async for messages in between(part.reader, max(part.position, start), end):
                 for message in messages:
                     self._take(entries, message)
                     part.position = (message.offset or 0) + 1
@@ -53,12 +59,33 @@ class Index:
                 del entries[job_id]
             return entries
 
-    async def message(self, partition: int, entry: Entry) -> Message | None:
-        """The message of an entry; None if retention has removed it."""
-        found = messages_of(await self._driver.read(self.queue, partition, entry.offset, 1))
-        return next((each for each in found if each.offset == entry.offset), None)
+    async def message(self, partition: int, entry: Entry, job_id: str) -> Message | None:
+        """The message of a job's entry; None if it is gone."""
+        read = messages_of(await self._driver.read(self.queue, partition, entry.offset, 1))
+        found = next((each for each in read if each.offset == entry.offset), None)
+        if found is not None and job_id not in (found.key, found.message_id):  # the queue was replaced unnoticed
+            self.forget(partition)
+            return None
+        return found
 
-    async def _was_replaced(self, partition: int, position: int) -> bool:
-        """Whether the queue was deleted and created again. Usually another lookup has only read further meanwhile."""
-        offsets = (await self._driver.describe_queue(self.queue)).offsets
-        return partition >= len(offsets) or offsets[partition][1] < position
+    def start(self, partition: int) -> int:
+        """The offset before which a partition's entries were dropped."""
+        return self._partitions[partition].start if partition in self._partitions else 0
+
+    def forget(self, partition: int) -> None:
+        """Have a partition read again."""
+        self._partitions.pop(partition, None)
+
+    async def _was_replaced(self, part: _Partition, end: int) -> bool:
+        """Whether the queue was made again or restored since a partition was read."""
+        position, number, first = part.position or 0, part.reader.partition, part.reader.first
+        try:
+            await part.reader.check(position)
+        except OMSRuntimeException as failure:
+            if not is_stale(failure):
+                raise
+            return True
+        if part.reader.is_checked or position <= end:
+            return part.reader.first < first
+        offsets = (await self._driver.describe_queue(self.queue)).offsets  # usually another lookup has read further
+        return number >= len(offsets) or offsets[number][1] < position

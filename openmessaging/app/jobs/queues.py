@@ -11,12 +11,15 @@ import msgspec
 from openmessaging.app.jobs.state import PROPERTY, Report
 from openmessaging.model.errors import (
     OMSDestinationException,
+    OMSRuntimeException,
     OMSSecurityException,
     OMSUnsupportException,
     unless_exists,
 )
 from openmessaging.model.message import Message
+from openmessaging.model.replay import is_stale
 from openmessaging.model.spi import Capability, Driver
+from openmessaging.runtime.aio.consuming.reader import Reader
 from openmessaging.runtime.positions import READ_MESSAGES, end_of, messages_of
 
 if TYPE_CHECKING:
@@ -110,15 +113,38 @@ class Cancellations:
 
     def __init__(self, driver: Driver, stem: str) -> None:
         self.queue = stem + CANCELLATIONS
-        self.ids: set[str] = set()
+        self.ids: dict[str, int] = {}
+        """Each with the offset of its request."""
         self._driver = driver
-        self._position = 0
+        self._reader, self._position = Reader(driver, self.queue, 0), 0
 
     async def refresh(self, wait: float = 0.0) -> None:
         """Read all changes that are stored by now, waiting up to `wait` seconds if there is none. Raises 1404."""
-        while deliveries := await self._driver.read(self.queue, 0, self._position, READ_MESSAGES, wait):
-            for message in messages_of(deliveries):
-                if (message.offset or 0) >= self._position:  # or a concurrent call has been here
-                    (self.ids.add if message.data else self.ids.discard)(message.key or "")
-            self._position, wait = max(self._position, end_of(deliveries)), 0.0
+        while await self._read(wait):
+            wait = 0.0
             await asyncio.sleep(0)
+
+    async def _read(self, wait: float) -> bool:
+        """Read some changes, and return whether there may be more."""
+        reader, first = self._reader, self._reader.first
+        try:
+            deliveries = await reader.read(self._position, READ_MESSAGES, wait)
+        except OMSRuntimeException as failure:
+            if not is_stale(failure):
+                raise
+            deliveries = None
+        if reader is not self._reader:  # a concurrent call has started over
+            return True
+        if deliveries is None or reader.first < first:
+            self._reader, self._position, self.ids = Reader(self._driver, self.queue, 0), 0, {}
+            return True
+        if reader.first > first:
+            self.ids = {job_id: offset for job_id, offset in self.ids.items() if offset >= reader.first}
+        for message in messages_of(deliveries):
+            if (offset := message.offset or 0) >= self._position:  # or a concurrent call has been here
+                self.ids.pop(message.key or "", None)
+                if message.data:
+                    self.ids[message.key or ""] = offset
+        if deliveries:
+            self._position = max(self._position, end_of(deliveries))
+        return bool(deliveries)

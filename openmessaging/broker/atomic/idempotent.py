@@ -7,6 +7,7 @@ State in memory, in the log and in snapshots, bounded: per producer and queue th
 from __future__ import annotations
 
 from collections import OrderedDict
+from itertools import islice
 from typing import NamedTuple
 
 import msgspec
@@ -16,7 +17,9 @@ from openmessaging.model.errors import error
 from openmessaging.model.spi import Original, Unique
 
 MAX_PRODUCERS = 1_000
-"""Maximum named producers; the least recently opened is evicted."""
+"""Maximum named producers; one more evicts the first, see `Deduplication.spared`."""
+MIRRORS = "mirror."
+"""The prefix of the producers whose numbers are the positions of a mirror."""
 MAX_RECENT = 256
 """Batches per producer and queue whose place is remembered."""
 MAX_KEYS = 100_000
@@ -36,7 +39,7 @@ UNKNOWN = Place(-1, -1, -1, None)
 """Stored, but too long ago for the location to be remembered."""
 
 
-class Recent(msgspec.Struct, array_like=True, gc=False):
+class Recent(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     """A producer's last batches in one queue."""
 
     last: int = -1
@@ -45,6 +48,7 @@ class Recent(msgspec.Struct, array_like=True, gc=False):
     """Sequence numbers below this are no longer tracked and count as stored."""
     batches: dict[int, tuple[int, Place]] = {}
     """Count and location, by first sequence number."""
+    metadata: str = ""
 
     def find(self, sequence: int, count: int) -> Place | None:
         """The location of a sequence range, None if it is new. Raises 1418 if it was stored in part."""
@@ -78,13 +82,18 @@ class Named(msgspec.Struct, array_like=True, gc=False):
     epoch: int
     queues: dict[str, Recent]
 
+    @property
+    def last_sent_ms(self) -> int:
+        """When its last batch was stored; 0 without any."""
+        return max((next(reversed(each.batches.values()))[1].store_ms for each in self.queues.values()), default=0)
+
 
 class Deduplication:
     """Deduplication state: producers by name, keys by full queue name."""
 
     def __init__(self) -> None:
         self.producers: dict[str, Named] = {}
-        """Maximum recently opened last."""
+        """The next to be evicted comes first."""
         self.keys: dict[str, OrderedDict[str, Place]] = {}
         """By queue; the oldest comes first. A plain dict would scan past all deleted keys to find its first."""
 
@@ -96,7 +105,7 @@ class Deduplication:
         if unique.producer is not None:
             named = self.producers.get(unique.producer)
             if named is None or named.epoch != unique.epoch:
-                text = f"another producer has opened the name {unique.producer!r} since"
+                text = f"another producer has opened the name {unique.producer!r} since, or the store was restored"
                 raise error(1409, text, next_step="One producer per name: stop this one", field="name")
             recent = named.queues.get(queue)
             place = recent.find(unique.sequence, count) if recent is not None else None
@@ -108,6 +117,20 @@ class Deduplication:
             if place is not None and place.store_ms >= oldest_ms:
                 return place
         return None
+
+    def spared(self) -> list[OpenProducer]:
+        """The operations that put the least needed producer first, for a new name to evict it.
+
+        That is the one whose last send is the oldest, among the earlier half by opening, and a mirror's only if there
+        is no other. Opening a name again in its own epoch moves it to the end, in every release.
+        """
+        if len(self.producers) < MAX_PRODUCERS:
+            return []
+        names = list(self.producers)
+        others = [name for name in names if not name.startswith(MIRRORS)] or names
+        evicted = min(others[: len(others) // 2 + 1], key=lambda name: self.producers[name].last_sent_ms)
+        ahead = islice(self.producers.items(), names.index(evicted))
+        return [OpenProducer(name, each.producer_id, each.epoch) for name, each in ahead]
 
     def open(self, operation: OpenProducer) -> None:
         """Register a named producer's new epoch."""
@@ -129,6 +152,7 @@ class Deduplication:
             if recent is None:
                 recent = named.queues[o.queue] = Recent(batches={})
             recent.add(o.sequence, o.count, place)
+            recent.metadata = o.metadata
         if o.key is not None:
             keys = self.keys.get(o.queue)
             if keys is None:

@@ -20,6 +20,8 @@ from openmessaging.model.errors import error
 from openmessaging.model.routing import RouteResult
 from openmessaging.model.spi import OutgoingBatch
 
+MAX_METADATA = 256
+
 
 class Settled(NamedTuple):
     """Messages of a lease of a group; `offsets` None: all that is left of it. `passage`: see `Settlement`."""
@@ -71,9 +73,9 @@ def commit(
 
 def open_producer(state: State, now_ms: int, name: str, drawn: float) -> Entry:
     """Open a named producer with the next epoch; `drawn` is a random number from 0 to 1."""
-    named = state.once.producers.get(name)
-    producer_id = int(drawn * (1 << PRODUCER_BITS)) if named is None else named.producer_id
-    return Entry(now_ms, (OpenProducer(name, producer_id, 1 if named is None else named.epoch + 1),))
+    if (named := state.once.producers.get(name)) is not None:
+        return Entry(now_ms, (OpenProducer(name, named.producer_id, named.epoch + 1),))
+    return Entry(now_ms, (*state.once.spared(), OpenProducer(name, int(drawn * (1 << PRODUCER_BITS)), 1)))
 
 
 def _send(draft: Draft, state: State, outgoing: OutgoingBatch) -> Place | None:
@@ -82,6 +84,8 @@ def _send(draft: Draft, state: State, outgoing: OutgoingBatch) -> Place | None:
     if unique is None:
         draft.send(outgoing)
         return None
+    if len(unique.metadata) > MAX_METADATA:
+        raise error(1418, f"metadata has more than {MAX_METADATA} characters", field="metadata")
     draft.require_queue(outgoing.destination)
     batch, window_ms = outgoing.batch, 0
     if unique.key is not None:
@@ -95,7 +99,9 @@ def _send(draft: Draft, state: State, outgoing: OutgoingBatch) -> Place | None:
     header = parse_header(batch.head + batch.payload)
     original = header.born_ms, header.producer_id, header.first_sequence
     facts = (outgoing.destination, number, offset, batch.count, original)
-    draft.operations.append(RecordDeduplication(*facts, unique.producer, unique.sequence, unique.key, window_ms))
+    draft.operations.append(
+        RecordDeduplication(*facts, unique.producer, unique.sequence, unique.key, window_ms, unique.metadata)
+    )
     return None
 
 

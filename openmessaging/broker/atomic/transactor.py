@@ -54,7 +54,8 @@ class Transactor:
         def describe(engine: Engine) -> ProducerEpoch:
             named = engine.once.producers[name]
             sequences = {queue: recent.last for queue, recent in named.queues.items()}
-            return ProducerEpoch(name, named.producer_id, named.epoch, sequences)
+            metadata = {queue: recent.metadata for queue, recent in named.queues.items() if recent.metadata}
+            return ProducerEpoch(name, named.producer_id, named.epoch, sequences, metadata)
 
         self._runner.change(lambda engine, now_ms: engine.decide_open_producer(now_ms, name))
         return self._runner.read(describe)

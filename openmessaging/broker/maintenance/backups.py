@@ -14,7 +14,8 @@ from openmessaging.broker.runner import Runner
 from openmessaging.model.backup import STATE, BackupPlan, BackupSegment
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, error
 from openmessaging.storage.backup import IDENTITY, users_in
-from openmessaging.storage.files import STORE_ID, contents, replace_whole
+from openmessaging.storage.files import STORE_ID
+from openmessaging.storage.identity import store_id
 from openmessaging.storage.log import Log
 from openmessaging.storage.segment.format import SEGMENT_HEADER_BYTES
 
@@ -82,11 +83,8 @@ class BackupAdmin:
 
 
 def _identity(log: Log) -> bytes:
-    """A store's id, made at its first backup; empty if that fails. A restored or copied store has another."""
-    path = os.path.join(log.root, STORE_ID)
+    """A store's id with that of its file, which tells it from a copy; empty if there is no such file."""
     try:
-        if not log.disk.exists(path):
-            replace_whole(log.disk, path, [hashlib.sha256(log.salt.to_bytes(8)).hexdigest()[:32].encode(), b"\n"])
-        return b"%s %x\n" % (contents(log.disk, path).strip(), log.disk.file_id(path))
+        return b"%s %x\n" % (store_id(log).encode(), log.disk.file_id(os.path.join(log.root, STORE_ID)))
     except OSError:  # a full disk must not keep a store from being backed up
         return b""

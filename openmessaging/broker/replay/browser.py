@@ -7,11 +7,13 @@ from msgspec.structs import replace
 from openmessaging.broker.contents import Found
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Lease
-from openmessaging.broker.queue import Partition
+from openmessaging.broker.queue import Partition, Queue
+from openmessaging.broker.replay.history import checked, stored_at, written
 from openmessaging.broker.runner import Runner
 from openmessaging.broker.wakeups import Wake
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.limits import READ_BYTES
+from openmessaging.model.replay import Page
 from openmessaging.model.spi import Delivery
 from openmessaging.storage.index import IndexEntry
 
@@ -49,6 +51,26 @@ class Browser:
             if deliveries := self._read(destination, partition, lease, spans):
                 return deliveries
             offset = lease.end  # all of it is damaged
+
+    def page(
+        self, destination: str, partition: int, offset: int, history: str, deliveries: list[Delivery]
+    ) -> tuple[Page, bool]:
+        """Check a reader's history. Return the page of what it has read from an offset, and whether that offset is at
+        the partition's end. Raises as `browse` and `checked`."""
+        runner = self.runner
+        if runner.closed is not None:
+            raise runner.closed
+        store_id = runner.store_id()
+        with runner.lock:
+            queue = self._queue(destination)
+            end, stored_ms = checked(history, store_id, queue, partition, runner.contents)
+            found = self._partition(destination, partition)
+            if deliveries and (passed := deliveries[-1].base_offset + deliveries[-1].last) > end:
+                end, stored_ms = passed, deliveries[-1].store_ms
+            elif (passed := min(offset, found.visible)) > end:
+                end, stored_ms = passed, stored_at(found, passed - 1, runner.contents)
+            page = Page(deliveries, written(store_id, queue, end, stored_ms), found.start, len(queue.partitions))
+            return page, offset >= found.visible
 
     def forget_browser(self, destination: str, partition: int, wake: Wake) -> None:
         """Unregister a `wake` passed to `browse`."""
@@ -106,10 +128,13 @@ class Browser:
                 spans = contents.spans(lease)
             return contents.deliveries(destination, partition, lease, spans, {})
 
-    def _partition(self, destination: str, number: int) -> Partition:
+    def _queue(self, destination: str) -> Queue:
         if self.runner.closed is not None:
             raise self.runner.closed
-        partitions = self.runner.engine.queue(destination).partitions
+        return self.runner.engine.queue(destination)
+
+    def _partition(self, destination: str, number: int) -> Partition:
+        partitions = self._queue(destination).partitions
         if not 0 <= number < len(partitions):
             raise OMSRuntimeException(
                 1418, f"{destination} has no partition {number}", next_step=f"Use 0 to {len(partitions) - 1}"

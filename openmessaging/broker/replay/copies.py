@@ -56,6 +56,8 @@ def advance(draft: Draft, state: State, contents: Contents, name: str, max_messa
     source, target = queue_named(state, copy.source), queue_named(state, copy.target)
     room = BATCH_BYTES
     for number, (at, end) in enumerate(zip(copy.positions, copy.ends, strict=True)):
+        if at >= end:
+            continue
         partition = source.partitions[number]
         begun, end = at, min(end, partition.visible)
         at = max(at, partition.start)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from itertools import groupby
 from operator import attrgetter
 from time import monotonic
@@ -16,8 +16,11 @@ from openmessaging.connectors.worker.sender import Sender
 from openmessaging.connectors.worker.task import Task
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException
 from openmessaging.model.message import Message, partition_of_key
+from openmessaging.model.replay import is_stale
 from openmessaging.model.spi import Capability
+from openmessaging.runtime.aio.consuming import reader
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage
+from openmessaging.runtime.positions import messages_of
 
 _DISCOVERY = 5.0
 """Seconds between looks for new partitions and queues."""
@@ -138,14 +141,13 @@ class PartitionReader:
         self._manager = task.mq.resource_manager()
         self._group = queues.group_of(task.pipeline, task.name)
         self._sender = sender
-        self._consumer = task.mq.create_pull_consumer(group=self._group)
+        self._readers: dict[tuple[str, int], reader.Reader] = {}
         self._positions: dict[tuple[str, int], int] = {}
         self._held = 0
         self._discovered_at = 0.0
 
     async def open(self) -> None:
         """See `Reader`."""
-        await self._consumer.start()
         await self._discover()
 
     async def receive(self, count: int, timeout: float) -> Sequence[Message]:
@@ -157,7 +159,7 @@ class PartitionReader:
             return []
         for wait in (0.0, timeout / len(self._positions)):
             for place, offset in self._positions.items():
-                if messages := await self._consumer.receive_from(*place, offset, max_messages=count, timeout=wait):
+                if messages := await self._read(place, offset, count, wait):
                     del self._positions[place]  # it goes to the end, so that partitions take turns
                     self._positions[place] = (messages[-1].offset or 0) + 1
                     self._held += len(messages)
@@ -169,18 +171,25 @@ class PartitionReader:
         await self._sender.send_in_parts(letters)
         await self._task.member.confirm()
         for (queue, partition), last in {(each.destination, each.partition): each for each in messages}.items():
+            with _restarting():  # the group must not move to an offset of another history
+                await self._readers[queue, partition].check(0)
             await self._manager.seek_group(queue, self._group, {partition: last.offset + 1})
         self._held -= len(messages)
 
     async def lag(self) -> int | None:
         """The messages that are held, and one for each partition that has more."""
         await self._discover()
-        read = self._consumer.receive_from
-        return self._held + sum([len(await read(*place, at, max_messages=1)) for place, at in self._positions.items()])
+        return self._held + sum([len(await self._read(place, at, 1, 0.0)) for place, at in self._positions.items()])
 
     async def close(self) -> None:
-        """See `Reader`."""
-        await self._consumer.stop()
+        """Do nothing: it has no subscription."""
+
+    async def _read(self, place: tuple[str, int], offset: int, count: int, wait: float) -> list[Message]:
+        key = self._task.mq.full(place[0]), place[1]
+        if key not in self._readers:
+            self._readers[key] = reader.Reader(await self._task.mq.get_driver(), *key)
+        with _restarting():
+            return messages_of(await self._readers[key].read(offset, count, wait))
 
     async def _discover(self) -> None:
         task = self._task
@@ -195,3 +204,14 @@ class PartitionReader:
                 if (first + partition) % task.context.tasks == task.context.task:
                     self._positions.setdefault((queue, partition), floor)
         self._discovered_at = monotonic()
+
+
+@contextmanager
+def _restarting() -> Iterator[None]:
+    """After a stale offset, have the task start again from the offsets of its group."""
+    try:
+        yield
+    except OMSRuntimeException as failure:
+        if not is_stale(failure):
+            raise
+        raise RetriableException(failure.reason) from failure

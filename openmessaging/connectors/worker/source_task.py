@@ -64,6 +64,8 @@ class SourceTask(Task):
         self.context.raw_json = plain_json and not self._transforms.steps
         self._queue = self.pipeline.queues[0]
         self._full_names: dict[str, str] = {}
+        self._committed: dict[str, bytes] = {}
+        """The entries of the offsets that this task has stored last."""
         self._unread: set[str] = set()
         self._properties = KeyValue()
         self._dead_letter_queues = {queue_of(self.pipeline, stage) for stage in STAGES if self.errors.tolerates(stage)}
@@ -77,6 +79,9 @@ class SourceTask(Task):
             return
         await self.errors.persist(self._take_over)
         self.context.commit(self.member.store.source_offsets(self.pipeline.name))
+        if self.context.tasks == 1:  # otherwise some are those of other tasks
+            stored, keys = self.member.store.offsets.values, offset_entries(self.pipeline.name, self.context.offsets)
+            self._committed = {key: stored[key] for key in keys if key in stored}
         retried, failed_at = 0, self.context.offsets
         while (failure := await self._poll(Source(function, self.context))) is not None:
             if self.context.offsets != failed_at:
@@ -276,6 +281,9 @@ class SourceTask(Task):
                 await self.errors.persist(self._take_over)
                 if atomic and moves and changes.items() <= table.values.items():
                     break  # only the response was lost
+                if not self._committed.items() <= table.values.items():
+                    text = "the stored offsets have gone back, as after a restore, and later records may be missing"
+                    raise ConnectException(f"{text}. Start the task again to go on from them") from failure
         self._count(messages)
         await self._wait_for_sinks()
         if moves and not atomic:
@@ -283,6 +291,7 @@ class SourceTask(Task):
             await self.errors.persist(partial(table.put, changes))
         if moves:
             self.context.commit(offsets)
+            self._committed = changes
         self.errors.recovered()
 
     async def _take_over(self) -> None:

@@ -72,7 +72,8 @@ async def run(
         raise ConnectException("\n".join(f"{task.key}: {task.status.error}" for task in failed)) from failed[0].failure
     if any(task.fenced for task in tasks):
         step = "If no other process has taken it over, run it again"
-        raise ConnectException(f"this process missed its heartbeats and had to give up {pipeline.name}. {step}")
+        text = f"this process missed its heartbeats and had to give up {pipeline.name}, or the store was restored"
+        raise ConnectException(f"{text}. {step}")
     return status
 
 

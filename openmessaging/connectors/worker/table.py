@@ -15,8 +15,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from openmessaging.model.errors import OMSDestinationException, OMSUnsupportException, error
+from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, OMSUnsupportException, error
 from openmessaging.model.message import Message
+from openmessaging.model.replay import is_stale
 from openmessaging.runtime.aio.access_point import AccessPoint
 from openmessaging.runtime.aio.consuming.stream import StreamingIterator
 from openmessaging.runtime.positions import stream_name
@@ -71,10 +72,8 @@ class Table:
         """Read what was written since the last call. Raises OMSRuntimeException 1501 if retention deleted entries."""
         async with self._reading:
             try:
-                if self._reader is None or time.time() - self._read_at > _RELOAD_SECONDS:
+                if time.time() - self._read_at > _RELOAD_SECONDS or not await self._read_on():
                     await self._load()
-                else:
-                    await self._read(self._reader, self.values)
             except OMSDestinationException:
                 self.values, self._reader, self._config = {}, None, None
             self._read_at = time.time()
@@ -155,6 +154,17 @@ class Table:
                 raise error(1410, f"{self.queue} does not return what was written to it", next_step="Check the broker")
             await asyncio.sleep(0.05)
             await self.refresh()
+
+    async def _read_on(self) -> bool:
+        """Read from the position, and return whether there is a valid one."""
+        try:
+            if self._reader is not None:
+                await self._read(self._reader, self.values)
+        except OMSRuntimeException as failure:
+            if not is_stale(failure):
+                raise
+            self._reader = None
+        return self._reader is not None
 
     async def _load(self) -> None:
         """Read the table anew, from the start that its last message names."""

@@ -178,7 +178,7 @@ class Task(ABC):
             if text is not None:
                 self._log(logging.ERROR, f"has failed: {text}")
             elif self.fenced:
-                self._log(logging.WARNING, "was taken from this worker, which has missed its heartbeats")
+                self._log(logging.WARNING, "was taken from this worker, which has missed its heartbeats or a restore")
             else:
                 self._log(logging.INFO, "has finished" if state is State.FINISHED else "has stopped")
 

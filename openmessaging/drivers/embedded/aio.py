@@ -21,7 +21,7 @@ from openmessaging.broker.wakeups import Wake
 from openmessaging.drivers.embedded.sender import LoopSender, call_in
 from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver, BlockingSubscription
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.model.replay import Refused
+from openmessaging.model.replay import Page, Refused
 from openmessaging.model.rpc import no_responders
 from openmessaging.model.spi import (
     Delivery,
@@ -173,6 +173,16 @@ class EmbeddedDriver(DriverDefaults):
             lambda wake: blocking.browse(destination, partition, offset, max_messages, wake),
             lambda wake: blocking.forget_browser(destination, partition, wake),
         )
+
+    async def read_page(
+        self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0, history: str = ""
+    ) -> Page:
+        """Read from an offset. The check is repeated after the read, during which the queue may be replaced."""
+        page, is_at_end = self._blocking.page(destination, partition, offset, history, [])
+        if max_messages < 1 or (is_at_end and wait <= 0):
+            return page
+        deliveries = await self.read(destination, partition, offset, max_messages, wait)
+        return self._blocking.page(destination, partition, offset, page.history, deliveries)[0]
 
     async def close(self) -> None:
         """Release the store; its last user closes it."""

@@ -20,7 +20,7 @@ from openmessaging.broker.store import Store
 from openmessaging.broker.wakeups import Place, Wake
 from openmessaging.model.errors import ErrorKind, OMSDestinationException, OMSRuntimeException, error
 from openmessaging.model.limits import MAX_BODY_BYTES
-from openmessaging.model.replay import Refused
+from openmessaging.model.replay import Page, Refused
 from openmessaging.model.rpc import RequestSink, ServiceInfo, no_responders
 from openmessaging.model.spi import (
     Capability,
@@ -181,6 +181,16 @@ class BlockingEmbeddedDriver(Admin, BackupAdmin, DriverDefaults):
             lambda wake: self.browse(destination, partition, offset, max_messages, wake),
             lambda wake: self.forget_browser(destination, partition, wake),
         )
+
+    def read_page(
+        self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0, history: str = ""
+    ) -> Page:
+        """Read from an offset. The check is repeated after the read, during which the queue may be replaced."""
+        page, is_at_end = self.page(destination, partition, offset, history, [])
+        if max_messages < 1 or (is_at_end and wait <= 0):
+            return page
+        deliveries = self.read(destination, partition, offset, max_messages, wait)
+        return self.page(destination, partition, offset, page.history, deliveries)[0]
 
     def close(self) -> None:
         """Release the store; its last user closes it. Idempotent."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from types import MethodType
-from typing import TYPE_CHECKING, Any, ClassVar, cast
+from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, cast
 
-from openmessaging.drivers.interface import DRIVER_MEMBERS, complete_subscription
+from openmessaging.drivers.interface import DRIVER_MEMBERS, complete_subscription, refuse
 from openmessaging.model.checking import Problem, Use
 from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.replay import Delivery, Refused
@@ -92,6 +92,10 @@ class Layer:
         if isinstance(member, MethodType):
             setattr(self, name, member)  # later calls skip the layers in between
         return member
+
+    def read_page(self, *_: Any) -> NoReturn:
+        """Refuse, so that readers go through `read`, which a layer may have replaced."""
+        refuse("read_page")
 
     def as_driver(self) -> Driver:
         """Return this layer, typed as a `Driver`: it forwards the members that it does not define."""

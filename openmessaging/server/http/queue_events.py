@@ -15,7 +15,9 @@ from openmessaging.model.cloud_event_http import Mode
 from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.errors import error
 from openmessaging.model.message import Message
+from openmessaging.model.replay import stale_offset
 from openmessaging.model.spi import Delivery
+from openmessaging.runtime.aio.consuming.reader import Reader
 from openmessaging.runtime.positions import end_of, messages_of, no_position
 from openmessaging.server.http.binding.form import form_of, part_of
 from openmessaging.server.http.messages import BodyForm, to_view
@@ -55,6 +57,7 @@ class QueueReader:
         self._name = queue_of(request)
         self._only = query.partition
         self._next: dict[int, int] = {}
+        self._readers: dict[int, Reader] = {}
         self._sizes: dict[int, int] = {}
         """Size of the next read, by partition."""
         self._reads: dict[int, asyncio.Task[list[Delivery]]] = {}
@@ -77,6 +80,8 @@ class QueueReader:
                 at = known.get(partition)
                 if at is None:
                     at = first if known else await self._start(partition, start, first, end)
+                elif at > end:
+                    raise stale_offset(self._name, partition, f"the partition now ends at offset {end}")
                 self._next[partition] = at
 
     async def _start(self, partition: int, start: str, first: int, end: int) -> int:
@@ -98,7 +103,8 @@ class QueueReader:
         wait = self._request.app.node.timing.keep_alive
         for partition, offset in self._next.items():
             if partition not in self._reads:
-                reading = self._driver.read(self._name, partition, offset, self._sizes.get(partition, 1), wait)
+                reader = self._readers.setdefault(partition, Reader(self._driver, self._name, partition))
+                reading = reader.read(offset, self._sizes.get(partition, 1), wait)
                 self._reads[partition] = asyncio.ensure_future(reading)
         await asyncio.wait(self._reads.values(), return_when=asyncio.FIRST_COMPLETED)
         partition = next(number for number, task in self._reads.items() if task.done())
@@ -108,8 +114,11 @@ class QueueReader:
             self._sizes[partition] = min(self._sizes.get(partition, 1) * 2, READ) if small else 1
             self._next[partition] = end_of(deliveries)
             self._next[partition] = self._next.pop(partition)  # round robin: move it to the end
-        elif self._only is None:
-            for number in range(len((await self._driver.describe_queue(self._name)).offsets)):
+        if self._only is None:
+            count = self._readers[partition].partitions
+            if not count and not deliveries:  # behind this server is another system
+                count = len((await self._driver.describe_queue(self._name)).offsets)
+            for number in range(len(self._next), count):
                 self._next.setdefault(number, 0)
         return deliveries
 

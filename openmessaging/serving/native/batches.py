@@ -90,7 +90,8 @@ def validate_batch(data: bytes | memoryview, max_body_bytes: int, timing: Timing
     # Most batches have too little beside their bodies to exceed these limits.
     if marked and len(batch.payload) - sum([len(record.data) for record in records]) > MAX_PROPERTIES_BYTES:
         for record in marked:
-            if record.properties:
+            # A copy may be of a Kafka record, whose headers only the size of its batch limits.
+            if record.properties and not header.attributes & OWN_IDS:
                 check_size(record.properties)
             if record.headers and (size := len(_encode(record.headers))) > MAX_SHARED_BYTES:
                 reason = f"the headers of a message have {size:,} bytes, the limit is {MAX_SHARED_BYTES:,}"

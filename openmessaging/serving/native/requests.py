@@ -17,7 +17,7 @@ import msgspec
 
 from openmessaging.model.checking import Problem, Use
 from openmessaging.model.errors import OMSRuntimeException, error
-from openmessaging.model.replay import Refused
+from openmessaging.model.replay import Page, Refused
 from openmessaging.model.rpc import no_responders
 from openmessaging.model.spi import Delivery, OutgoingBatch, Placement, SubscriptionSpec
 from openmessaging.model.transaction import Settlement
@@ -341,7 +341,10 @@ class Requests:
         """Run a bulk read under flow control."""
         await self._ready()
         value = await method(*arguments)
-        if value and isinstance(value, list):
+        if isinstance(value, Page) and value.deliveries:
+            self._throttle.take(value.deliveries)
+            value.deliveries = fitting(value.deliveries, self._max_bytes)[0]
+        elif value and isinstance(value, list):
             self._throttle.take(value)
             return fitting(value, self._max_bytes)[0]
         return last_fitting(value, self._max_bytes) if isinstance(value, Delivery) else value
@@ -483,7 +486,7 @@ def _leases(deliveries: list[Delivery]) -> list[int]:
 
 _PER_ITERATION = 50
 """Requests cancelled per event-loop iteration after a disconnect."""
-_BULKY = {"peek", "read", "read_backup", "read_before"}
+_BULKY = {"peek", "read", "read_backup", "read_before", "read_page"}
 _OWN: dict[str, Callable[..., Coroutine[Any, Any, Any]]] = {
     "check_uses": Requests._check_uses,
     "subscribe": Requests._subscribe,

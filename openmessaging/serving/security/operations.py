@@ -145,6 +145,7 @@ TABLE: dict[str, Rule] = {
     # receiving and reading
     "subscribe": Rule(lambda _, given: [(RECEIVE, f"{given['spec'].destination}/{given['spec'].group}")]),
     "read": _on(BROWSE),
+    "read_page": _on(BROWSE),
     "read_before": _on(BROWSE),
     "find_time": _on(BROWSE),
     "peek": _on_group(BROWSE),

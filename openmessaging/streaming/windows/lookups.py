@@ -9,6 +9,7 @@ from openmessaging.connectors.inference import UNKNOWN
 from openmessaging.connectors.record import Schema
 from openmessaging.model.errors import OMSRuntimeException, error
 from openmessaging.runtime.threads.access_point import AccessPoint
+from openmessaging.runtime.threads.consuming.reader import Reader
 from openmessaging.streaming.rows import MESSAGE_COLUMNS
 from openmessaging.streaming.scanning import Scan
 from openmessaging.streaming.windows.definition import Definition
@@ -23,16 +24,23 @@ class Lookups:
         self, mq: AccessPoint, definition: Definition, registry: str | None, is_used: Callable[[str], bool]
     ) -> None:
         self._mq, self._definition, self._registry, self._is_used = mq, definition, registry, is_used
-        self._offsets: dict[str, object] = {}
+        self._versions: dict[str, object] = {}
         self._tables: dict[str, Any] = {}
 
     def current(self) -> dict[str, Any]:
         """The tables by name. Raises as `Scan`, and OMSRuntimeException 1418 if the columns of one are unknown."""
         for name in self._definition.tables:
-            offsets = self._mq.get_driver().describe_queue(self._mq.full(name)).offsets
-            if self._offsets.get(name) != offsets:
-                self._tables[name], self._offsets[name] = self._read(name), offsets
+            version = self._version(self._mq.full(name))
+            if self._versions.get(name) != version:
+                self._tables[name], self._versions[name] = self._read(name), version
         return self._tables
+
+    def _version(self, queue: str) -> object:
+        """A value that changes with a queue's messages. One that is made again may reach the same offsets."""
+        driver = self._mq.get_driver()
+        offsets, reader = driver.describe_queue(queue).offsets, Reader(driver, queue, 0)
+        reader.check(offsets[0][1])
+        return offsets, reader.history
 
     def _read(self, name: str) -> Any:
         kind = self._definition.schemas.get(name)

@@ -15,9 +15,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from openmessaging.model.errors import OMSRuntimeException, error
+from openmessaging.model.replay import is_stale
 from openmessaging.model.window_checkpoint import PartitionState
 from openmessaging.runtime.positions import JUMPING_OFFSETS
 from openmessaging.runtime.threads.access_point import AccessPoint
+from openmessaging.runtime.threads.consuming.reader import Reader
 from openmessaging.streaming import chunks
 from openmessaging.streaming.chunks import Chunk
 from openmessaging.streaming.rows import OFFSET, PARTITION, TIME
@@ -83,6 +85,7 @@ class Source:
         self._is_described = False
         self.queue, self.parser = queue, parser
         self.partitions = [Partition(number, state) for number, state in enumerate(states)]
+        self._readers: dict[int, Reader] = {}
         self._tables: list[Any] = []
         self.bytes = 0
         """The size of its rows."""
@@ -109,11 +112,13 @@ class Source:
                 self._check_is_same(partition)
 
     def read(self, partition: Partition) -> tuple[Chunk, int] | None:
-        """The next chunk of a partition and the offset after it; None at its end. Changes nothing, in any thread."""
+        """The next chunk of a partition and the offset after it; None at its end. Moves nothing, in any thread."""
         driver, number, position = self._driver, partition.number, partition.position
         found = chunks.read_next(driver, self.queue, number, position, partition.count, may_shrink=True)
         if found and (first := found[0].offsets[0]) > position and not driver.read_before(self.queue, number, first):
             self._check_is_kept(partition, driver.describe_queue(self.queue).offsets[number][0])
+        if found:
+            self._check_history(partition, found[1])
         return found
 
     def take(
@@ -196,7 +201,17 @@ class Source:
         if first > partition.position and (read_to is None or (first > read_to and not self._jumps)):
             raise self._deleted(partition.number, partition.position, first)
 
+    def _check_history(self, partition: Partition, offset: int) -> None:
+        reader = self._readers.setdefault(partition.number, Reader(self._driver, self.queue, partition.number))
+        try:
+            reader.check(offset)
+        except OMSRuntimeException as failure:
+            if not is_stale(failure):
+                raise
+            raise self._gone(f"{self.queue} was made anew: {failure.reason.removeprefix(f'{self.queue}, ')}") from None
+
     def _check_is_same(self, partition: Partition) -> None:
+        """Compare the last message with the checkpoint, which works after a restart and on other systems too."""
         if partition.last_stored_ms is None:
             return
         last = partition.position - 1

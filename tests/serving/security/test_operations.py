@@ -38,6 +38,7 @@ EXAMPLES: dict[str, tuple[dict[str, Any], list[str]]] = {
     "subscribe": ({"spec": Some(destination=Q, group=G)}, [f"receive {Q}/{G}"]),
     "read": ({"destination": Q, "partition": 0, "offset": 0, "max_messages": 1}, [f"browse {Q}"]),
     "read_before": ({"destination": Q, "partition": 0, "offset": 0}, [f"browse {Q}"]),
+    "read_page": ({"destination": Q, "partition": 0, "offset": 0, "max_messages": 1}, [f"browse {Q}"]),
     "find_time": ({"destination": Q, "partition": 0, "timestamp_ms": 0}, [f"browse {Q}"]),
     "peek": ({"queue": Q, "group": G, "max_messages": 1, "max_bytes": 1}, [f"browse {Q}/{G}"]),
     "open_view": ({"destination": Q}, [f"browse {Q}"]),

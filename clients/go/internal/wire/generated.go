@@ -1178,11 +1178,12 @@ type ProducerEpoch struct {
 	ProducerID int64
 	Epoch      int64
 	Sequences  map[string]int64
+	Metadata   map[string]string
 }
 
 // Encode writes v.
 func (v ProducerEpoch) Encode(w *Writer) {
-	w.Map(4)
+	w.Map(5)
 	w.Text("name")
 	w.Text(v.Name)
 	w.Text("producer_id")
@@ -1191,6 +1192,8 @@ func (v ProducerEpoch) Encode(w *Writer) {
 	w.Int(v.Epoch)
 	w.Text("sequences")
 	writeMap((*Writer).Text, (*Writer).Int)(w, v.Sequences)
+	w.Text("metadata")
+	writeMap((*Writer).Text, (*Writer).Text)(w, v.Metadata)
 }
 
 // Decode reads v.
@@ -1211,6 +1214,8 @@ func (v *ProducerEpoch) Decode(r *Reader) {
 		case "sequences":
 			v.Sequences = readMap((*Reader).Text, (*Reader).Int)(r)
 			seen |= 1 << 3
+		case "metadata":
+			v.Metadata = readMap((*Reader).Text, (*Reader).Text)(r)
 		default:
 			r.Skip(1)
 		}
@@ -2361,6 +2366,7 @@ type Unique struct {
 	Epoch    int64
 	Sequence int64
 	Key      *string
+	Metadata string
 }
 
 // DefaultUnique returns the server's defaults.
@@ -2370,7 +2376,7 @@ func DefaultUnique() Unique {
 
 // Encode writes v.
 func (v Unique) Encode(w *Writer) {
-	w.Map(4)
+	w.Map(5)
 	w.Text("producer")
 	writePointer((*Writer).Text)(w, v.Producer)
 	w.Text("epoch")
@@ -2379,6 +2385,8 @@ func (v Unique) Encode(w *Writer) {
 	w.Int(v.Sequence)
 	w.Text("key")
 	writePointer((*Writer).Text)(w, v.Key)
+	w.Text("metadata")
+	w.Text(v.Metadata)
 }
 
 // Decode reads v.
@@ -2394,6 +2402,8 @@ func (v *Unique) Decode(r *Reader) {
 			v.Sequence = r.Int()
 		case "key":
 			v.Key = readPointer((*Reader).Text)(r)
+		case "metadata":
+			v.Metadata = r.Text()
 		default:
 			r.Skip(1)
 		}

@@ -19,6 +19,7 @@ from openmessaging.model.spi import Backoff, Capability, GroupConfig, Subscripti
 from openmessaging.runtime.aio.admin.replay import between
 from openmessaging.runtime.aio.admin.resending import FETCH_WAIT, MAX_BYTES, HeldLetters, browsed, exists
 from openmessaging.runtime.aio.admin.resending import GROUP as GROUP
+from openmessaging.runtime.aio.consuming.reader import Reader
 from openmessaging.runtime.aio.primitives import Driver, Subscription, sleep
 from openmessaging.runtime.positions import (
     READ_MESSAGES,
@@ -59,7 +60,7 @@ async def letters(
         return messages_of(await driver.peek(name, GROUP, maximum, max_bytes))
     found: list[Message] = []
     for number, (start, end) in enumerate((await driver.describe_queue(name)).offsets):
-        async for messages in between(driver, name, number, start, end):
+        async for messages in between(Reader(driver, name, number), start, end):
             found += messages
             max_bytes -= sum(len(message.data) for message in messages)
             if len(found) >= maximum or max_bytes <= 0:

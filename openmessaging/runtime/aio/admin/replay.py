@@ -8,6 +8,7 @@ from datetime import datetime
 from openmessaging.model.errors import error
 from openmessaging.model.message import Message
 from openmessaging.model.spi import QueueInfo
+from openmessaging.runtime.aio.consuming.reader import Reader
 from openmessaging.runtime.aio.primitives import Driver, sleep
 from openmessaging.runtime.positions import (
     READ_MESSAGES,
@@ -67,7 +68,7 @@ async def find_key(driver: Driver, info: QueueInfo, key: str, last: bool) -> lis
 
 
 async def _first_of_key(driver: Driver, info: QueueInfo, partition: int, key: str) -> int | None:
-    async for messages in between(driver, info.name, partition, *info.offsets[partition]):
+    async for messages in between(Reader(driver, info.name, partition), *info.offsets[partition]):
         for message in messages:
             if message.message_key == key:
                 return message.offset
@@ -82,10 +83,10 @@ async def _last_of_key(driver: Driver, info: QueueInfo, partition: int, key: str
     return None
 
 
-async def between(driver: Driver, queue: str, partition: int, offset: int, end: int) -> AsyncIterator[list[Message]]:
+async def between(reader: Reader, offset: int, end: int) -> AsyncIterator[list[Message]]:
     """Yield the messages from `offset` to `end` (exclusive) in chunks."""
     while offset < end:
-        deliveries = await driver.read(queue, partition, offset, min(end - offset, READ_MESSAGES))
+        deliveries = await reader.read(offset, min(end - offset, READ_MESSAGES))
         if not deliveries:
             return
         offset = end_of(deliveries)
@@ -98,14 +99,14 @@ async def between(driver: Driver, queue: str, partition: int, offset: int, end: 
 
 async def before(driver: Driver, queue: str, partition: int, end: int) -> AsyncIterator[list[Message]]:
     """Yield the messages before an offset, newest first. Chunks start small and grow, as most searches end early."""
-    reach = 0
+    reach, reader = 0, Reader(driver, queue, partition)
     while (delivery := await driver.read_before(queue, partition, end)) is not None:
         found = messages_of([delivery])
         end = delivery.base_offset + delivery.first
         if len(found) < _FEW:
             start = max(end - reach, 0)
             earlier: list[Message] = []
-            async for messages in between(driver, queue, partition, start, end):
+            async for messages in between(reader, start, end):
                 earlier += messages
             found, end = earlier + found, start
         reach = min(max(8 * reach, 8), READ_MESSAGES)

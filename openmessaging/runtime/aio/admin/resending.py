@@ -20,6 +20,7 @@ from openmessaging.model.replay import Refused
 from openmessaging.model.spi import Backoff, Capability, GroupConfig, OutgoingBatch, SubscriptionSpec
 from openmessaging.runtime import clock
 from openmessaging.runtime.aio.admin.replay import between
+from openmessaging.runtime.aio.consuming.reader import Reader
 from openmessaging.runtime.aio.primitives import Driver, call
 from openmessaging.runtime.positions import READ_MESSAGES, messages_of
 
@@ -63,7 +64,7 @@ async def browsed(driver: Driver, queue: str, maximum: int, max_bytes: int) -> l
         if len(starts) != len(info.offsets):
             return None
         for partition, (start, (first, end)) in enumerate(zip(starts, info.offsets, strict=True)):
-            async for messages in between(driver, queue, partition, max(start, first), end):
+            async for messages in between(Reader(driver, queue, partition), max(start, first), end):
                 found += messages
                 max_bytes -= sum(len(message.data) for message in messages)
                 if len(found) >= maximum or max_bytes <= 0:

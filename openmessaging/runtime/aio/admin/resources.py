@@ -48,17 +48,16 @@ from openmessaging.model.timing import Seconds
 from openmessaging.model.transaction import InDoubt
 from openmessaging.routing.text import read_operator
 from openmessaging.runtime.aio.admin.dead_letters import MAX_REDRIVES, Redrive, letters
-from openmessaging.runtime.aio.admin.replay import COPY_MESSAGES, PEEK_BYTES, find_key, resolve
-from openmessaging.runtime.aio.primitives import Driver, sleep
+from openmessaging.runtime.aio.admin.replay import COPY_MESSAGES, PEEK_BYTES, between, find_key, resolve
+from openmessaging.runtime.aio.consuming.reader import Reader
+from openmessaging.runtime.aio.primitives import Driver
 from openmessaging.runtime.arguments import message_of
 from openmessaging.runtime.packer import encode_single
 from openmessaging.runtime.positions import (
-    READ_MESSAGES,
     Position,
     Where,
     as_text,
     choice,
-    end_of,
     messages_of,
     per_partition,
     split_key,
@@ -334,17 +333,10 @@ class ResourceManager:
             step = f"Use 0 to {len(info.offsets) - 1}"
             raise error(1418, f"{info.name} has no partition {partition}", next_step=step, field="partition")
         for number in range(len(info.offsets)) if partition is None else (partition,):
-            offset = starts[number]
-            while offset < ends[number]:
-                wanted = min(ends[number] - offset, READ_MESSAGES)
-                deliveries = await driver.read(info.name, number, offset, wanted)
-                if not deliveries:
-                    break
-                offset = end_of(deliveries)
-                for message in messages_of(deliveries):
-                    if (message.offset or 0) < ends[number] and (key is None or message.message_key == key):
+            async for messages in between(Reader(driver, info.name, number), starts[number], ends[number]):
+                for message in messages:
+                    if key is None or message.message_key == key:
                         yield message
-                await sleep(0)
 
     async def copy_queue(
         self,

@@ -13,6 +13,7 @@ from openmessaging.model.conversion import (
 from openmessaging.model.errors import error
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Delivery
+from openmessaging.runtime.aio.consuming.reader import Reader
 from openmessaging.runtime.aio.lifecycle import Service
 from openmessaging.runtime.aio.primitives import Driver
 from openmessaging.runtime.positions import READ_MESSAGES, messages_of, split_position, split_stream, stream_name
@@ -52,18 +53,17 @@ class StreamingConsumer(Service):
         if kind == "ts":
             driver = await self._access_point.get_driver()
             number = await driver.find_time(iterator.queue, iterator.partition, number)
-        iterator.offset = min(max(number, first), following)
-        return iterator
+        return await iterator._placed_at(min(max(number, first), following))
 
     async def seek_to_beginning(self, stream: str) -> StreamingIterator:
         """Return an iterator before the first message. Raises as `seek`."""
-        return (await self._at_beginning(stream))[0]
+        iterator, first, _ = await self._at_beginning(stream)
+        return await iterator._placed_at(first)
 
     async def seek_to_end(self, stream: str) -> StreamingIterator:
         """Return an iterator after the last message. Raises as `seek`."""
         iterator, _, following = await self._at_beginning(stream)
-        iterator.offset = following
-        return iterator
+        return await iterator._placed_at(following)
 
     async def _at_beginning(self, stream: str) -> tuple[StreamingIterator, int, int]:
         self._require_started()
@@ -85,7 +85,11 @@ class StreamingConsumer(Service):
 
 
 class StreamingIterator:
-    """A position in a partition of a queue, from which messages are read forwards and backwards."""
+    """A position in a partition of a queue, from which messages are read forwards and backwards.
+
+    On a directory or `oms serve`, reading raises OMSRuntimeException 1418 once the queue was made again or the store
+    was restored to before the position.
+    """
 
     def __init__(self, driver: Driver, queue: str, partition: int, offset: int) -> None:
         self.queue = queue
@@ -95,6 +99,7 @@ class StreamingIterator:
         self.offset = offset
         """The position: `next` reads at or after this offset, `previous` before it."""
         self._driver = driver
+        self._reader = Reader(driver, queue, partition)
         self._near: list[Message] = []
         """Cache of consecutive messages around the position."""
         self._at = 0
@@ -131,6 +136,11 @@ class StreamingIterator:
         """The position of the previous message, for `seek`. Raises as `previous`."""
         return f"offset:{(await self._previous())[1]}"
 
+    async def _placed_at(self, offset: int) -> StreamingIterator:
+        self.offset = offset
+        await self._reader.check(offset)
+        return self
+
     async def _next(self) -> tuple[Message, int]:
         message = await self._ahead()
         if message is None:
@@ -145,14 +155,14 @@ class StreamingIterator:
 
     async def _ahead(self) -> Message | None:
         if self._placed != self.offset or self._at >= len(self._near):
-            read = self._driver.read
-            self._keep(await read(self.queue, self.partition, self.offset, READ_MESSAGES, 0.0))
+            self._keep(await self._reader.read(self.offset, READ_MESSAGES))
             self._at = sum([_offset(message) < self.offset for message in self._near])
         return self._near[self._at] if self._at < len(self._near) else None
 
     async def _behind(self) -> Message | None:
         if self._placed != self.offset or self._at <= 0:
             delivery = await self._driver.read_before(self.queue, self.partition, self.offset)
+            await self._reader.check(self.offset)
             self._keep([] if delivery is None else [delivery])
             self._near = [message for message in self._near if _offset(message) < self.offset]
             self._at = len(self._near)

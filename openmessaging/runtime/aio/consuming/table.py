@@ -15,11 +15,13 @@ from openmessaging.model.conversion import (
 )
 from openmessaging.model.errors import Code, OMSDestinationException, OMSRuntimeException, error, unless_exists
 from openmessaging.model.keywords import Properties
-from openmessaging.model.message import Message, as_body
-from openmessaging.model.offset_table import OffsetTable
+from openmessaging.model.message import Message, Record, as_body
+from openmessaging.model.offset_table import NewestByKey
+from openmessaging.model.replay import TableView, is_stale
 from openmessaging.model.spi import Capability
 from openmessaging.model.timing import Seconds, seconds
 from openmessaging.runtime.aio.admin.replay import before, between
+from openmessaging.runtime.aio.consuming.reader import Reader
 from openmessaging.runtime.aio.primitives import Driver, Lock, current_scope, has_ended, sleep
 from openmessaging.runtime.aio.producing.transaction import Transaction
 from openmessaging.runtime.positions import READ_MESSAGES, end_of, messages_of, partitions_of
@@ -59,15 +61,28 @@ class Table:
             return (await self._copy().current(driver)).get(key)
         info = await driver.describe_queue(self.queue)
         view = await driver.open_view(self.queue)
+        found: Message | None = None
         try:
-            for partition in partitions_of(key, info):
-                async for messages in before(driver, self.queue, partition, view.offsets[partition][1]):
-                    await driver.renew_view(view.id)
-                    for message in messages:
-                        if message.message_key == key:
-                            return message if message.data else None
+            for turn, partition in enumerate(partitions_of(key, info)):
+                found = await self._newer(driver, view, partition, key, found) or found
+                # Our producers put a key in this partition. Others may have moved it when partitions were added.
+                if turn == 0 and found is not None and found.get_header("bornHost"):
+                    break
         finally:
             await driver.close_view(view.id)
+        return found if found is not None and found.data else None
+
+    async def _newer(
+        self, driver: Driver, view: TableView, partition: int, key: str, known: Message | None
+    ) -> Message | None:
+        """The last message of a key in a partition, unless it is older than one of another partition."""
+        async for messages in before(driver, self.queue, partition, view.offsets[partition][1]):
+            await driver.renew_view(view.id)
+            for message in messages:
+                if known is not None and _is_older(message, known):
+                    return None
+                if message.message_key == key:
+                    return message
         return None
 
     @converting
@@ -109,7 +124,9 @@ class Table:
             await transaction.send(self.queue, data, key=key, properties=properties)
 
     async def __aiter__(self) -> AsyncIterator[Message]:
-        """Iterate over a snapshot of the table in offset order. Reads the queue twice and uses 24 to 72 bytes per key.
+        """Iterate over a snapshot of the table in offset order.
+
+        Reads the queue twice, and uses 24 to 72 bytes per key; twice that with several partitions.
 
         Raises OMSDestinationException 1404; OMSRuntimeException 1418 when the caller takes more than a minute between
         two messages.
@@ -122,18 +139,24 @@ class Table:
             return
         view = await driver.open_view(self.queue)
         try:
-            for partition, (start, end) in enumerate(view.offsets):
-                newest = OffsetTable()
-                async for messages in between(driver, self.queue, partition, start, end):
+            newest = NewestByKey(len(view.offsets))
+            readers = [Reader(driver, self.queue, partition) for partition in range(len(view.offsets))]
+            for reader in readers:
+                async for messages in between(reader, *view.offsets[reader.partition]):
                     await driver.renew_view(view.id)
                     for message in messages:
                         if message.message_key is not None:
-                            newest.put(message.message_key, message.offset or 0)
-                async for messages in between(driver, self.queue, partition, start, end):
+                            newest.put(message.message_key, reader.partition, message.offset or 0, _stored_ms(message))
+            for reader in readers:
+                async for messages in between(reader, *view.offsets[reader.partition]):
                     await driver.renew_view(view.id)
                     for message in messages:
                         key = message.message_key
-                        if message.data and key is not None and newest.get(key) == message.offset:
+                        if (
+                            message.data
+                            and key is not None
+                            and newest.is_at(key, reader.partition, message.offset or 0)
+                        ):
                             yield message
         finally:
             await driver.close_view(view.id)
@@ -141,9 +164,7 @@ class Table:
     async def follow(self) -> LiveTable:
         """Load the table into memory and follow changes. Raises OMSDestinationException 1404; OMSUnsupportException."""
         driver = await self._driver()
-        info = await driver.describe_queue(self.queue)
-        age = info.config.get("tombstone_age", TOMBSTONE_AGE)
-        table = LiveTable(driver, self.queue, [first for first, _ in info.offsets], age)
+        table = LiveTable(driver, self.queue, [], TOMBSTONE_AGE)
         await table._catch_up()
         return table
 
@@ -179,72 +200,120 @@ class _Copy:
     def __init__(self, queue: str) -> None:
         self._queue = queue
         self._lock = Lock()
-        self._view: tuple[int, LiveTable] | None = None
+        self._table: LiveTable | None = None
         self._reads = 0
 
     async def current(self, driver: Driver) -> dict[str, Message]:
         """Read the changes, and return the newest message of each key. The caller must not change them."""
         reads = self._reads
         async with self._lock:
-            if self._view is None or self._reads < reads + 2:  # else a whole read has begun and ended meanwhile
-                self._view = await self._valid(driver)
-                await self._view[1]._catch_up()
-                self._reads += 1
-            return self._view[1]._messages
-
-    async def _valid(self, driver: Driver) -> tuple[int, LiveTable]:
-        if self._view is not None and self._view[1]._driver is driver:
-            try:
-                await driver.renew_view(self._view[0])
-            except OMSRuntimeException as failure:
-                if failure.code != Code.BAD_PARAMETER:
-                    raise
-            else:
-                return self._view
-        age = (await driver.describe_queue(self._queue)).config.get("tombstone_age", TOMBSTONE_AGE)
-        view = await driver.open_view(self._queue)
-        return view.id, LiveTable(driver, self._queue, [first for first, _ in view.offsets], age)
+            if self._table is None or self._table._driver is not driver:
+                self._table = LiveTable(driver, self._queue, [], TOMBSTONE_AGE)
+            elif self._reads >= reads + 2:  # a whole read has begun and ended meanwhile
+                return self._table._messages
+            await self._table._catch_up()
+            self._reads += 1
+            return self._table._messages
 
 
 _COPIES: WeakKeyDictionary[AccessPoint, dict[tuple[object, str], _Copy]] = WeakKeyDictionary()
 
 
 class LiveTable:
-    """A table held in memory. Each call first reads the changes since the last one."""
+    """A table held in memory. Each call first reads the changes since the last one.
+
+    It follows added partitions and purges. It loads all rows again if the queue was made again, the store was restored,
+    or the last call was longer ago than the queue's `tombstone_age`.
+    """
 
     def __init__(self, driver: Driver, queue: str, offsets: list[int], tombstone_age: float) -> None:
         self.queue = queue
         """Full name."""
         self._driver = driver
-        self._begin = offsets
-        self._offsets = list(offsets)
+        self._offsets = {Reader(driver, queue, partition): offset for partition, offset in enumerate(offsets)}
+        """The next offset of each partition; empty if the table has to be loaded."""
         self._tombstone_age = tombstone_age
         self._read = monotonic()
+        self._lock = Lock()
+        self._view_id: int | None = None
+        """The view by which an emulation tells that the queue has changed."""
         self._messages: dict[str, Message] = {}
+        self._tombstones: dict[str, Message] = {}
+        """Those of the current pass over the partitions, since a later partition may have an older row."""
+        self._dropped: dict[str, None] = {}
+        """The keys whose rows went without a tombstone, until that is reported."""
 
     async def refresh(self) -> list[Message]:
         """Read and return the changes since the last call, tombstones included.
 
-        If that was longer ago than the queue's `tombstone_age`, deletions may have been missed and the table reloads.
+        After loading again these are all rows. A row that went without a tombstone gets one, which has only its key.
         """
         changes: list[Message] = []
         await self._catch_up(changes.append)
         return changes
 
-    async def _catch_up(self, changed: Callable[[Message], object] | None = None) -> None:
-        now = monotonic()
-        if now - self._read > self._tombstone_age:
-            self._messages.clear()
-            self._offsets = list(self._begin)
-        self._read = now
-        for partition in range(len(self._offsets)):
-            while deliveries := await self._driver.read(self.queue, partition, self._offsets[partition], READ_MESSAGES):
-                self._offsets[partition] = end_of(deliveries)
+    async def _catch_up(self, changed: Callable[[Message], object] = lambda _: None) -> None:
+        async with self._lock:
+            now = monotonic()
+            if now - self._read > self._tombstone_age or await self._has_lost_view():
+                self._offsets = {}
+            self._read = now
+            while not (self._offsets and await self._read_on(changed)):
+                await self._start_over()
+            for key in self._dropped:
+                if key not in self._messages:
+                    changed(Message(Record(b"", key), self.queue))
+            self._dropped, self._tombstones = {}, {}
+
+    async def _has_lost_view(self) -> bool:
+        try:
+            if self._view_id is not None:
+                await self._driver.renew_view(self._view_id)
+        except OMSRuntimeException as failure:
+            if failure.code != Code.BAD_PARAMETER:
+                raise
+            return True
+        return False
+
+    async def _start_over(self) -> None:
+        driver, self._offsets = self._driver, {}
+        if Capability.TABLE in driver.emulated:
+            if self._view_id is not None:
+                await driver.close_view(self._view_id)
+            self._view_id = (await driver.open_view(self.queue)).id
+        info = await driver.describe_queue(self.queue)
+        self._tombstone_age = info.config.get("tombstone_age", TOMBSTONE_AGE)
+        self._dropped |= dict.fromkeys(self._messages)
+        self._messages, self._tombstones = {}, {}
+        self._offsets = {Reader(driver, self.queue, number): first for number, (first, _) in enumerate(info.offsets)}
+
+    async def _read_on(self, changed: Callable[[Message], object]) -> bool:
+        """Read each partition to its end. Returns False if the offsets have become worthless."""
+        readers = list(self._offsets)
+        for reader in readers:
+            while True:
+                first, is_new = reader.first, not reader.history
+                try:
+                    deliveries = await reader.read(self._offsets[reader], READ_MESSAGES)
+                except OMSRuntimeException as failure:
+                    if not is_stale(failure):
+                        raise
+                    return False
+                if reader.first < first or 0 < reader.partitions < len(readers):  # a restore has undone that change
+                    return False
+                if reader.first > first and not is_new:
+                    self._drop_before(reader.partition, reader.first)
+                if not deliveries:
+                    break
+                self._offsets[reader] = end_of(deliveries)
                 for message in messages_of(deliveries):
-                    self._take(message)
-                    if changed is not None:
+                    if self._take(message):
                         changed(message)
                 await sleep(0)
+            for number in range(len(readers), reader.partitions):
+                readers.append(Reader(self._driver, self.queue, number))
+                self._offsets[readers[-1]] = 0
+        return True
 
     async def changes(self, timeout: Seconds | None = None) -> list[Message]:
         """Wait for changes and return them; an empty list after `timeout` seconds (None: no limit)."""
@@ -253,9 +322,10 @@ class LiveTable:
             left = ROUND_ROBIN_WAIT if deadline is None else deadline - monotonic()
             if left <= 0:
                 break
-            for partition, offset in enumerate(self._offsets):
+            offsets = list(self._offsets.values())
+            for partition, offset in enumerate(offsets):
                 if await self._driver.read(
-                    self.queue, partition, offset, 1, min(left, ROUND_ROBIN_WAIT) / len(self._offsets)
+                    self.queue, partition, offset, 1, min(left, ROUND_ROBIN_WAIT) / len(offsets)
                 ):
                     break
         return found
@@ -271,11 +341,36 @@ class LiveTable:
         await self.refresh()
         return dict(self._messages)
 
-    def _take(self, message: Message) -> None:
-        key = message.message_key
-        if key is None:
-            return
+    def _take(self, message: Message) -> bool:
+        """Apply a message, unless another partition has a newer one of its key."""
+        if (key := message.message_key) is None:
+            return True
+        if len(self._offsets) > 1:
+            known = self._messages.get(key) or self._tombstones.get(key)
+            if known is not None and _is_older(message, known):
+                return False
+            if not message.data:
+                self._tombstones[key] = message
+        self._dropped.pop(key, None)
         if message.data:
             self._messages[key] = message
         else:
             self._messages.pop(key, None)
+        return True
+
+    def _drop_before(self, partition: int, first: int) -> None:
+        rows = self._messages.items()
+        for key in [key for key, row in rows if (row.offset or 0) < first and row.partition == partition]:
+            del self._messages[key]
+            self._dropped[key] = None
+
+
+def _is_older(message: Message, other: Message) -> bool:
+    """Whether a message is in another partition than a second one, and loses to it as in `NewestByKey`."""
+    own, others = message.partition or 0, other.partition or 0
+    return own != others and (_stored_ms(message), own) < (_stored_ms(other), others)
+
+
+def _stored_ms(message: Message) -> int:
+    stored_ms: int = message.get_header("storeTimestamp") or 0
+    return stored_ms

@@ -16,6 +16,7 @@ from openmessaging.model.rpc import CODE, IDEMPOTENT, KEPT, RpcMessage
 from openmessaging.model.spi import Capability, QueueInfo
 from openmessaging.model.transaction import Settlement
 from openmessaging.runtime.aio.admin.replay import before
+from openmessaging.runtime.aio.consuming.reader import Reader
 from openmessaging.runtime.aio.primitives import Driver, call
 from openmessaging.runtime.aio.producing.idempotent import send_once
 from openmessaging.runtime.packer import Packer
@@ -104,9 +105,9 @@ def _place(info: QueueInfo, call_id: str) -> tuple[int, int]:
 
 async def _wait(driver: Driver, queue: str, call_id: str, partition: int, offset: int, deadline: float) -> Message:
     """Wait for the reply, reading from an offset. Raises OMSTimeOutException 1410."""
-    begun = monotonic()
+    begun, reader = monotonic(), Reader(driver, answers_of(queue), partition)
     while (left := deadline - monotonic()) > 0:
-        deliveries = await driver.read(answers_of(queue), partition, offset, READ_MESSAGES, min(left, _MAX_WAIT))
+        deliveries = await reader.read(offset, READ_MESSAGES, min(left, _MAX_WAIT))
         for message in messages_of(deliveries):
             if message.message_key == call_id:
                 return _opened(message)

@@ -26,6 +26,7 @@ from openmessaging.runtime.result import RedriveReport
 from openmessaging.runtime.threads.admin.replay import between
 from openmessaging.runtime.threads.admin.resending import FETCH_WAIT, MAX_BYTES, HeldLetters, browsed, exists
 from openmessaging.runtime.threads.admin.resending import GROUP as GROUP
+from openmessaging.runtime.threads.consuming.reader import Reader
 from openmessaging.runtime.threads.primitives import Driver, Subscription, sleep
 
 logger = logging.getLogger("openmessaging")
@@ -60,7 +61,7 @@ def letters(
         return messages_of(driver.peek(name, GROUP, maximum, max_bytes))
     found: list[Message] = []
     for number, (start, end) in enumerate((driver.describe_queue(name)).offsets):
-        for messages in between(driver, name, number, start, end):
+        for messages in between(Reader(driver, name, number), start, end):
             found += messages
             max_bytes -= sum(len(message.data) for message in messages)
             if len(found) >= maximum or max_bytes <= 0:

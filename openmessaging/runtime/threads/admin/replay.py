@@ -21,6 +21,7 @@ from openmessaging.runtime.positions import (
     placed_by_key,
     split_key,
 )
+from openmessaging.runtime.threads.consuming.reader import Reader
 from openmessaging.runtime.threads.primitives import Driver, sleep
 
 PEEK_BYTES = 8 << 20
@@ -68,7 +69,7 @@ def find_key(driver: Driver, info: QueueInfo, key: str, last: bool) -> list[int 
 
 
 def _first_of_key(driver: Driver, info: QueueInfo, partition: int, key: str) -> int | None:
-    for messages in between(driver, info.name, partition, *info.offsets[partition]):
+    for messages in between(Reader(driver, info.name, partition), *info.offsets[partition]):
         for message in messages:
             if message.message_key == key:
                 return message.offset
@@ -83,10 +84,10 @@ def _last_of_key(driver: Driver, info: QueueInfo, partition: int, key: str) -> i
     return None
 
 
-def between(driver: Driver, queue: str, partition: int, offset: int, end: int) -> Iterator[list[Message]]:
+def between(reader: Reader, offset: int, end: int) -> Iterator[list[Message]]:
     """Yield the messages from `offset` to `end` (exclusive) in chunks."""
     while offset < end:
-        deliveries = driver.read(queue, partition, offset, min(end - offset, READ_MESSAGES))
+        deliveries = reader.read(offset, min(end - offset, READ_MESSAGES))
         if not deliveries:
             return
         offset = end_of(deliveries)
@@ -99,14 +100,14 @@ def between(driver: Driver, queue: str, partition: int, offset: int, end: int) -
 
 def before(driver: Driver, queue: str, partition: int, end: int) -> Iterator[list[Message]]:
     """Yield the messages before an offset, newest first. Chunks start small and grow, as most searches end early."""
-    reach = 0
+    reach, reader = 0, Reader(driver, queue, partition)
     while (delivery := driver.read_before(queue, partition, end)) is not None:
         found = messages_of([delivery])
         end = delivery.base_offset + delivery.first
         if len(found) < _FEW:
             start = max(end - reach, 0)
             earlier: list[Message] = []
-            for messages in between(driver, queue, partition, start, end):
+            for messages in between(reader, start, end):
                 earlier += messages
             found, end = earlier + found, start
         reach = min(max(8 * reach, 8), READ_MESSAGES)

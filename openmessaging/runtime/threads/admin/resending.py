@@ -22,6 +22,7 @@ from openmessaging.model.spi import Backoff, Capability, GroupConfig, OutgoingBa
 from openmessaging.runtime import clock
 from openmessaging.runtime.positions import READ_MESSAGES, messages_of
 from openmessaging.runtime.threads.admin.replay import between
+from openmessaging.runtime.threads.consuming.reader import Reader
 from openmessaging.runtime.threads.primitives import Driver, call
 
 GROUP = "redrive"
@@ -64,7 +65,7 @@ def browsed(driver: Driver, queue: str, maximum: int, max_bytes: int) -> list[Me
         if len(starts) != len(info.offsets):
             return None
         for partition, (start, (first, end)) in enumerate(zip(starts, info.offsets, strict=True)):
-            for messages in between(driver, queue, partition, max(start, first), end):
+            for messages in between(Reader(driver, queue, partition), max(start, first), end):
                 found += messages
                 max_bytes -= sum(len(message.data) for message in messages)
                 if len(found) >= maximum or max_bytes <= 0:

@@ -51,12 +51,10 @@ from openmessaging.routing.text import read_operator
 from openmessaging.runtime.arguments import message_of
 from openmessaging.runtime.packer import encode_single
 from openmessaging.runtime.positions import (
-    READ_MESSAGES,
     Position,
     Where,
     as_text,
     choice,
-    end_of,
     messages_of,
     per_partition,
     split_key,
@@ -66,8 +64,9 @@ from openmessaging.runtime.requirements import require
 from openmessaging.runtime.result import QueueMetaData, RedriveReport
 from openmessaging.runtime.schedule import Rule, scheduled_message, spec_of
 from openmessaging.runtime.threads.admin.dead_letters import MAX_REDRIVES, Redrive, letters
-from openmessaging.runtime.threads.admin.replay import COPY_MESSAGES, PEEK_BYTES, find_key, resolve
-from openmessaging.runtime.threads.primitives import Driver, sleep
+from openmessaging.runtime.threads.admin.replay import COPY_MESSAGES, PEEK_BYTES, between, find_key, resolve
+from openmessaging.runtime.threads.consuming.reader import Reader
+from openmessaging.runtime.threads.primitives import Driver
 
 if TYPE_CHECKING:
     from openmessaging.runtime.threads.access_point import AccessPoint
@@ -335,17 +334,10 @@ class ResourceManager:
             step = f"Use 0 to {len(info.offsets) - 1}"
             raise error(1418, f"{info.name} has no partition {partition}", next_step=step, field="partition")
         for number in range(len(info.offsets)) if partition is None else (partition,):
-            offset = starts[number]
-            while offset < ends[number]:
-                wanted = min(ends[number] - offset, READ_MESSAGES)
-                deliveries = driver.read(info.name, number, offset, wanted)
-                if not deliveries:
-                    break
-                offset = end_of(deliveries)
-                for message in messages_of(deliveries):
-                    if (message.offset or 0) < ends[number] and (key is None or message.message_key == key):
+            for messages in between(Reader(driver, info.name, number), starts[number], ends[number]):
+                for message in messages:
+                    if key is None or message.message_key == key:
                         yield message
-                sleep(0)
 
     def copy_queue(
         self,

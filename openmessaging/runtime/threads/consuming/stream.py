@@ -15,6 +15,7 @@ from openmessaging.model.errors import error
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Delivery
 from openmessaging.runtime.positions import READ_MESSAGES, messages_of, split_position, split_stream, stream_name
+from openmessaging.runtime.threads.consuming.reader import Reader
 from openmessaging.runtime.threads.lifecycle import Service
 from openmessaging.runtime.threads.primitives import Driver
 
@@ -53,18 +54,17 @@ class StreamingConsumer(Service):
         if kind == "ts":
             driver = self._access_point.get_driver()
             number = driver.find_time(iterator.queue, iterator.partition, number)
-        iterator.offset = min(max(number, first), following)
-        return iterator
+        return iterator._placed_at(min(max(number, first), following))
 
     def seek_to_beginning(self, stream: str) -> StreamingIterator:
         """Return an iterator before the first message. Raises as `seek`."""
-        return (self._at_beginning(stream))[0]
+        iterator, first, _ = self._at_beginning(stream)
+        return iterator._placed_at(first)
 
     def seek_to_end(self, stream: str) -> StreamingIterator:
         """Return an iterator after the last message. Raises as `seek`."""
         iterator, _, following = self._at_beginning(stream)
-        iterator.offset = following
-        return iterator
+        return iterator._placed_at(following)
 
     def _at_beginning(self, stream: str) -> tuple[StreamingIterator, int, int]:
         self._require_started()
@@ -86,7 +86,11 @@ class StreamingConsumer(Service):
 
 
 class StreamingIterator:
-    """A position in a partition of a queue, from which messages are read forwards and backwards."""
+    """A position in a partition of a queue, from which messages are read forwards and backwards.
+
+    On a directory or `oms serve`, reading raises OMSRuntimeException 1418 once the queue was made again or the store
+    was restored to before the position.
+    """
 
     def __init__(self, driver: Driver, queue: str, partition: int, offset: int) -> None:
         self.queue = queue
@@ -96,6 +100,7 @@ class StreamingIterator:
         self.offset = offset
         """The position: `next` reads at or after this offset, `previous` before it."""
         self._driver = driver
+        self._reader = Reader(driver, queue, partition)
         self._near: list[Message] = []
         """Cache of consecutive messages around the position."""
         self._at = 0
@@ -132,6 +137,11 @@ class StreamingIterator:
         """The position of the previous message, for `seek`. Raises as `previous`."""
         return f"offset:{(self._previous())[1]}"
 
+    def _placed_at(self, offset: int) -> StreamingIterator:
+        self.offset = offset
+        self._reader.check(offset)
+        return self
+
     def _next(self) -> tuple[Message, int]:
         message = self._ahead()
         if message is None:
@@ -146,14 +156,14 @@ class StreamingIterator:
 
     def _ahead(self) -> Message | None:
         if self._placed != self.offset or self._at >= len(self._near):
-            read = self._driver.read
-            self._keep(read(self.queue, self.partition, self.offset, READ_MESSAGES, 0.0))
+            self._keep(self._reader.read(self.offset, READ_MESSAGES))
             self._at = sum([_offset(message) < self.offset for message in self._near])
         return self._near[self._at] if self._at < len(self._near) else None
 
     def _behind(self) -> Message | None:
         if self._placed != self.offset or self._at <= 0:
             delivery = self._driver.read_before(self.queue, self.partition, self.offset)
+            self._reader.check(self.offset)
             self._keep([] if delivery is None else [delivery])
             self._near = [message for message in self._near if _offset(message) < self.offset]
             self._at = len(self._near)

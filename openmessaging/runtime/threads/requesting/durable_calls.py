@@ -21,6 +21,7 @@ from openmessaging.runtime.positions import READ_MESSAGES, end_of, messages_of
 from openmessaging.runtime.requirements import require
 from openmessaging.runtime.rpc import answers_of, remote_error, request_timeout
 from openmessaging.runtime.threads.admin.replay import before
+from openmessaging.runtime.threads.consuming.reader import Reader
 from openmessaging.runtime.threads.primitives import Driver, call
 from openmessaging.runtime.threads.producing.idempotent import send_once
 from openmessaging.runtime.timing import is_timed
@@ -101,9 +102,9 @@ def _place(info: QueueInfo, call_id: str) -> tuple[int, int]:
 
 def _wait(driver: Driver, queue: str, call_id: str, partition: int, offset: int, deadline: float) -> Message:
     """Wait for the reply, reading from an offset. Raises OMSTimeOutException 1410."""
-    begun = monotonic()
+    begun, reader = monotonic(), Reader(driver, answers_of(queue), partition)
     while (left := deadline - monotonic()) > 0:
-        deliveries = driver.read(answers_of(queue), partition, offset, READ_MESSAGES, min(left, _MAX_WAIT))
+        deliveries = reader.read(offset, READ_MESSAGES, min(left, _MAX_WAIT))
         for message in messages_of(deliveries):
             if message.message_key == call_id:
                 return _opened(message)

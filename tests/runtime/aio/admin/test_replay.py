@@ -8,6 +8,7 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Message
 from openmessaging.runtime.aio.admin import replay
 from openmessaging.runtime.aio.admin.replay import before, between
+from openmessaging.runtime.aio.consuming.reader import Reader
 from openmessaging.runtime.result import SendResult
 from tests.runtime.aio.quick import connect
 
@@ -170,7 +171,7 @@ async def backwards(driver: object, end: int) -> list[int]:
 
 async def forwards(driver: object, start: int, end: int) -> list[int]:
     found = []
-    async for messages in between(driver, QUEUE, 0, start, end):
+    async for messages in between(Reader(driver, QUEUE, 0), start, end):
         found += [int(message.data) for message in messages]
     return found
 

@@ -10,6 +10,7 @@ from openmessaging.model.message import Message
 from openmessaging.runtime.result import SendResult
 from openmessaging.runtime.threads.admin import replay
 from openmessaging.runtime.threads.admin.replay import before, between
+from openmessaging.runtime.threads.consuming.reader import Reader
 from tests.runtime.threads.quick import connect
 
 
@@ -171,7 +172,7 @@ def backwards(driver: object, end: int) -> list[int]:
 
 def forwards(driver: object, start: int, end: int) -> list[int]:
     found = []
-    for messages in between(driver, QUEUE, 0, start, end):
+    for messages in between(Reader(driver, QUEUE, 0), start, end):
         found += [int(message.data) for message in messages]
     return found
 
