@@ -180,24 +180,25 @@ class Client:
 
     def may_fetch(self, queue: str) -> bool:
         """Whether it may read a queue. A fetch names no group, so receiving in any is enough."""
-        return self.may(Action.BROWSE, queue) or (self.identity is not None and self.identity.receives_from(queue))
+        return self.may(Action.BROWSE, queue) or self._receives_from(queue)
+
+    def may_create(self, queue: str) -> bool:
+        """Whether its first use may create a queue."""
+        return self.may(Action.SEND | Action.MANAGE, queue) or self._receives_from(queue)
+
+    def _receives_from(self, queue: str) -> bool:
+        return self.identity is not None and self.identity.receives_from(queue)
 
     def partition(self, topic: str, number: int, action: Action) -> Partition:
-        """A topic's partition, for an action. Its queue becomes a topic, unless the user only looks or browses."""
+        """A topic's partition, for an action."""
         queue = self.queue(topic, action)
         if not 0 <= number < queue.count:
             raise KafkaError(Error.UNKNOWN_TOPIC_OR_PARTITION)
-        if queue.topic is None and action is not Action.LOOK and not self._only_browses(queue.name):
-            self.adopt(queue, topic)
         return queue.partitions[number]
 
-    def _only_browses(self, queue: str) -> bool:
-        assert self.identity is not None
-        return not (self.may(Action.SEND | Action.MANAGE, queue) or self.identity.receives_from(queue))
-
-    def adopt(self, queue: Queue, topic: str) -> None:
-        """Make a topic of a queue, unless it is one."""
-        if queue.topic is None:
+    def adopt(self, queue: Queue, topic: str, *, to_write: bool = False) -> None:
+        """Make a topic of a queue if the user manages it, or is about to write: only a topic holds Kafka's batches."""
+        if queue.topic is None and (to_write or self.may(Action.MANAGE, queue.name)):
             self.change(queue, lambda engine, now_ms: decisions.put_topic(engine, now_ms, queue, topic, {}, {}))
             effect = "it ignores priorities, and keeps consumed messages for 7 days"
             self.warn(f"{queue.name} is a Kafka topic from now on: {effect}")

@@ -5,6 +5,8 @@ from contextlib import ExitStack
 import pytest
 from confluent_kafka import Producer
 
+import openmessaging.blocking as oms
+from openmessaging.broker import snapshot
 from openmessaging.model.kafka.errors import Error
 from openmessaging.server.kafka import messages as m
 from openmessaging.serving.native.settings import Limits
@@ -165,12 +167,42 @@ def test_each_request_needs_its_right(secured, grant, allowed, scoped):
     assert set(codes.values()) <= {0, TOPIC, GROUP}
 
 
-def test_a_user_who_only_browses_leaves_a_native_queue_as_it_is(secured):
-    driver = secured.served.node.driver
+READS = {
+    "fetch": lambda wire: wire.values("jobs") == {0: b"usual"},
+    "commit": lambda wire: (wire.commit("g", "jobs", 1), wire.committed("g", "jobs").committed_offset) == (0, 1),
+    "member": lambda wire: wire.commit("g", "jobs", 1, joined=wire.join_alone("g", "jobs")) == 0,
+    "transaction": lambda wire: ((one := Transacting(wire)).send_offset("g", "jobs", 1), one.commit()) == (0, 0),
+    "share": lambda wire: Sharing(wire, topic="jobs").fetch() == {},
+}
+
+
+@pytest.mark.parametrize("read", READS)
+@pytest.mark.parametrize("manages", [False, True])
+def test_reading_makes_a_topic_of_a_queue_only_for_a_user_who_manages_it(secured, read, manages):
+    wire = secured.user("alice", "send,receive default://jobs", f"manage default://jobs{'' if manages else '/g'}")
+    with oms.connect(secured.served.url, {"ACCOUNT_KEY": secured.token("owner", "* *")}) as owner:
+        owner.send("jobs", b"usual")
+        assert READS[read](wire)
+        owner.send("jobs", b"urgent", priority=10)
+        with owner.create_pull_consumer("jobs", "workers") as workers:
+            assert workers.receive(PATIENCE).data == (b"usual" if manages else b"urgent")
+    assert wire.fetch("jobs").error_code == (0 if manages else Error.INVALID_TOPIC_EXCEPTION)
+    snapshot.check(secured.served.node.driver.runner.read(snapshot.dump))
+
+
+def test_a_sender_makes_a_topic_of_a_queue_only_with_a_batch_that_is_stored(secured):
+    driver, wire = secured.served.node.driver, secured.user("alice", "send default://jobs")
     secured.served.run(driver.create_queue("default://jobs", 1, {}))
-    for right, becomes_a_topic in (("browse", False), ("receive", True)):
-        assert secured.user(right, f"{right} default://jobs").values("jobs") == {}
-        assert ("jobs" in driver.runner.engine.topics) == becomes_a_topic
+    for data in (b"no batch", batch(b"x", attributes=16, producer_id=1, epoch=0, sequence=0), batch(b"x")):
+        assert (wire.produce("jobs", data).error_code == 0) == ("jobs" in driver.runner.engine.topics)
+    assert secured.admin.values("jobs") == {0: b"x"}
+
+
+def test_a_user_who_only_browses_creates_no_topic(secured):
+    for right in ("look", "browse", "send", "receive", "manage"):
+        wire = secured.user(right, f"{right} default://*{'/g' if right == 'receive' else ''}")
+        wire.call(m.MetadataRequest([m.MetadataRequestTopic(name=right)]))
+    assert secured.admin.topics().keys() == {"t", "secret", "send", "receive", "manage"}
 
 
 def test_the_group_of_another_topic_is_neither_seen_nor_disturbed(secured):

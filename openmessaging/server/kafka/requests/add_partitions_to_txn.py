@@ -21,7 +21,9 @@ async def handle(client: Client, request: m.AddPartitionsToTxnRequest) -> m.AddP
         results += some
         for result in some:
             with client.reporting() as outcome:
-                partitions.append(client.partition(topic.name, result.partition_index, Action.SEND))
+                partition = client.partition(topic.name, result.partition_index, Action.SEND)
+                client.adopt(partition.queue, topic.name, to_write=True)
+                partitions.append(partition)
             result.partition_error_code = outcome.error_code
     with client.reporting() as outcome:
         if len(partitions) < len(results):

@@ -24,6 +24,7 @@ async def handle(client: Client, request: m.DeleteRecordsRequest) -> m.DeleteRec
         for wanted, result in zip(topic.partitions, results, strict=True):
             with client.reporting(result):
                 partition = client.partition(topic.name, wanted.partition_index, Action.MANAGE)
+                client.adopt(partition.queue, topic.name)
                 await in_thread(_trim, client, partition, partition.visible if wanted.offset == -1 else wanted.offset)
                 result.low_watermark = partition.start
     return response

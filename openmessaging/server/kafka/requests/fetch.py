@@ -53,6 +53,7 @@ def _read(client: Client, request: m.FetchRequest, budget: Budget) -> tuple[m.Fe
             results.append(result := m.PartitionData(wanted.partition, high_watermark=-1))
             with client.reporting(result):
                 partition = client.partition(topic.topic, wanted.partition, Action.BROWSE)
+                client.adopt(partition.queue, topic.topic)
                 ends[partition] = partition.visible, partition.high_watermark
                 _read_partition(client, partition, wanted, result, budget, {} if request.isolation_level else None)
             failed = failed or bool(result.error_code)

@@ -1,6 +1,6 @@
 """Metadata: the brokers, and the topics that the user may see.
 
-A missing topic is created if both the client and `store.auto_create` allow it.
+A missing topic is created if both the client and `store.auto_create` allow it, and the user may do more than browse.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def _create_if_missing(client: Client, topic: str) -> None:
             return None
         return decisions.create_topic(engine, now_ms, name, topic, limits.default_partitions, {}, {})
 
-    if limits.auto_create and name not in client.topics.engine.queues and client.may(Action.USE, name):
+    if limits.auto_create and name not in client.topics.engine.queues and client.may_create(name):
         client.change(None, decide)
 
 

@@ -11,7 +11,6 @@ from collections.abc import Mapping
 
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry
-from openmessaging.broker.queue import Partition
 from openmessaging.broker.topics import decisions
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.kafka.batch import CheckedBatch, check, records, with_append_time
@@ -38,7 +37,7 @@ async def handle(client: Client, request: m.ProduceRequest) -> m.ProduceResponse
             with client.reporting(result):
                 if refusal is not None:
                     raise refusal.with_traceback(None)
-                _store(client, client.partition(topic.name, sent.index, Action.SEND), bytes(sent.records[0]), result)
+                _store(client, topic.name, bytes(sent.records[0]), result)
             failure = failure or result.error_code
             await client.take_turns()
     response.throttle_time_ms = min(int(client.throttle() * 1000), 30_000)
@@ -60,7 +59,8 @@ def _check_request(client: Client, request: m.ProduceRequest) -> KafkaError | No
     return None
 
 
-def _store(client: Client, partition: Partition, data: bytes, result: m.PartitionProduceResponse) -> None:
+def _store(client: Client, topic: str, data: bytes, result: m.PartitionProduceResponse) -> None:
+    partition = client.partition(topic, result.index, Action.SEND)
     queue = partition.queue
     own = queue.topic.settings if queue.topic else {}
     limit = min(int(settings.value(own, "max.message.bytes")), settings.MAX_MESSAGE_BYTES)
@@ -82,6 +82,9 @@ def _store(client: Client, partition: Partition, data: bytes, result: m.Partitio
         entry, offset = decisions.produce(engine, now_ms, partition, batch.header, wrapped)
         return entry
 
+    if queue.topic is None:
+        client.change(queue, decide, dry=True)  # a refused batch leaves the queue as it is
+        client.adopt(queue, topic, to_write=True)
     client.change(queue, decide)
     result.base_offset, result.log_start_offset = offset, partition.start
     if client.usage is not None:
