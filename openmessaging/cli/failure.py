@@ -35,6 +35,12 @@ def report(failure: Exception, as_json: bool) -> int:
         step = "Set PYTHONUTF8=1, or a locale such as LC_ALL=C.UTF-8"
         _print(as_json, f"error 1418 {CODES[1418]}: {reason}. {step}", document(error(1418, reason, next_step=step)))
         return FAILED
+    if isinstance(failure, PermissionError) and isinstance(failure.filename, str):
+        from openmessaging.storage.files import failed
+        from openmessaging.system.ownership import explain
+
+        explain(failure, failure.filename)
+        return report(failed(f"cannot use {failure.filename}", failure), as_json)
     reason = f"unexpected {type(failure).__name__}: {failure}"
     step = "Run it again with OMS_DEBUG=1 to see the traceback"
     _print(as_json, f"error 1500 {CODES[1500]}: {reason}. {step}", document(error(1500, reason, next_step=step)))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -148,6 +149,15 @@ def warn_if_past(deliver_at: datetime | None) -> None:
     """Warn if the delivery time is in the past."""
     if deliver_at is not None and deliver_at.timestamp() < time.time():
         click.echo(f"oms: {deliver_at.isoformat(' ')} is past: delivered at once", err=True)
+
+
+def warn_if_for_root_alone(path: str) -> None:
+    """Tell an operator that root has kept what it wrote, since nothing there showed a server's user."""
+    from openmessaging.system.ownership import is_for_root_alone
+
+    if ("SUDO_USER" in os.environ or sys.stderr.isatty()) and is_for_root_alone(path):
+        step = f"A server that runs as another user needs: chown -R USER {shlex.quote(path)}"
+        click.echo(f"oms: only root can use {path}. {step}", err=True)
 
 
 def _time(text: str) -> datetime:

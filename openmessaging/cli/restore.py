@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 import shutil
+import stat
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
 import click
 
 from openmessaging.cli.backup import bar, when
-from openmessaging.cli.options import json_option, moment
+from openmessaging.cli.options import json_option, moment, warn_if_for_root_alone
 from openmessaging.cli.output import print_fields, print_json
 from openmessaging.model.errors import error
 
@@ -37,7 +38,7 @@ def command(backup: str, store: str, to: str | None, as_json: bool) -> None:
     from openmessaging.storage.backup_series import restorable, series_for, series_in
     from openmessaging.storage.files import failed, replace_whole
     from openmessaging.storage.restore import restore_backup
-    from openmessaging.system import SystemDisk
+    from openmessaging.system import SystemDisk, ownership
 
     disk = SystemDisk()
     series = series_in(disk, backup)
@@ -56,6 +57,8 @@ def command(backup: str, store: str, to: str | None, as_json: bool) -> None:
     made = f"{os.path.abspath(store)}.restoring-{os.getpid()}"
     try:
         disk.make_directory(made)
+        if os.path.isdir(store):  # it was prepared for the server's user
+            ownership.hand_over(made, store, stat.S_IFDIR, stat.S_IMODE(os.stat(store).st_mode) | stat.S_IRWXU)
         with bar("restored") as show:
             index = index if time_ms is None else index_at(disk, source, time_ms)
             _check_not_in_gap(restorable(series), index, time_ms)
@@ -74,6 +77,7 @@ def command(backup: str, store: str, to: str | None, as_json: bool) -> None:
         raise failed(f"cannot restore to {store}", failure) from failure
     finally:
         shutil.rmtree(made, ignore_errors=True)
+    warn_if_for_root_alone(store)
     users = restored.users or bool(newest.users)
     verified = restored.expected is not None
     digest = restored.expected or digest

@@ -10,7 +10,15 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from openmessaging.cli.options import Function, confirm, default_url, duration, json_option, yes_option
+from openmessaging.cli.options import (
+    Function,
+    confirm,
+    default_url,
+    duration,
+    json_option,
+    warn_if_for_root_alone,
+    yes_option,
+)
 from openmessaging.cli.output import as_time, print_json, print_table
 from openmessaging.model.access_point import parse
 from openmessaging.model.destination import check_name
@@ -36,7 +44,12 @@ def _where(function: Function) -> Function:
     for option in (
         json_option,
         click.option("--users", metavar="FILE", envvar="OMS_SERVE_SECURITY_USERS", help="The file of users."),
-        click.option("--store", metavar="DIR", help="The store's directory, in which users.json is the file of users."),
+        click.option(
+            "--store",
+            metavar="DIR",
+            envvar="OMS_SERVE_STORE_PATH",
+            help="The store's directory, in which users.json is the file of users.",
+        ),
     ):
         function = option(function)
     return function
@@ -45,15 +58,24 @@ def _where(function: Function) -> Function:
 def _path(store: str | None, users: str | None) -> str:
     from openmessaging.model.backup import USERS_FILE
 
-    return users or os.path.join(store or parse(default_url()).path or "", USERS_FILE)
+    if users:
+        return users
+    store = store or default_url()
+    return os.path.join((parse(store).path or "") if store.startswith("oms:") else store, USERS_FILE)
 
 
 @contextmanager
 def _changed(store: str | None, users: str | None) -> Iterator[Users]:
     from openmessaging.serving.security.users import changing
+    from openmessaging.storage.files import failed
 
-    with changing(_path(store, users)) as read:
-        yield read
+    path = _path(store, users)
+    try:
+        with changing(path) as read:
+            yield read
+    except OSError as failure:
+        raise failed(f"cannot change {path}", failure) from failure
+    warn_if_for_root_alone(path)
 
 
 def _user(users: Users, name: str) -> User:

@@ -9,10 +9,11 @@ import sys
 from typing import Any
 
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
+from openmessaging.system import ownership
 from openmessaging.system.clock import Clock, SystemClock
 from openmessaging.system.fork import keep_private
 
-LOCK = "LOCK"
+LOCK = ownership.LOCK
 _FAR = 1 << 30
 """The byte to lock on Windows, where locked bytes are unreadable: far past the text."""
 
@@ -54,8 +55,8 @@ class StoreLock:
         """
         path = os.path.join(directory, LOCK)
         try:
-            os.makedirs(directory, exist_ok=True)
-            descriptor = os.open(path, os.O_RDWR | os.O_CREAT | getattr(os, "O_CLOEXEC", 0), 0o644)
+            ownership.make_directories(directory)
+            descriptor = ownership.open_file(path, os.O_RDWR | os.O_CREAT, 0o644)
         except OSError as failure:
             raise error(
                 1501,

@@ -1,6 +1,6 @@
 """The file system interface of the log, with each call's durability guarantee.
 
-Positions and sizes are bytes. All errors are `OSError`, as the operating system raised them.
+Positions and sizes are bytes. All errors are `OSError`.
 """
 
 from __future__ import annotations
@@ -14,6 +14,8 @@ import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Protocol
+
+from openmessaging.system import ownership
 
 
 class File(Protocol):
@@ -297,7 +299,7 @@ def _memory() -> str | None:
 
 
 class SystemDisk:
-    """The machine's file systems."""
+    """The machine's file systems. What root creates gets the owner of its directory: see `ownership`."""
 
     memory = _memory()
 
@@ -307,13 +309,14 @@ class SystemDisk:
             return
         parent = os.path.dirname(os.path.abspath(path))
         self.make_directory(parent)
-        os.makedirs(path, exist_ok=True)
+        ownership.make_directories(path)
         self.sync_directory(parent)
 
     def list(self, path: str) -> list[str]:
         """Names in a directory, sorted; empty when it does not exist."""
         try:
-            return sorted(os.listdir(path))
+            with ownership.explained(path):
+                return sorted(os.listdir(path))
         except FileNotFoundError:
             return []
 
@@ -326,21 +329,22 @@ class SystemDisk:
         flags = os.O_RDONLY if read_only else os.O_RDWR
         if create:
             flags |= os.O_CREAT
-        return SystemFile(os.open(path, flags | getattr(os, "O_BINARY", 0) | getattr(os, "O_CLOEXEC", 0), 0o600))
+        return SystemFile(ownership.open_file(path, flags | getattr(os, "O_BINARY", 0)))
 
     def rename(self, source: str, target: str) -> None:
         """Replace `target` by `source` atomically."""
-        os.replace(source, target)
+        ownership.replace(source, target)
 
     def remove(self, path: str) -> None:
         """Delete a file."""
-        os.remove(path)
+        ownership.remove(path)
 
     def sync_directory(self, path: str) -> None:
         """Make creations, renames and removals in the directory durable. Windows journals them by itself."""
         if sys.platform == "win32":
             return
-        descriptor = os.open(path, os.O_RDONLY)
+        with ownership.explained(path):
+            descriptor = os.open(path, os.O_RDONLY)
         try:
             os.fsync(descriptor)
         finally:
@@ -352,7 +356,7 @@ class SystemDisk:
 
     def file_id(self, path: str) -> int:
         """The inode's number, and on Linux its generation: a new file often gets the number of one just deleted."""
-        with open(path, "rb") as file:
+        with ownership.explained(path), open(path, "rb") as file:
             number = os.fstat(file.fileno()).st_ino
             if sys.platform == "linux":
                 import fcntl

@@ -15,12 +15,14 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from os.path import join
+from stat import S_IFREG
 from struct import Struct
 from typing import TYPE_CHECKING, NamedTuple
 
 from openmessaging.broker import ranges
 from openmessaging.broker.entry import AnyOperation, Entry, Lease, Retry
-from openmessaging.system import Disk
+from openmessaging.system import Disk, SystemDisk
+from openmessaging.system.ownership import hand_over
 
 if TYPE_CHECKING:
     from openmessaging.broker.engine import Engine
@@ -73,7 +75,10 @@ class InFlightTracker:
         if memory is not None:
             with suppress(OSError):  # no space there
                 _write(self._disk, self._directory, memory.encode())
-                return self._disk.map(memory, _BYTES)
+                mapped = self._disk.map(memory, _BYTES)
+                if isinstance(self._disk, SystemDisk):  # the store's next process reads and removes it
+                    hand_over(memory, self._directory, S_IFREG, 0o600)
+                return mapped
         return self._disk.map(join(self._directory, NAME), _BYTES)
 
     def fetched(self, lease_id: int) -> Callable[[int, int], None] | None:

@@ -12,12 +12,14 @@ import os
 import secrets
 import shutil
 import socket
+import stat
 import sys
 import tempfile
 from typing import Any
 
 import msgspec
 
+from openmessaging.system import ownership
 from openmessaging.system.fork import keep_private
 
 ADDRESS_FILE, SOCKET = "DOOR", "SOCKET"
@@ -94,26 +96,27 @@ def _listen_unix(directory: str) -> tuple[socket.socket, Address]:
     path = os.path.join(directory, SOCKET)
     if len(os.fsencode(path)) <= LONGEST_PATH:
         with contextlib.suppress(OSError):  # a file system without sockets
-            return _bind(path), Address(unix=SOCKET)
+            return _bind(path, directory), Address(unix=SOCKET)
     made = tempfile.mkdtemp(prefix=_TEMPORARY)
     path = os.path.join(made, SOCKET)
     try:
-        return _bind(path), Address(unix=path)
+        ownership.hand_over(made, directory, stat.S_IFDIR, 0o700)
+        return _bind(path, directory), Address(unix=path)
     except OSError:
         shutil.rmtree(made, ignore_errors=True)
         raise
 
 
-def _bind(path: str) -> socket.socket:
+def _bind(path: str, directory: str) -> socket.socket:
     listener = socket.socket(socket.AF_UNIX)
     try:
         listener.bind(path)
-        os.chmod(path, 0o600)  # before listen(), so no other user can connect in between
+        ownership.hand_over(path, directory, stat.S_IFSOCK, 0o600)  # before listen(), so no other user can connect
         listener.listen(BACKLOG)
     except BaseException:
         listener.close()
         with contextlib.suppress(OSError):
-            os.unlink(path)
+            ownership.remove(path)
         raise
     return listener
 
@@ -130,14 +133,13 @@ def _listen_tcp() -> tuple[socket.socket, Address]:
 
 
 def _write(path: str, text: bytes) -> None:
-    """Write a file atomically, accessible only to this user."""
+    """Write a file atomically, accessible only to the store's user."""
     fresh = f"{path}.tmp"
     with contextlib.suppress(FileNotFoundError):
-        os.unlink(fresh)
-    descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    with open(descriptor, "wb") as file:
+        ownership.remove(fresh)
+    with open(fresh, "xb", opener=ownership.open_file) as file:
         file.write(text)
-    os.replace(fresh, path)
+    ownership.replace(fresh, path)
 
 
 def _clear(directory: str) -> None:
@@ -145,10 +147,10 @@ def _clear(directory: str) -> None:
     left = read_endpoint(directory)
     for name in (ADDRESS_FILE, SOCKET):
         with contextlib.suppress(OSError):
-            os.unlink(os.path.join(directory, name))
+            ownership.remove(os.path.join(directory, name))
     if left is not None and os.path.isabs(left.unix):
         made, name = os.path.split(left.unix)
         if name == SOCKET and os.path.basename(made).startswith(_TEMPORARY):
             with contextlib.suppress(OSError):
-                os.unlink(left.unix)
+                ownership.remove(left.unix)
                 os.rmdir(made)

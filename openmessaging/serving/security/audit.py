@@ -10,16 +10,27 @@ import logging
 import logging.handlers
 from collections.abc import Callable
 from datetime import UTC, datetime
+from functools import partial
+from io import TextIOWrapper
 from typing import Any
 
 import msgspec
 
+from openmessaging.model.errors import error
 from openmessaging.serving.security.grants import GRANTABLE
 from openmessaging.serving.security.identity import Credentials, Identity
+from openmessaging.system import ownership
 
 logger = logging.getLogger("openmessaging.audit")
 _PER_SECOND = 100
 """Maximum denials logged per second. Further ones are only counted, so they cannot fill the disk."""
+
+
+class _File(logging.handlers.WatchedFileHandler):
+    """A log file that the service can still write after root has created it, as `oms serve --check` does."""
+
+    def _open(self) -> TextIOWrapper:
+        return open(self.baseFilename, "a", encoding="utf-8", opener=partial(ownership.open_file, mode=0o666))
 
 
 class Audit:
@@ -28,13 +39,19 @@ class Audit:
     Args:
         path: the file to append to, reopened after rotation; None: use the logger.
         now_ms: the wall clock, in ms.
+
+    Raises OMSRuntimeException 1418 if the file cannot be opened.
     """
 
     def __init__(self, path: str | None, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
         self._file: logging.Handler | None = None
         if path is not None:
-            self._file = logging.handlers.WatchedFileHandler(path, encoding="utf-8", delay=False)
+            try:
+                self._file = _File(path)
+            except OSError as failure:
+                reason = f"cannot write the audit log {path}: {failure.strerror}"
+                raise error(1418, reason, next_step="Check the path", field="security.audit") from failure
         self._second = self._written = self._left_out = 0
 
     def signed_in(self, identity: Identity) -> None:

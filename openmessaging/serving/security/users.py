@@ -18,6 +18,7 @@ from openmessaging.model.errors import error
 from openmessaging.serving.security.grants import Grant, parse_grant
 from openmessaging.serving.security.passwords import hash_token
 from openmessaging.serving.security.quotas import Quota
+from openmessaging.system import SystemDisk, ownership
 
 VERSION = 1
 ADMIN = "admin"
@@ -122,7 +123,7 @@ def read_users(path: str) -> Users | None:
     Raises OMSRuntimeException 1418 if it is unreadable, from a newer version, or writable by other users.
     """
     try:
-        with open(path, "rb") as file:
+        with open(path, "rb", opener=ownership.open_file) as file:
             mode = os.fstat(file.fileno()).st_mode
             data = file.read()
     except FileNotFoundError:
@@ -142,7 +143,7 @@ def read_users(path: str) -> Users | None:
 
 
 def write_users(path: str, users: Users) -> None:
-    """Replace the file, readable by its owner alone.
+    """Replace the file. Who could read it still can; a new one is for its owner alone.
 
     Raises OMSRuntimeException as `Users.check`, 1418 for a value that could not be read back, and OSError.
     """
@@ -154,26 +155,30 @@ def write_users(path: str, users: Users) -> None:
         step = "Correct that value; the file is unchanged"
         raise error(1418, f"the users cannot be stored: {cause}", next_step=step, field="users") from cause
     new = f"{path}.new"
-    descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+    with contextlib.suppress(FileNotFoundError):
+        ownership.remove(new)
     try:
-        os.write(descriptor, msgspec.json.format(data, indent=1) + b"\n")
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-    os.replace(new, path)
-    if sys.platform != "win32":
-        folder = os.open(os.path.dirname(path) or ".", os.O_RDONLY)
-        try:
-            os.fsync(folder)
-        finally:
-            os.close(folder)
+        with open(new, "xb", opener=ownership.open_file) as file:
+            ownership.keep_readers(file.fileno(), path)
+            file.write(msgspec.json.format(data, indent=1) + b"\n")
+            file.flush()
+            os.fsync(file)
+        ownership.replace(new, path)
+    except OSError:
+        with contextlib.suppress(OSError):
+            ownership.remove(new)
+        raise
+    SystemDisk().sync_directory(os.path.dirname(path) or ".")
 
 
 @contextlib.contextmanager
 def changing(path: str) -> Iterator[Users]:
-    """Lock the users file and yield its contents. Changes are written unless the block raises."""
-    os.makedirs(os.path.dirname(path) or ".", exist_ok=True)
-    descriptor = os.open(f"{path}.lock", os.O_RDWR | os.O_CREAT, 0o600)
+    """Lock the users file and yield its contents. Changes are written unless the block raises. Raises OSError."""
+    path = ownership.target_of(path)  # a server may know the file by that name
+    ownership.make_directories(directory := os.path.dirname(path) or ".")
+    if not os.path.exists(path):
+        ownership.check_own(directory)
+    descriptor = ownership.open_file(f"{path}.lock", os.O_RDWR | os.O_CREAT)
     try:
         if sys.platform != "win32":
             import fcntl
