@@ -16,6 +16,7 @@ from openmessaging.server.http.messages import BodyForm, MessageView, to_view
 from openmessaging.server.http.names import InNamespace, Namespace, queue_of, resources_of
 from openmessaging.server.http.request import Request
 from openmessaging.server.http.router import Route, tagged
+from openmessaging.serving.security.grants import Action
 
 GROUP = "/v1/queues/{queue}/groups/{group}"
 
@@ -138,6 +139,9 @@ async def change(request: Request) -> GroupView:
     queue, group = queue_of(request), group_of(request)
     wanted: GroupChange = request.input
     rate_limit = UNSET if wanted.rate_limit is UNSET else per_second(wanted.rate_limit)
+    if wanted.paused is False and not request.identity.mask(resource := f"{queue}/{group}") & Action.MANAGE:
+        # Refused before the limit is set, for which a lesser right is enough.
+        request.app.node.security.require(request.identity, Action.MANAGE, resource, operation="pause_group")
     if wanted.paused is True:
         await request.driver.pause_group(queue, group, True)
     if rate_limit is not UNSET:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
@@ -16,7 +16,7 @@ import msgspec
 
 from openmessaging.broker.receiving.direct import OnDelivery
 from openmessaging.model.checking import Problem, Use
-from openmessaging.model.errors import ErrorKind, OMSRuntimeException, error
+from openmessaging.model.errors import ErrorKind, OMSDestinationException, OMSRuntimeException, error
 from openmessaging.model.replay import Delivery, Refused
 from openmessaging.model.rpc import DirectRequest, Mailboxes, RequestSink, RpcMessage, ServiceInfo
 from openmessaging.model.spi import (
@@ -54,12 +54,12 @@ class OpenResources:
     def __init__(self) -> None:
         self.mailboxes: dict[str, tuple[str, str | None]] = {}
         """(user name, served queue) by mailbox address."""
-        self.views: dict[int, str] = {}
-        """Queues of open views."""
+        self.views: dict[int, tuple[str, str]] = {}
+        """(user name, queue) by the number of an open view."""
 
-    def note_view(self, number: int, queue: str) -> None:
+    def note_view(self, number: int, user: str, queue: str) -> None:
         """Record an open view, evicting the oldest at the limit."""
-        self.views[number] = queue
+        self.views[number] = user, queue
         if len(self.views) > _VIEWS:
             del self.views[next(iter(self.views))]
 
@@ -113,7 +113,7 @@ class Guard(DriverDefaults):
             _, queue = self._open_resources.mailboxes.get(name, ("", None))
             return [queue] if queue else []
         if kind == "view":
-            return [self._open_resources.views[name]] if name in self._open_resources.views else []
+            return [self._open_resources.views[name][1]] if name in self._open_resources.views else []
         found: Sequence[str] = self._driver.queues_of(kind, name)
         return found
 
@@ -164,6 +164,26 @@ class Guard(DriverDefaults):
             usage.check()
             for batch in batches:
                 usage.take(batch.batch.count, len(batch.batch.payload))
+
+    def partition_count(self, destination: str) -> int | Awaitable[int]:
+        """Count a queue's partitions. Clients ask before a send, so one that would be refused creates no queue."""
+        self.need("partition_count", Action.USE, destination)
+        sends = destination in self._sendable or self.may(_SEND, destination)
+        if sends and (self._usage is None or not self._usage.is_full()):
+            return self._driver.partition_count(destination)  # type: ignore[no-any-return] # whichever driver
+        return self._count_existing(destination)
+
+    async def _count_existing(self, destination: str) -> int:
+        try:
+            await self._driver.describe_queue(destination)
+        except OMSDestinationException:
+            # A window creates its sources by this call, with these two rights.
+            if not (self.may(Action.BROWSE, destination) and self.may(Action.MANAGE, destination)):
+                self.need("partition_count", _SEND, destination)
+                self._admit("partition_count", ())
+        found = self._driver.partition_count(destination)
+        count: int = await found if is_awaitable(found) else found
+        return count
 
     async def send(self, batches: Sequence[OutgoingBatch]) -> list[Placement]:
         """Store all batches or none."""
@@ -229,8 +249,16 @@ class Guard(DriverDefaults):
         """Open a snapshot of a queue."""
         self.need("open_view", Action.BROWSE, destination)
         view = await self._driver.open_view(destination)
-        self._open_resources.note_view(view.id, destination)
+        self._open_resources.note_view(view.id, self.identity.name, destination)
         return view
+
+    async def close_view(self, view_id: int) -> None:
+        """Close a view if it belongs to this user. Numbers can be guessed, and a view that stays open expires."""
+        user, queue = self._open_resources.views.get(view_id, (None, ANYWHERE))
+        self.need("close_view", Action.BROWSE, queue)
+        if user == self.identity.name:
+            del self._open_resources.views[view_id]
+            await self._driver.close_view(view_id)
 
     async def open_mailbox(
         self, take: OnReply, serves: tuple[str, str] | None = None, sink: RequestSink | None = None

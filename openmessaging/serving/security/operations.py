@@ -135,7 +135,7 @@ TABLE: dict[str, Rule] = {
     "find_sent": Rule(lambda _, given: [(SEND, given["batch"].destination)]),
     "deliver_direct": Rule(lambda _, given: [(SEND, given["request"].destination)]),
     "soon": Rule(_free),
-    "partition_count": _on(USE),
+    "partition_count": _on(USE),  # the guard asks for more where it would create the queue
     "open_producer": _on_named(SEND, "producer", "name"),
     # transactions
     "prepare": Rule(lambda _, given: [(SEND, given["preparation"].batch.destination)]),

@@ -63,7 +63,7 @@ class Usage:
     def check(self) -> None:
         """Raises OMSRuntimeException 1502 while a rate or the space is used up: the same send may succeed later."""
         most = self.quota.stored_bytes
-        if most is not None and self.stored >= most:
+        if self.is_full():
             self.refused += 1
             text = f"the queues that {self._name} sends to hold {self.stored:,} bytes, the limit is {most:,}"
             raise error(
@@ -79,6 +79,10 @@ class Usage:
             raise error(
                 1502, f"{self._name} has used up its rate ({rate})", next_step=step, kind=ErrorKind.QUOTA_EXCEEDED
             )
+
+    def is_full(self) -> bool:
+        """Whether the space is used up. Unlike a rate, it does not come back by waiting."""
+        return self.quota.stored_bytes is not None and self.stored >= self.quota.stored_bytes
 
     def wait(self) -> float:
         """Seconds until the rates allow the next send; 0 if they do now."""

@@ -30,7 +30,7 @@ EXAMPLES: dict[str, tuple[dict[str, Any], list[str]]] = {
     "send_now": ({"batch": BATCH}, [f"send {Q}"]),
     "find_sent": ({"batch": BATCH, "since_ms": 1}, [f"send {Q}"]),
     "deliver_direct": ({"request": Some(destination=Q)}, [f"send {Q}"]),
-    "partition_count": ({"destination": Q}, [f"receive {Q}/{G}"]),
+    "partition_count": ({"destination": Q}, [f"send {Q}"]),
     "open_producer": ({"name": "till"}, ["send sales://tills"]),
     "prepare": ({"preparation": Some(batch=BATCH)}, [f"send {Q}"]),
     "end_transaction": ({"transaction_id": "t", "commit": True}, ["send sales://prepared"]),
@@ -147,7 +147,7 @@ class Anything(DriverDefaults):
 
 def guarded(driver: Anything, grants: list[str]) -> Guard:
     open_resources = OpenResources()
-    open_resources.note_view(7, "sales://seen")
+    open_resources.note_view(7, "alice", "sales://seen")
     open_resources.mailboxes["service"] = "somebody", "sales://served"
     identity = Identity("alice", "token", [parse_grant(text) for text in grants])
     return Guard(driver, identity, open_resources, Audit(None, lambda: 0))

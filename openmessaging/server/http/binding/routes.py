@@ -5,7 +5,7 @@ from __future__ import annotations
 from openmessaging.model.cloud_event_http import Mode
 from openmessaging.model.errors import bad_format
 from openmessaging.server.http.binding import consume, fields, produce
-from openmessaging.server.http.binding.consume import NEVER_CACHED, subscription_of
+from openmessaging.server.http.binding.consume import NEVER_CACHED
 from openmessaging.server.http.binding.fields import Kind, kind_of
 from openmessaging.server.http.binding.form import form_of
 from openmessaging.server.http.callbacks.registry import Registration
@@ -13,13 +13,14 @@ from openmessaging.server.http.callbacks.routes import callbacks_in
 from openmessaging.server.http.problem import HttpError
 from openmessaging.server.http.request import JSON, Request, Response
 from openmessaging.server.http.router import Route
+from openmessaging.serving.security.grants import Action
 
 
 async def register(request: Request) -> Response:
-    """Register a callback, or remove it if the URL is empty. Subscribes first, to check the permission to receive."""
+    """Register a callback, or remove it if the URL is empty."""
     headers = request.headers
-    await subscription_of(request)
     queue, group = fields.source(headers), fields.group(headers)
+    request.app.node.security.require(request.identity, Action.RECEIVE, f"{queue}/{group}", operation="callback")
     callbacks = callbacks_in(request)
     url = headers[fields.CALLBACK].strip()
     if not url:

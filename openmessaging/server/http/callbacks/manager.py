@@ -13,6 +13,8 @@ import msgspec
 
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.message import VERSION
+from openmessaging.model.settings import GroupConfig
+from openmessaging.model.spi import SubscriptionSpec
 from openmessaging.server.config import CallbacksSection
 from openmessaging.server.http.callbacks.addresses import FIELD, Rules
 from openmessaging.server.http.callbacks.delivery import Callback, History, signed
@@ -74,16 +76,18 @@ class Callbacks:
             self._begin(registration)
 
     async def register(self, registration: Registration) -> None:
-        """Verify the URL, store the registration durably and start posting. Replaces the group's previous callback.
+        """Verify the URL, create a missing group, store the registration and start posting, in place of any other.
 
         Raises OMSRuntimeException 1418 for an invalid URL or a failed handshake; OMSSecurityException 1403 for a
         forbidden URL; 1401 for a user known only by an external token; 1415 if there are too many callbacks.
         """
         self._poster.rules.target(registration.url)
-        self._driver_of(registration.user)
+        driver = self._driver_of(registration.user)
         if registration.key not in self._running and len(self._running) >= self._config.maximum:
             raise error(1415, f"there are {len(self._running)} callbacks already", next_step="Stop one first")
         await self._handshake(registration)
+        # Only now, since the group of a refused callback would keep the queue's messages for good.
+        await (await driver.subscribe(SubscriptionSpec(registration.queue, registration.group, GroupConfig()))).close()
         async with self._changing:
             await self._registry.put(registration)
             await self._replace(registration)

@@ -9,7 +9,6 @@ import msgspec
 from msgspec import Meta
 
 from openmessaging.model.errors import unsupported
-from openmessaging.model.settings import GroupConfig
 from openmessaging.server.http.callbacks.registry import Failure, Registration
 from openmessaging.server.http.groups import GROUP, group_of
 from openmessaging.server.http.names import InNamespace, queue_of
@@ -108,7 +107,6 @@ async def put(request: Request) -> CallbackView:
     queue, group = _authorized_group(request)
     new: NewCallback = request.input
     callbacks = callbacks_in(request)
-    await request.app.clients.subscription(request.driver, queue, group, GroupConfig())
     user = request.identity.name
     await callbacks.register(Registration(queue, group, new.url, new.acknowledged, new.form, user))
     return view_of(callbacks.find(queue, group))
