@@ -55,7 +55,7 @@ class State:
         self.woken: set[int] = set()
         """Ids of groups that may have messages to receive; cleared by the runner."""
         self.grown: set[int] = set()
-        """Ids of partitions with newly visible messages; cleared by the runner."""
+        """Ids of partitions with newly visible messages, a new start or new priorities; cleared by the runner."""
         self.durable = -1
         self.reclaimed = 0
         """The log index below which followers may delete segments. Not saved: the next `Reclaim` sets it again."""
@@ -171,6 +171,7 @@ class State:
             partition = Partition(
                 operation.partition_id, len(queue.partitions), queue, base=operation.base, priority=operation.priority
             )
+            self.grown.update(each.id for each in queue.partitions)
             self.add_priority_partition(partition)
             for group in queue.groups.values():
                 group.add_cursor(partition)
@@ -219,6 +220,7 @@ class State:
             del self.topics[queue.topic.name]
         for partition in (*queue.partitions, *queue.delayed_partitions.values()):
             del self.partitions[partition.id]
+            self.grown.discard(partition.id)  # a follower has no runner to clear it
         for group in list(queue.groups.values()):
             self._remove_group(group)
 
@@ -431,6 +433,7 @@ class State:
             return
         start = operation.start
         partition.trim(start)
+        self.grown.add(partition.id)
         for group in partition.queue.groups.values():
             cursor = group.by_partition[partition.id]
             if start <= cursor.floor():

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.receiving.filter_match import matching_offsets
@@ -20,21 +20,37 @@ LEADER_EPOCH = 0
 """The leader epoch of every partition. It never changes, since readers see nothing that the next leader may lack."""
 _BLOCK = 4096
 """The number of offsets per entry of the in-memory time index."""
-_WORK = 5_000
-"""The maximum of messages that one fetch converts: other clients wait meanwhile."""
+_WORK = 30_000
+"""The work of one fetch, in converted messages. It keeps the answer far within a client's timeout."""
 _BATCH_WORK = 3
 _RECORD_BYTES = 100
 """The estimated size of a converted record without its value."""
 
 
 class Budget:
-    """The size limit of one fetch, and how much it has read from all its partitions."""
+    """The limits of one fetch, and how much it has read. `partitions` of them have messages, and share the work."""
 
-    def __init__(self, max_bytes: int) -> None:
+    def __init__(self, max_bytes: int, partitions: int = 1) -> None:
         self.max_bytes = max_bytes
         self.bytes = self.batches = self.work = 0
+        self.work_each = max(_WORK // max(partitions, 1), 1)
         self.exhausted = False
         """Whether a limit has left messages unread."""
+
+
+class Gap:
+    """The offsets `[start, end)` in which a reader found all records left out, and the empty batch that says so.
+
+    Some clients ignore that batch and ask for the same offset again. The next read then goes on from `end`.
+    """
+
+    __slots__ = ("batch", "config", "end", "start")
+
+    def __init__(self) -> None:
+        self.start = self.end = 0
+        self.batch: Sequence[bytes | memoryview] = ()
+        self.config: object = None
+        """The queue's settings at that time: another filter, or another queue, leaves out other records."""
 
 
 class TopicReader:
@@ -48,7 +64,22 @@ class TopicReader:
     def fetch(
         self, partition: Partition, offset: int, max_bytes: int, budget: Budget, aborted: dict[int, int] | None = None
     ) -> list[bytes | memoryview]:
-        """Read batches from an offset, as a list of buffers. The first batch of a fetch may exceed the limits.
+        """As `steps`, all at once."""
+        return [piece for step in self.steps(partition, offset, max_bytes, budget, aborted, Gap()) for piece in step]
+
+    def steps(
+        self,
+        partition: Partition,
+        offset: int,
+        max_bytes: int,
+        budget: Budget,
+        aborted: dict[int, int] | None,
+        gap: Gap,
+    ) -> Iterator[Sequence[bytes | memoryview]]:
+        """Read from an offset, and yield the buffers of each batch. The first batch of a fetch may exceed the limits.
+
+        A batch whose records are all left out has no buffers, since some clients cannot read empty ones. Only if no
+        record follows is the last of them given, so that the reader gets past.
 
         With `aborted` the read ends at the last stable offset, and each aborted transaction that it meets is added: the
         producer id by the first offset.
@@ -57,15 +88,17 @@ class TopicReader:
         """
         _check_range(partition, offset)
         if offset < partition.start == partition.visible:
-            return [batch.encode([], batch.Header(partition.start - 1))]
-        pieces: list[bytes | memoryview] = []
-        limit = min(budget.bytes + max_bytes, budget.max_bytes)
-        for entry in self._entries(
-            partition, offset, partition.high_watermark if aborted is None else partition.visible
-        ):
+            yield [batch.encode([], batch.Header(partition.start - 1))]
+            return
+        if gap.config is not partition.queue.config or not gap.start <= offset < gap.end:
+            gap.config, gap.start, gap.end, gap.batch = partition.queue.config, offset, offset, ()
+        offset = first = gap.end
+        has_records, end = False, partition.high_watermark if aborted is None else partition.visible
+        limit, work = min(budget.bytes + max_bytes, budget.max_bytes), min(budget.work + budget.work_each, _WORK)
+        for entry in self._entries(partition, offset, end):
             if aborted and entry.base_offset > offset:  # compacted just now, and the reader would miss an abort marker
                 break
-            if budget.batches and (budget.bytes + entry.size - HEADER.size > limit or budget.work >= _WORK):
+            if budget.work >= work or (budget.batches and budget.bytes + entry.size - HEADER.size > limit):
                 budget.exhausted = True
                 break
             try:
@@ -73,20 +106,28 @@ class TopicReader:
                 _check_range(partition, offset)  # it may have been deleted just now
                 offset = after
             except KafkaError:
-                if pieces:
+                if has_records:
                     break
                 raise
+            budget.work += _BATCH_WORK
+            if len(found) == batch.HEADER.size:
+                if not has_records:
+                    gap.end, gap.batch = offset, _placed(found, entry)
+                yield ()
+                continue
             if budget.batches and budget.bytes + len(found) > limit:  # it has grown by its conversion
                 budget.exhausted = True
                 break
-            pieces += _placed(found, entry)
+            has_records = True
             budget.bytes += len(found)
             budget.batches += 1
-            budget.work += _BATCH_WORK
+            yield _placed(found, entry)
             if offset < entry.base_offset + entry.count:
                 budget.exhausted = True
                 break
-        return pieces
+        if not has_records:
+            budget.bytes += batch.HEADER.size if gap.end > first else 0  # a repeated one ends no wait
+            yield gap.batch
 
     def batch_with(self, partition: Partition, entry: IndexEntry, start: int, end: int) -> tuple[bytes, memoryview]:
         """A batch with at least its records from `start` to `end`, as buffers. Raises KafkaError as `fetch`."""

@@ -21,6 +21,7 @@ from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.addressees import TO_ANY_BROKER
 from openmessaging.server.kafka.codec import Message
 from openmessaging.server.kafka.coordinator import AnyGroup, Coordinator, G
+from openmessaging.server.kafka.fetch_session import FetchSession
 from openmessaging.server.kafka.frames import Request
 from openmessaging.server.kafka.names import group_name
 from openmessaging.server.kafka.refusals import MAX_REASON, Hangup, ends_term, expected_code, kafka_error
@@ -74,6 +75,7 @@ class Client:
         """Whether its answers must wait until the state that they rest on is durable, and known to be the newest."""
         self.uses_store = False
         """Whether the connection ends with this node's term as leader."""
+        self.fetch_session = FetchSession(listener.fetch_room)
         self._has_lost_batch = False
         self._transport = transport
         self._arrived_at = (transport and transport.get_extra_info("sockname")) or ("", 0)

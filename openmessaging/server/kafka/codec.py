@@ -10,6 +10,8 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Sequence
 from functools import cache
+from itertools import starmap
+from operator import itemgetter
 from typing import Any, NamedTuple, TypeVar, get_args
 
 import msgspec
@@ -30,6 +32,10 @@ _FIXED = {kind: struct.Struct(f">{code}") for kind, code in _FORMATS.items()}
 
 class Message(msgspec.Struct, gc=False):
     """A request, a response, or a struct in one. A field that a version lacks keeps its default."""
+
+
+class Encoded(list[Any]):
+    """An array whose items are the bytes of structs that were written before."""
 
 
 class Wire(NamedTuple):
@@ -135,8 +141,7 @@ def _struct_reader(kind: type[Message], version: int, flexible: bool) -> _Read:
 def _reader(wire: Wire, version: int, flexible: bool) -> _Read:
     kind = wire.kind
     if wire.array:
-        item = _reader(Wire(kind), version, flexible)
-        return _sized_reader(wire, version, flexible, lambda reader, size: [item(reader) for _ in reader.counted(size)])
+        return _sized_reader(wire, version, flexible, _items_reader(kind, version, flexible))
     if not isinstance(kind, str):
         read = _struct_reader(kind, version, flexible)
         return read if version < wire.null_since else lambda reader: None if reader.take(1) == _ABSENT else read(reader)
@@ -146,6 +151,29 @@ def _reader(wire: Wire, version: int, flexible: bool) -> _Read:
         batches = _sized_reader(Wire(kind, null_since=0), version, flexible, Reader.take)
         return lambda reader: (batches(reader) or b"",)
     return _sized_reader(wire, version, flexible, _string if kind == "string" else Reader.take)
+
+
+def _items_reader(kind: str | type[Message], version: int, flexible: bool) -> Callable[[Reader, int], list[Any]]:
+    """Structs of a fixed size are unpacked together, since each fetch may name thousands of partitions."""
+    item = _reader(Wire(kind), version, flexible)
+
+    def read_each(reader: Reader, count: int) -> list[Any]:
+        return [item(reader) for _ in reader.counted(count)]
+
+    fields = {} if isinstance(kind, str) else dict(wires(kind, version))
+    if isinstance(kind, str) or len(fields) < 2 or any(x.array or x.kind not in _FORMATS for x in fields.values()):
+        return read_each
+    form = struct.Struct(">" + "".join(_FORMATS[str(each.kind)] for each in fields.values()) + "x" * flexible)
+    names, defaults = [*fields, *kind.__struct_fields__], msgspec.structs.astuple(kind())
+    arranged = itemgetter(*map(names.index, kind.__struct_fields__))
+
+    def read_all(reader: Reader, count: int) -> list[Any]:
+        if flexible and any(reader.data[reader.at + form.size - 1 : reader.at + count * form.size : form.size]):
+            return read_each(reader, count)  # one has tagged fields
+        rows = form.iter_unpack(reader.take(len(reader.counted(count)) * form.size))
+        return list(starmap(kind, rows if len(fields) == len(defaults) else [arranged(x + defaults) for x in rows]))
+
+    return read_all
 
 
 def _fixed_reader(form: struct.Struct) -> _Read:
@@ -204,6 +232,9 @@ def _writer(wire: Wire, version: int, flexible: bool) -> _Write:
 
         def write_array(parts: Parts, values: Sequence[Any] | None) -> None:
             parts.append(null if values is None else length(len(values)))
+            if isinstance(values, Encoded):
+                parts += values
+                return
             for value in values or ():
                 item(parts, value)
 

@@ -135,6 +135,7 @@ class Connection(asyncio.Protocol):
         self._listener.open.discard(self)
         self._node.sockets.leave()
         self.client.sign_out()
+        self.client.fetch_session.clear()
         if self.client.uses_store:
             self.client.coordinator.shares.disconnected(self.client.number)
         self._ended = True

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from openmessaging.server.config import join_address
 from openmessaging.server.kafka.connection import Connection
 from openmessaging.server.kafka.coordinator import Coordinator
+from openmessaging.server.kafka.fetch_session import MAX_PARTITIONS, Room
 from openmessaging.server.kafka.forwarding import Forwarder
 from openmessaging.server.kafka.refusals import RefusalLog
 from openmessaging.server.kafka.topics import Topics
@@ -42,6 +43,7 @@ class KafkaListener(Listener):
         """The group coordinator; None on a follower."""
         self.forwarder = None if node.cluster is None else Forwarder(self, node.cluster)
         self.refusals = RefusalLog()
+        self.fetch_room = Room()
         self.advertised = advertised
         self.open: set[Connection] = set()
         self.draining = False
@@ -54,6 +56,8 @@ class KafkaListener(Listener):
         age = max([0, *(self.node.now_ms() - each.started_ms for each in found.values())]) / 1000
         yield single("oms_kafka_open_transactions", "gauge", "Open transactions of Kafka's producers", len(found))
         yield single("oms_kafka_transaction_age_seconds", "gauge", "Age of the oldest open one", age)
+        kept = MAX_PARTITIONS - self.fetch_room.left
+        yield single("oms_kafka_fetch_session_partitions", "gauge", "Partitions that fetch sessions keep", kept)
 
     def _coordinator_of(self, store: Driver) -> Coordinator | None:
         outdated = tuple if self.node.cluster is None else self.node.cluster.outdated_nodes

@@ -17,7 +17,7 @@ from openmessaging.testing.servers import LocalCluster
 from tests.server.cluster.nodes import Nodes
 from tests.server.kafka.test_clients import consumer_of
 from tests.server.kafka.test_security import sign_in
-from tests.server.kafka.wire import Sharing, Transacting, Wire, batch, fetch, join, produce
+from tests.server.kafka.wire import Fetching, Sharing, Transacting, Wire, batch, fetch, join, produce
 from tests.serving.security.helpers import add_user
 from tests.waiting import PATIENCE, until
 
@@ -83,6 +83,17 @@ def test_a_share_group_keeps_its_acknowledgements_and_gets_the_rest_again(nodes)
     assert consumer.wire.call(m.ShareGroupHeartbeatRequest("g", consumer.name, 1)).error_code == 0
     consumer.epoch = 0
     assert consumer.fetch() == {0: (b"held", 2)}
+
+
+def test_a_fetch_session_ends_with_its_leader(nodes):
+    old, new = Fetching(nodes.connect(nodes.leader())), Fetching(nodes.connect(successor := nodes.follower()))
+    old.wire.create("t")
+    old.fetch({0: 0})
+    assert (new.fetch({0: 0})[0].error_code, new.id) == (Error.NOT_LEADER_OR_FOLLOWER, 0)
+    nodes.transfer(successor)
+    assert old.wire.next_frame() is None
+    assert new.wire.call(fetch("t", session_id=old.id, session_epoch=1)).error_code == Error.FETCH_SESSION_ID_NOT_FOUND
+    assert (new.fetch({0: 0})[0].error_code, new.fetch({0: 0})) == (0, {})
 
 
 def test_a_leader_without_a_majority_gives_no_final_answer(nodes, monkeypatch):

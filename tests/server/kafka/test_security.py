@@ -13,7 +13,7 @@ from openmessaging.serving.native.settings import Limits
 from openmessaging.serving.security.quotas import Quota
 from openmessaging.serving.security.users import changing
 from tests.server.kafka.conftest import KAFKA
-from tests.server.kafka.wire import LONG_MS, Sharing, Transacting, Wire, batch, fetch, produce, sized
+from tests.server.kafka.wire import LONG_MS, Fetching, Sharing, Transacting, Wire, batch, fetch, produce, sized
 from tests.servers import memory, serving
 from tests.serving.security.helpers import add_user
 from tests.serving.security.test_tls import Files
@@ -225,6 +225,18 @@ def test_a_waiting_fetch_gets_nothing_once_its_right_or_its_user_is_gone(secured
         del found.users["alice"]
     secured.served.run(secured.reload())
     assert wire.next_frame() is None
+
+
+@pytest.mark.parametrize("session", [True, False])
+def test_an_idle_partition_follows_the_users_rights_and_the_queues_priorities(secured, session):
+    consumer = Fetching(secured.user("alice"), session=session, topic="jobs")
+    with oms.connect(secured.served.url, {"ACCOUNT_KEY": secured.token("owner", "* *")}) as owner:
+        owner.resource_manager().create_queue("jobs")
+        for right, code in (("browse", 0), ("look", TOPIC), ("receive", 0)):
+            secured.token("alice", f"{right} default://jobs")
+            assert consumer.fetch({0: 0})[0].error_code == code
+        owner.send("jobs", b"urgent", priority=10)
+    assert consumer.fetch({0: 0})[0].error_code == Error.INVALID_TOPIC_EXCEPTION
 
 
 def test_a_rate_throttles_and_a_full_quota_refuses(secured):

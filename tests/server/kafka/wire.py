@@ -191,6 +191,32 @@ class Wire:
         return self.call(request).responses[0].error_code
 
 
+class Fetching:
+    """A consumer of a topic. It takes all its offsets, and returns the results that it gets, by partition number."""
+
+    def __init__(self, wire, version=None, *, session=True, topic="t"):
+        self.wire, self.version, self.topic = wire, version, topic
+        self.id, self.epoch, self._offsets = 0, 0 if session else -1, {}
+
+    def send(self, offsets, **more):
+        before, self._offsets = self._offsets if self.id else {}, dict(offsets)
+        named = [m.FetchPartition(x, -1, at, -1, -1, 1 << 20) for x, at in offsets.items() if before.get(x) != at]
+        request = m.FetchRequest(session_id=self.id, session_epoch=self.epoch, **more)
+        request.topics = [m.FetchTopic(self.topic, named)]
+        request.forgotten_topics_data = [m.ForgottenTopic(self.topic, [*before.keys() - offsets.keys()])]
+        self.wire.send(request, self.version)
+
+    def receive(self):
+        response = self.wire.receive()
+        assert response.error_code == 0
+        self.id, self.epoch = response.session_id, self.epoch + bool(response.session_id)
+        return {each.partition_index: each for topic in response.responses for each in topic.partitions}
+
+    def fetch(self, offsets, **more):
+        self.send(offsets, **more)
+        return self.receive()
+
+
 class Transacting:
     """A transactional producer. Its methods return error codes, and its `wire` can be replaced."""
 
