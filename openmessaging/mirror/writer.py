@@ -22,7 +22,7 @@ from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.message import Record, body_too_large, partition_of_key
 from openmessaging.model.spi import Capability, Driver, OutgoingBatch, ProducerEpoch, Unique
 from openmessaging.model.timing import NEVER, Timing, expires_ms
-from openmessaging.streaming.windows.outgoing import sizes_of
+from openmessaging.system import ownership
 
 
 class Mark(msgspec.Struct, frozen=True):
@@ -56,13 +56,13 @@ class State:
     def save(self, queue: str, number: int, position: int, history: str = "") -> None:
         """Record that all messages of a partition before a position are in the target."""
         self._queues.setdefault(queue, {})[number] = Mark(position, time.time_ns() // 1_000_000, history)
-        self.path.parent.mkdir(parents=True, exist_ok=True)
+        ownership.make_directories(str(self.path.parent))
         beside = self.path.with_name(self.path.name + ".new")
-        with open(beside, "wb") as file:
+        with open(beside, "wb", opener=lambda path, flags: ownership.open_file(path, flags, 0o666)) as file:
             file.write(msgspec.json.encode(self._queues))
             file.flush()
             os.fsync(file.fileno())
-        os.replace(beside, self.path)
+        ownership.replace(str(beside), str(self.path))
 
 
 BATCH_BYTES = 1 << 20
@@ -175,7 +175,8 @@ def _parts(records: Sequence[Record]) -> list[list[Record]]:
     """Records as lists of about a megabyte."""
     found: list[list[Record]] = [[]]
     size = 0
-    for record, more in zip(records, sizes_of(records), strict=True):
+    for record in records:
+        more = len(record.data) + (len(msgspec.msgpack.encode(record.properties)) if record.properties else 0)
         if found[-1] and size + more > BATCH_BYTES:
             found.append([])
             size = 0

@@ -45,10 +45,10 @@ class ReloadingContext:
         return self.newest
 
 
-def stamp(path: str) -> tuple[int, int, int] | None:
-    """Return a file's modification time, size and inode, or None if it is missing."""
+def stamp(path: str) -> tuple[int, ...] | None:
+    """Return what changes with a file's contents, owner or mode, or None if it is missing."""
     try:
         found = os.stat(path)
     except OSError:
         return None
-    return found.st_mtime_ns, found.st_size, found.st_ino
+    return found.st_mtime_ns, found.st_size, found.st_ino, found.st_uid, found.st_gid, found.st_mode

@@ -15,6 +15,7 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.serving.security.audit import Audit
 from openmessaging.serving.security.users import read_users
 from openmessaging.system import SystemDisk, ownership
+from openmessaging.transport.reloading import stamp
 from tests.cli.conftest import Oms
 
 pytestmark = pytest.mark.skipif(not ownership.is_root(), reason="only root can act as several users")
@@ -169,3 +170,16 @@ def test_a_file_that_root_has_kept_is_named(sudo, pattern):
         mq.send("orders", b"x")
     assert f"{path} belongs to root" in refused.value.reason
     assert f"chown -R {SERVICE} {path}" in refused.value.reason
+
+
+def test_keys_and_converted_logs_are_the_services(sudo, home):
+    sudo("ledger", "keygen", str(home / "key"))
+    sudo("ledger", "convert", str(sudo.directory), str(home / "converted"))
+    assert not_given(home) == []
+
+
+def test_a_server_notices_that_a_file_was_given_to_it(top):
+    (path := top / "users.json").touch()
+    before = stamp(str(path))
+    os.chown(path, SERVICE, SERVICE)
+    assert stamp(str(path)) != before

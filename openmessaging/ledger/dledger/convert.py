@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import secrets
 import shutil
+import stat
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing
@@ -25,7 +26,7 @@ from openmessaging.storage.lock import StoreLock
 from openmessaging.storage.log import Log
 from openmessaging.storage.segment.format import ENTRY_HEADER_BYTES, encode_head, encode_tail
 from openmessaging.storage.segment.writer import Spare, new_segment
-from openmessaging.system import Disk, SystemDisk
+from openmessaging.system import Disk, SystemDisk, ownership
 
 LAYOUT_FILE = "dledger-layout"
 """In a converted log: what is needed to convert it back to the same bytes."""
@@ -87,6 +88,7 @@ def convert(source: str, target: str, advance: Callable[[int], None]) -> Summary
     with ExitStack() as stack:
         temporary = tempfile.mkdtemp(prefix=f"{name}.partial-", dir=parent)
         stack.callback(shutil.rmtree, temporary, ignore_errors=True)
+        ownership.hand_over(temporary, parent, stat.S_IFDIR, 0o700)
         partial = os.path.join(temporary, name)  # unlike `temporary`, with the usual permissions
         if isinstance(items, Reader):
             _write_log(disk, partial, entries)

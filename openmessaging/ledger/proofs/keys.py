@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from openmessaging.model.errors import error
+from openmessaging.system import ownership
 
 try:
     from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -37,7 +38,9 @@ def create(path: str) -> str:
         raise error(1418, f"{taken} exists, and a key is never overwritten", next_step="Choose another name")
     for name, mode, data in files:
         try:
-            with os.fdopen(os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb", buffering=0) as file:
+            with os.fdopen(
+                ownership.open_file(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb", buffering=0
+            ) as file:
                 file.write(data)
                 os.fsync(file)
         except OSError as failure:
@@ -74,7 +77,8 @@ def is_signed(key: Ed25519PublicKey, data: bytes, signature: bytes) -> bool:
 
 def _read(path: str, parse: Callable[[bytes], _Key]) -> _Key | None:
     try:
-        data = Path(path).read_bytes()
+        with ownership.explained(path):
+            data = Path(path).read_bytes()
     except OSError as failure:
         step = "Check the path; `oms ledger keygen` creates a pair of keys"
         raise error(1418, f"cannot read the key {path}: {failure.strerror}", next_step=step) from failure
