@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -12,6 +13,7 @@ from openmessaging.broker.entry import Entry, Throttle, Trim
 from openmessaging.broker.group import Cursor, Group
 from openmessaging.broker.maintenance.statistics import QueueTotals, totals
 from openmessaging.broker.queue import Queue
+from openmessaging.broker.replay.history import checked
 from openmessaging.broker.routes.admin import RouteAdmin
 from openmessaging.broker.state import Contents
 from openmessaging.broker.timers import delays, schedules
@@ -19,6 +21,9 @@ from openmessaging.filters import compile_condition
 from openmessaging.model.errors import OMSUnsupportException, error
 from openmessaging.model.schedule import ScheduleInfo, ScheduleSpec
 from openmessaging.model.spi import DelayedInfo, GroupInfo, QueueInfo, SubscriptionSpec
+
+_READ_POSITION = re.compile(r"read:([0-9]{1,9}):([0-9]{1,18}):(.+)")
+"""The partition, offset and history of a reader of pages."""
 
 
 class Admin(RouteAdmin):
@@ -248,8 +253,23 @@ class Admin(RouteAdmin):
         """Move a group to `earliest`, `latest`, `offset:<n>`, `ts:<ms>`, or an offset per partition (None: unchanged).
         Leases on the moved partitions end. Raises 1404, 1418."""
         self.runner.check_unassigned(queue, group)
+        if isinstance(to, str) and (read := _READ_POSITION.fullmatch(to)):
+            self._commit_read(queue, group, int(read[1]), int(read[2]), read[3])
+            return
         offsets = self._offsets(queue, to) if isinstance(to, str) else to
         self.runner.change(lambda engine, now_ms: engine.decide_seek(now_ms, engine.group(queue, group), offsets))
+
+    def _commit_read(self, queue: str, group: str, partition: int, offset: int, history: str) -> None:
+        """Move a group to a reader's offset, if its history holds: the call may be repeated on a restored store."""
+        store_id = self.runner.store_id()
+
+        def decide(engine: Engine, now_ms: int) -> Entry:
+            found = engine.queue(queue)
+            checked(history, store_id, found, partition, self.runner.contents)
+            offsets = [offset if each.number == partition else None for each in found.partitions]
+            return engine.decide_seek(now_ms, engine.group(queue, group), offsets)
+
+        self.runner.change(decide)
 
     def pause_group(self, queue: str, group: str, paused: bool) -> GroupInfo:
         """Pause or resume a group. Raises 1404 if it is missing, 1418 for a route's group."""

@@ -16,6 +16,7 @@ from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.record import Record
 from openmessaging.jobs import KeyState
 from openmessaging.mirror import Mirror
+from openmessaging.runtime.threads.consuming.reader import Reader
 from openmessaging.streaming import Scan
 from openmessaging.testing.servers import free_port
 from tests.connectors.worker.support import Collected, pipeline, run, running
@@ -285,6 +286,17 @@ async def test_a_source_leaves_out_nothing_that_a_restore_has_taken(server, mq):
             await task
         await run(own, given)
     assert keys_in(server.url) == "abc"
+
+
+def test_a_group_is_not_moved_to_an_offset_of_another_history(server, mq, cause):
+    put("ab", mq)
+    reader = Reader(mq.get_driver(), "default://q", 0)
+    reader.read(0, 2)
+    server.go_back(partial(put, "xyz"))
+    with mq.create_pull_consumer("q", "g", prefetch=0) as consumer:
+        with pytest.raises(oms.OMSRuntimeException, match=cause):
+            reader.commit("g", 2)
+        assert consumer.receive(PATIENCE).key == "x"
 
 
 def test_a_copy_ends_with_its_queue(mq):

@@ -25,7 +25,7 @@ std::optional<std::int64_t> number_behind(std::string_view prefix, std::string_v
 
 /// Up to `most` messages from an offset, after the server has checked the stream's history. With 0 it only checks.
 std::vector<wire::Delivery> read_page(detail::Client& client, detail::Partition& stream, std::int64_t offset,
-                                      std::int64_t most, detail::Clock::time_point deadline) {
+                                      std::int64_t most, const detail::Deadline& deadline) {
     if (!stream.unchecked) {
         try {
             auto page = client.call(wire::op::ReadPage{stream.queue, stream.number, offset, most, 0.0, stream.history},

@@ -171,9 +171,11 @@ class PartitionReader:
         await self._sender.send_in_parts(letters)
         await self._task.member.confirm()
         for (queue, partition), last in {(each.destination, each.partition): each for each in messages}.items():
-            with _restarting():  # the group must not move to an offset of another history
-                await self._readers[queue, partition].check(0)
-            await self._manager.seek_group(queue, self._group, {partition: last.offset + 1})
+            read, offset = self._readers[queue, partition], last.offset + 1
+            with _restarting():
+                is_committed = await read.commit(self._group, offset)
+            if not is_committed:
+                await self._manager.seek_group(queue, self._group, {partition: offset})
         self._held -= len(messages)
 
     async def lag(self) -> int | None:

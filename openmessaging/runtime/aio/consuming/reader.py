@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
+from openmessaging.model.errors import Code, OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.spi import Delivery
 from openmessaging.runtime.aio.primitives import Driver
 
@@ -36,6 +36,17 @@ class Reader:
         """Do the check alone, and from now on rely on all offsets before this one."""
         if self.is_checked:
             await self._page(offset, 0, 0.0)
+
+    async def commit(self, group: str, offset: int) -> bool:
+        """Move a group to an offset in one step with the check. Returns False where the system has no check."""
+        try:
+            if self.history:
+                await self._driver.seek_group(self.queue, group, f"read:{self.partition}:{offset}:{self.history}")
+        except OMSRuntimeException as failure:
+            if failure.code != Code.BAD_PARAMETER or failure.field:
+                raise
+            return False  # a node of an earlier release leads now
+        return bool(self.history)
 
     async def _page(self, offset: int, max_messages: int, wait: float) -> list[Delivery] | None:
         page = None  # also what a driver returns that has inherited the empty method of `Driver`
