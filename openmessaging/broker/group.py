@@ -9,7 +9,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from heapq import heapify, heappop, heappush
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from openmessaging.broker import ranges
 from openmessaging.broker.entry import CommitOffset, Throttle
@@ -29,6 +29,9 @@ MAX_BACKOFF_MS = 366 * 86_400_000
 """The longest back-off: about a year."""
 _SLACK = 64
 """Outdated heap entries that are tolerated before the heap is rebuilt."""
+_NO_SPANS: dict[int, Span] = {}
+_EMPTY: list[Any] = []
+"""Shared by all cursors in which no message has waited yet, and never changed."""
 
 
 class Span:
@@ -52,9 +55,9 @@ class Waiting:
     __slots__ = ("_heap", "_spans", "_starts")
 
     def __init__(self) -> None:
-        self._spans: dict[int, Span] = {}
-        self._starts: list[int] = []
-        self._heap: list[tuple[int, int]] = []  # (visible_ms, start), including stale ones
+        self._spans = _NO_SPANS
+        self._starts: list[int] = _EMPTY
+        self._heap: list[tuple[int, int]] = _EMPTY  # (visible_ms, start), including stale ones
 
     def __len__(self) -> int:
         return len(self._starts)
@@ -131,6 +134,8 @@ class Waiting:
         heapify(self._heap)
 
     def _insert(self, at: int, span: Span) -> None:
+        if not self._starts:
+            self._spans, self._starts, self._heap = {}, [], []
         self._starts.insert(at, span.start)
         self._spans[span.start] = span
         if len(self._heap) > 2 * len(self._starts) + _SLACK:
@@ -161,6 +166,8 @@ class Cursor:
     def floor(self) -> int:
         """The offset below which everything is settled."""
         waits = self.waiting.first()
+        if not self.leases:
+            return self.next if waits is None else min(waits, self.next)
         return min(
             self.next if waits is None else waits,
             min((lease.left[0] for lease in self.leases.values()), default=self.next),
@@ -168,6 +175,8 @@ class Cursor:
 
     def unsettled(self) -> list[tuple[int, int]]:
         """Ranges below `next` that are in flight or waiting, in order of offset."""
+        if not (self.leases or self.waiting):
+            return []
         found = [(span.start, span.end) for span in self.waiting]
         for lease in self.leases.values():
             found += ranges.pairs(lease.left)
@@ -250,6 +259,7 @@ class Group:
         "config",
         "cursors",
         "expired",
+        "has_leased",
         "id",
         "is_route",
         "kafka_type",
@@ -271,6 +281,8 @@ class Group:
         """Messages that expired before they were delivered."""
         self.is_route = False
         """Whether the group belongs to a route."""
+        self.has_leased = False
+        """Whether messages were leased since the state was loaded; soft state."""
         self.kafka_type = ""
         """The type of the Kafka group that used it last, if any."""
         self.throttle: Throttle | None = None
@@ -317,6 +329,10 @@ class Group:
         """The number of leased messages."""
         return sum(ranges.size(lease.left) for cursor in self.cursors for lease in cursor.leases.values())
 
+    def is_at_rest(self) -> bool:
+        """Whether no message is in flight or waits, so that each cursor is only an offset."""
+        return not [cursor for cursor in self.cursors if cursor.leases or cursor.waiting._starts]
+
     def may_have_more(self) -> bool:
         """Whether there are new or waiting messages."""
         return any(cursor.next < cursor.partition.visible or len(cursor.waiting) for cursor in self.cursors)
@@ -331,7 +347,7 @@ class Group:
 
     def lag_in(self, cursor: Cursor) -> int:
         """The lag in one partition."""
-        touched = sum(end - start for start, end in cursor.unsettled())
+        touched = sum(end - start for start, end in cursor.unsettled()) if cursor.leases or cursor.waiting else 0
         return max(0, cursor.partition.visible - cursor.next) + touched - self._for_others(cursor)
 
     def _for_others(self, cursor: Cursor) -> int:

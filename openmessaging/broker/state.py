@@ -7,7 +7,7 @@ key order) only serves decisions and can be rebuilt.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Collection, Iterable, Iterator
 from heapq import heapify, heappush
 from typing import Any
 
@@ -33,12 +33,16 @@ from openmessaging.model.spi import GroupConfig
 
 _SLACK = 1_000
 """Stale lease deadlines tolerated before the heap is rebuilt."""
+_MANY_GROUPS = 8
+"""From so many groups of a queue on, it pays to look only at those whose consumers wait."""
 
 
 class State:
     """Queues, groups and leases. Read it freely; only `apply` and its helpers change it."""
 
     def __init__(self) -> None:
+        self.awaited: Collection[int] | None = None
+        """Ids of the groups whose consumers wait, kept current by the runner. None: any group's may."""
         self.clear()
 
     def clear(self) -> None:
@@ -48,6 +52,8 @@ class State:
         """By full name."""
         self.partitions: dict[int, Partition] = {}
         self.groups: dict[int, Group] = {}
+        self.groups_by_name: dict[str, dict[int, Group]] = {}
+        """The groups of one name in all queues, by id."""
         self.leases: dict[int, HeldLease] = {}
         self.next_queue_id = self.next_partition_id = self.next_group_id = self.next_lease_id = 1
         self.copies: dict[str, copy_state.Copy] = {}
@@ -70,7 +76,7 @@ class State:
         self.memberships: dict[str, dict[str, bytes]] = {}
         """The stored member metadata of each active Kafka group, by group id."""
         self.group_settings: dict[str, dict[str, str]] = {}
-        """By Kafka group id."""
+        """By Kafka group id; also the notes of `topics/group_expiry.py`."""
         self.timetable = Timetable()
         self.routes = route.StoredRoutes()
         self.queues_by_id: dict[int, Queue] = {}
@@ -124,7 +130,8 @@ class State:
             _, partition, end = pending.popleft()
             partition.visible = end
             self.grown.add(partition.id)
-            for group in partition.queue.groups.values():
+            groups = partition.queue.groups
+            for group in groups.values() if len(groups) < _MANY_GROUPS else self._awaited_in(partition.queue):
                 cursor = group.by_partition.get(partition.id)
                 if cursor is None or cursor.next < end:  # otherwise it was delivered directly
                     self.woken.add(group.id)
@@ -132,6 +139,12 @@ class State:
             _, lease, keys, taken = self._following.popleft()
             if lease.cursor.keys is keys:  # otherwise it was rebuilt, for example after a seek
                 self._unblock_keys(lease, keys, taken)
+
+    def _awaited_in(self, queue: Queue) -> Iterable[Group]:
+        """At least those groups of a queue whose consumers wait."""
+        if self.awaited is None or len(self.awaited) >= len(queue.groups):
+            return queue.groups.values()
+        return [each for each in map(self.groups.get, self.awaited) if each is not None and each.queue is queue]
 
     def _unblock_keys(self, lease: HeldLease, keys: KeyOrder, taken: list[tuple[int, int]]) -> None:
         """Unblock the next message of each settled key."""
@@ -279,7 +292,7 @@ class State:
     def add_group(self, group: Group) -> None:
         """Register a group."""
         group.queue.groups[group.name] = group
-        self.groups[group.id] = group
+        self.groups[group.id] = self.groups_by_name.setdefault(group.name, {})[group.id] = group
 
     def _update_group(self, operation: ops.UpdateGroup, _: int) -> None:
         if (group := self.groups.get(operation.group_id)) is not None:
@@ -300,6 +313,9 @@ class State:
     def _remove_group(self, group: Group) -> None:
         del self.groups[group.id]
         del group.queue.groups[group.name]
+        del self.groups_by_name[group.name][group.id]
+        if not self.groups_by_name[group.name]:
+            del self.groups_by_name[group.name]
         self.woken.add(group.id)  # so that waiting consumers see the deletion
         for cursor in group.cursors:
             for lease_id in cursor.leases:
@@ -328,6 +344,7 @@ class State:
     def add_lease(self, lease: HeldLease) -> None:
         """Register a lease."""
         self.leases[lease.id] = lease.cursor.leases[lease.id] = lease
+        lease.group.has_leased = True
         self._push_deadline(lease)
 
     def _push_deadline(self, lease: HeldLease) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -17,6 +18,10 @@ _SWITCH = 0.0002
 would add tens of ms to a request while maintenance reads a segment."""
 
 
+def _addresses(context: click.Context, option: click.Parameter, given: Sequence[str]) -> list[tuple[str, int] | None]:
+    return [address(context, option, each.strip()) for text in given for each in text.split(",")]
+
+
 @click.command("serve")
 @click.option("--config", "file", metavar="FILE", envvar="OMS_SERVE_CONFIG", help="A TOML file with all options.")
 @click.option("--store", metavar="DIR", help="The store's directory. Default: in the user's data directory.")
@@ -27,7 +32,13 @@ would add tens of ms to a request while maintenance reads a segment."""
     help="Address for the native protocol; port 0 picks a free one.  [default: 127.0.0.1:7667]",
 )
 @click.option("--http", callback=address, metavar="[HOST:]PORT", help="Also serve HTTP and the dashboard.")
-@click.option("--kafka", callback=address, metavar="[HOST:]PORT", help="Also serve Kafka's clients.")
+@click.option(
+    "--kafka",
+    callback=_addresses,
+    multiple=True,
+    metavar="[HOST:]PORT",
+    help="Also serve Kafka's clients. May be repeated.",
+)
 @click.option("--cluster", metavar="FILE", help="Be a node of the cluster that this TOML file describes.")
 @click.option("--node", metavar="NAME", help="This node's name in the cluster file, which gives its addresses.")
 @click.option("--unix", metavar="PATH", help="Also listen on a Unix socket, for this user only.")
@@ -103,7 +114,7 @@ def configured(
     log_level: str | None = None,
     cluster: str | None = None,
     node: str | None = None,
-    kafka: tuple[str, int] | None = None,
+    kafka: Sequence[tuple[str, int]] = (),
     *,
     needs_store: bool = True,
 ) -> Config:
@@ -141,7 +152,7 @@ def configured(
         store=replace(config.store, **stored),
         listen=replace(config.listen, **listening),
         http=replace(config.http, listen=join_address(http)) if http else config.http,
-        kafka=replace(config.kafka, listen=join_address(kafka)) if kafka else config.kafka,
+        kafka=replace(config.kafka, listen=",".join(map(join_address, kafka))) if kafka else config.kafka,
     )
 
 
@@ -189,8 +200,8 @@ async def _serve(config: Config, as_json: bool) -> None:
             say(f"serving {node.store_url}{role}; programs connect to {at}")
             for text in node.cluster.file.other_ports(node.config) if node.cluster else ():
                 logging.getLogger("openmessaging.server").warning("%s", text)
-            if node.kafka:
-                say(f"for Kafka's clients: bootstrap.servers={node.kafka.bootstrap_servers}")
+            for servers in node.kafka.all_bootstrap_servers() if node.kafka else ():
+                say(f"for Kafka's clients: bootstrap.servers={servers}")
             if node.http_url:
                 say(f"the dashboard, for a browser: {node.http_url}/ui/")
             else:

@@ -11,7 +11,7 @@ import re
 import tomllib
 import types
 from collections.abc import Iterator, Mapping
-from typing import Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -62,10 +62,17 @@ class KafkaSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Kafka's protocol, for its clients in any language."""
 
     listen: str = ""
-    """HOST:PORT. Port 0 takes a free one. Empty: off."""
+    """HOST:PORT, or several with commas. Port 0 takes a free one. Empty: off."""
     advertise: str = ""
     """HOST:PORT that clients are told to connect to: the name in the certificate, or the address outside a container.
-    Empty: the listen address or, if that is a wildcard, the address at which the client arrived."""
+    One for each listen address, with commas. Empty: the listen address or, if that is a wildcard, the address at which
+    the client arrived."""
+    offsets_retention: Annotated[float, msgspec.Meta(ge=0, le=1e10)] = 0.0
+    """Seconds after which a Kafka group without members and commits is deleted; Kafka's is 604800. 0: never."""
+    topic_defaults: dict[str, Any] = {}
+    """Settings that new topics get unless their creator gives others, such as `{ retention.ms = 604800000 }`."""
+    strict: bool = False
+    """Whether to refuse the names and settings of topics that Kafka refuses, instead of logging them."""
 
 
 class CallbackKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -151,6 +158,11 @@ def address(text: str) -> tuple[str, int]:
     if not port.isdecimal() or int(port) > 65535:
         raise ValueError(f"{text!r} is not an address; write HOST:PORT")
     return host.strip("[]") or "127.0.0.1", int(port)
+
+
+def listed(text: str) -> list[str]:
+    """Split a list of addresses at its commas."""
+    return [each.strip() for each in text.split(",")] if text else []
 
 
 def listen_address(config: Config, security: Security, text: str, option: str) -> tuple[str, int]:

@@ -77,7 +77,8 @@ class Node:
         path = config.store.path
         self.store_url = path if path.startswith("oms:") else f"oms:embedded://{path}"
         """The store's URL. For experiments the path may also be `oms:memory:NAME`."""
-        self._directory = "" if self.store_url.startswith("oms:memory:") else parse(self.store_url).path or ""
+        self.directory = "" if self.store_url.startswith("oms:memory:") else parse(self.store_url).path or ""
+        """The store's directory; empty if it is in memory."""
         self.metrics = Metrics(config.metrics.max_series)
         self.metrics.gauges.append(self._gauges)
         self.notifier = Notifier(os.environ)
@@ -197,7 +198,7 @@ class Node:
         """Make `driver` the one that is traced, measured and guarded."""
         self.driver = driver if self._tracing is None else cast(Driver, TracedDriver(driver, self._tracing.tracer))
         self._figures = None if driver.runner is None else StoreFigures(driver.runner)
-        self.metrics.watch(self._figures, self._directory)
+        self.metrics.watch(self._figures, self.directory)
         self.security.stored_bytes = driver.stored_bytes
         self.security.drop_guards()
 
@@ -230,7 +231,7 @@ class Node:
             self.config.health,
             draining=self.draining,
             runner=self.driver.runner,
-            path=self._directory,
+            path=self.directory,
             lag=self.lag_monitor.lag,
             stalled=self.disk_watch.stalled,
         )

@@ -24,6 +24,7 @@ from openmessaging.wire import software
 
 BROADCAST = "(broadcast)"
 """Label for broadcast groups, each of which lives only as long as its consumer."""
+_OTHER_GROUPS = labels({"queue": OTHERS, "group": OTHERS})
 _SLICE = 0.001
 """Seconds of collecting after which a scrape yields to the event loop."""
 
@@ -139,7 +140,7 @@ class Metrics:
             with self._lock:
                 return self._count(counters, group, named=counted <= self._max_series)
 
-        for label_set, backlog in figures.groups(record):
+        for label_set, backlog in figures.groups(record, _OTHER_GROUPS):
             for sums, value in zip(rows, backlog, strict=True):
                 sums.add(label_set, value)
             yield None
@@ -154,8 +155,7 @@ class Metrics:
         if group.broadcast:
             label_set = self._broadcast.setdefault(group.queue, labels({"queue": group.queue, "group": BROADCAST}))
         else:
-            queue, name = (group.queue, group.name) if named else (OTHERS, OTHERS)
-            label_set = labels({"queue": queue, "group": name})
+            label_set = labels({"queue": group.queue, "group": group.name}) if named else _OTHER_GROUPS
         counters.count(group.id, label_set, group.totals, shared=group.broadcast or not named)
         return label_set
 

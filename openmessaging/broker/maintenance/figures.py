@@ -6,12 +6,13 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import NamedTuple, TypeVar
 
-from openmessaging.broker.admin import describe_group
-from openmessaging.broker.group import Group
+from openmessaging.broker.admin import describe_group, lag_of
+from openmessaging.broker.group import Cursor, Group
 from openmessaging.broker.maintenance.counters import Count, GroupCounters
 from openmessaging.broker.maintenance.live import Holder
 from openmessaging.broker.replay.browser import Browser
 from openmessaging.broker.runner import Runner
+from openmessaging.broker.state import Contents
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Delivery
 
@@ -138,23 +139,59 @@ class StoreFigures:
         """Return the seconds since a store time."""
         return max(self._runner.clock.now_ms() - store_ms, 0) / 1000
 
-    def groups(self, record: Callable[[GroupCounts], T]) -> Iterator[tuple[T, Backlog]]:
+    def groups(self, record: Callable[[GroupCounts], T], others: T) -> Iterator[tuple[T, Backlog]]:
         """Yield for each group, oldest first, what `record` returns for its counts, and its backlog.
 
-        `record` runs under the store's lock, so it never sees a group after `deleting` has.
+        `record` runs under the store's lock, so it never sees a group after `deleting` has. The groups for which it
+        returns `others` are reported together, so only the greatest of their ages is exact.
         """
         runner = self._runner
         with runner.lock:
             groups = list(runner.engine.groups.values())
-        now_ms = runner.clock.now_ms()
+        now_ms, resting = runner.clock.now_ms(), _Resting(runner.contents)
         for group in groups:
             with runner.lock:
                 if group.id not in runner.engine.groups:
                     continue
-                info = describe_group(group, runner.contents)
                 recorded = record(_counts(group, self._counters.by_group[group.id]))
-            age = 0.0 if info.oldest_ms is None else max(now_ms - info.oldest_ms, 0) / 1000
-            yield recorded, Backlog(info.lag, info.in_flight, info.retrying, age, info.paused, info.rate_limit or 0.0)
+                if recorded == others and group.throttle is None and group.is_at_rest():
+                    backlog = resting.backlog(group, now_ms)
+                else:
+                    info = describe_group(group, runner.contents)
+                    age = 0.0 if info.oldest_ms is None else max(now_ms - info.oldest_ms, 0) / 1000
+                    backlog = Backlog(info.lag, info.in_flight, info.retrying, age, info.paused, info.rate_limit or 0.0)
+            yield recorded, backlog
+
+
+class _Resting:
+    """Measures many groups at rest, such as abandoned ones, with few reads of the index. Used under the lock."""
+
+    def __init__(self, contents: Contents) -> None:
+        self._contents = contents
+        self._lowest: dict[int, int] = {}
+        self._lags: dict[tuple[int, int], int] = {}
+
+    def backlog(self, group: Group, now_ms: int) -> Backlog:
+        """A group's lag, and its age where it is behind all groups before it."""
+        total = age_ms = 0
+        for cursor in group.cursors:
+            partition, offset = cursor.partition, cursor.next
+            lag = partition.visible - offset
+            if partition.reserved:
+                lag = lag_of(group, cursor, self._contents)
+            elif offset < partition.compacted or offset < partition.transactions.end:
+                lag = self._without_holes(group, cursor)
+            if lag > 0:
+                total += lag
+                if offset < self._lowest.get(partition.id, sys.maxsize):
+                    self._lowest[partition.id] = offset
+                    age_ms = max(age_ms, now_ms - self._contents.store_ms(partition.id, offset))
+        return Backlog(total, 0, 0, age_ms / 1000, False, 0.0)
+
+    def _without_holes(self, group: Group, cursor: Cursor) -> int:
+        if (key := (cursor.partition.id, cursor.next)) not in self._lags:
+            self._lags[key] = lag_of(group, cursor, self._contents)
+        return self._lags[key]
 
 
 def _counts(group: Group, count: Count) -> GroupCounts:

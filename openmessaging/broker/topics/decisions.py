@@ -10,7 +10,7 @@ from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import AnyOperation, Entry, Placed
 from openmessaging.broker.group import Cursor
 from openmessaging.broker.queue import Partition, Queue
-from openmessaging.broker.topics import transactions
+from openmessaging.broker.topics import group_expiry, transactions
 from openmessaging.broker.topics.sequences import WRAP
 from openmessaging.model.batch import Batch
 from openmessaging.model.kafka.batch import TRANSACTIONAL, Header
@@ -93,6 +93,7 @@ def commit(engine: Engine, now_ms: int, queue: Queue, name: str, offsets: Mappin
         offsets = {**dict.fromkeys(range(queue.count), Committed()), **offsets}
     else:
         engine.routes.check_free(group_id := group.id)
+        operations += group_expiry.before_commit(engine, group)
         offsets = {number: each for number, each in offsets.items() if each != committed(group.cursors[number])}
     return Entry(now_ms, [*operations, *commit_operations(queue, group_id, offsets)])
 

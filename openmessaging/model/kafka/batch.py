@@ -19,6 +19,7 @@ import msgspec
 
 from openmessaging.model.kafka.compression import compress, decompress
 from openmessaging.model.kafka.errors import Error, KafkaError
+from openmessaging.model.keys import key_of_bytes
 from openmessaging.model.limits import MAX_BODY_BYTES
 
 HEADER = struct.Struct(">qiibIhiqqqhii")
@@ -106,25 +107,29 @@ def check(data: bytes) -> CheckedBatch:
         raise KafkaError(Error.MESSAGE_TOO_LARGE, f"a batch has more than {MAX_RECORDS:,} records")
     plain, at = _decompressed(data, header)
     try:
-        deltas, keyless = _walk(plain, at, header.count)
+        deltas, keyless, escaped = _walk(plain, at, header.count)
     except (IndexError, ValueError) as cause:
         raise KafkaError(Error.INVALID_RECORD, f"a record of a batch cannot be read: {cause}") from cause
     min_ms, max_ms = header.first_ms + min(deltas), header.first_ms + max(deltas)
-    if min_ms < -1 or max_ms >> 63 > 0:
-        raise KafkaError(Error.INVALID_TIMESTAMP, "a record's time is before 1970, or beyond 63 bits")
+    if (max(max_ms, 0) - min(min_ms + 1, 0)) >> 63:  # any part of it must be encodable again
+        raise KafkaError(Error.INVALID_TIMESTAMP, "the times of a batch, or their distances, are beyond 63 bits")
+    if escaped:  # as it came, it would stop Python's Kafka clients, and a node of 0.3.0
+        return check(encode(list(records(data)), header))
     if header.max_ms != max_ms:  # some clients leave it out, and searches by time rely on it
         header.max_ms = max_ms
         data = _seal(header, data[HEADER.size :])
     return CheckedBatch(data, header, len(plain) - at, keyless, min_ms)
 
 
-def _walk(data: bytes, at: int, count: int) -> tuple[list[int], int]:
-    """Check that records fill the data; return their distinct time deltas, and how many lack a key.
+def _walk(data: bytes, at: int, count: int) -> tuple[list[int], int, list[str]]:
+    """Check that records fill the data; return their distinct time deltas, how many lack a key, and the names of
+    headers that are not UTF-8.
 
     This is most of a produce request's work, so short varints are read in place. They stay in zigzag form: an even
     number is twice the value, and 1 is null.
     """
     times, keyless, headers = set(), 0, 0
+    escaped: list[str] = []
     for expected in range(0, 2 * count, 2):
         if (size := data[at]) < 128:
             at += 1
@@ -166,7 +171,7 @@ def _walk(data: bytes, at: int, count: int) -> tuple[list[int], int]:
         else:
             at = _bytes(data, at)[1]
         if data[at]:
-            found, at = _headers(data, at, MAX_HEADERS - headers)
+            found, at = _headers(data, at, MAX_HEADERS - headers, escaped)
             headers += len(found)
         else:
             at += 1
@@ -174,7 +179,7 @@ def _walk(data: bytes, at: int, count: int) -> tuple[list[int], int]:
             raise ValueError("its fields do not fit its length")
     if at != len(data):
         raise ValueError("the records do not fit the batch's length")
-    return [number >> 1 ^ -(number & 1) for number in times], keyless
+    return [number >> 1 ^ -(number & 1) for number in times], keyless, escaped
 
 
 def records(data: bytes) -> Iterator[KafkaRecord]:
@@ -189,7 +194,7 @@ def records(data: bytes) -> Iterator[KafkaRecord]:
         delta, at = unsigned(plain, at)
         key, at = _bytes(plain, at)
         value, at = _bytes(plain, at)
-        headers, at = _headers(plain, at, MAX_HEADERS) if plain[at] else ((), at + 1)
+        headers, at = _headers(plain, at, MAX_HEADERS, []) if plain[at] else ((), at + 1)
         timestamp_ms = header.max_ms if appended else header.first_ms + (time >> 1 ^ -(time & 1))
         yield KafkaRecord(delta >> 1, timestamp_ms, key, value, headers)
 
@@ -251,7 +256,8 @@ def _bytes(data: bytes, at: int) -> tuple[bytes | None, int]:
     return data[at:end], end
 
 
-def _headers(data: bytes, at: int, most: int) -> tuple[list[tuple[str, bytes | None]], int]:
+def _headers(data: bytes, at: int, most: int, escaped: list[str]) -> tuple[list[tuple[str, bytes | None]], int]:
+    """Read a record's headers. A name that is not UTF-8 is escaped as a key is, and added to `escaped`."""
     count, at = unsigned(data, at)
     if count & 1:
         raise ValueError("its count of headers is negative")
@@ -263,7 +269,11 @@ def _headers(data: bytes, at: int, most: int) -> tuple[list[tuple[str, bytes | N
         value, at = _bytes(data, at)
         if name is None:
             raise ValueError("a header has no name")
-        found.append((name.decode(), value))
+        try:
+            found.append((name.decode(), value))
+        except UnicodeDecodeError:
+            escaped.append(key_of_bytes(name))
+            found.append((escaped[-1], value))
     return found, at
 
 

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from openmessaging.ledger.config import ELECTION_TIMEOUT, ClusterConfig
 from openmessaging.model.access_point import is_loopback
 from openmessaging.model.errors import OMSRuntimeException, error
-from openmessaging.server.config import PREFIX, Config, ListenSection, address, join_address, parse_toml
+from openmessaging.server.config import PREFIX, Config, ListenSection, address, join_address, listed, parse_toml
 from openmessaging.serving.security import Security
 from openmessaging.system.text import decoded
 
@@ -25,7 +25,7 @@ _MAKE_ONE = "Make one and copy it to all nodes: (umask 077; openssl rand -hex 32
 
 
 class NodeAddresses(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Where others reach a node, each as HOST:PORT. `http` and `kafka` are optional."""
+    """Where others reach a node, each as HOST:PORT. `http` and `kafka` are optional; `kafka` may list several."""
 
     peer: str = ""
     tcp: str = ""
@@ -40,7 +40,7 @@ class NodeAddresses(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             _dialable(f"nodes.{node}.peer", self.peer),
             _dialable(f"nodes.{node}.tcp", self.tcp),
             self.http and _dialable(f"nodes.{node}.http", self.http),
-            self.kafka and _dialable(f"nodes.{node}.kafka", self.kafka),
+            ",".join(_dialable(f"nodes.{node}.kafka", each) for each in listed(self.kafka)),
         )
 
     @property
@@ -83,6 +83,9 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             option = "kafka.advertise" if config.kafka.advertise else "kafka.listen"
             step = 'Leave the option out, and give each node kafka = "HOST:PORT" in the cluster file'
             raise _invalid(option, "Kafka's clients must be told the addresses of all nodes", step)
+        if len(listed(config.kafka.listen)) not in (0, count := len(listed(own.kafka))):
+            reason = f"nodes.{config.cluster.node}.kafka has {count} address(es)"
+            raise _invalid("kafka.listen", reason, "Write one HOST:PORT for each, in their order")
         tcp = own.tcp if config.listen.tcp == ListenSection().tcp else config.listen.tcp
         return replace(
             config,
@@ -102,9 +105,10 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             ("kafka.listen", config.kafka.listen, "kafka", own.kafka),
             ("cluster.listen", config.cluster.listen, "peer", own.peer),
         ):
-            if bound and named and address(bound)[1] != address(named)[1]:
+            pairs = list(zip(map(address, listed(bound)), map(address, listed(named)), strict=False))
+            if any(here[1] != there[1] for here, there in pairs):
                 variable = PREFIX + option.replace(".", "_").upper()
-                wanted = join_address((address(bound)[0], address(named)[1]))
+                wanted = ",".join(join_address((here[0], there[1])) for here, there in pairs)
                 yield (
                     f"{option} is {bound}, but others connect to {named} (nodes.{node}.{kind}). "
                     f"Unless that port is mapped to this one, set {variable}={wanted}"
@@ -158,8 +162,10 @@ def read_cluster_file(path: str) -> ClusterFile:
     try:
         nodes = {node: each.checked(node) for node, each in file.nodes.items()}
         check_distinct(nodes)
-        if 0 < len(without := [node for node, each in nodes.items() if not each.kafka]) < len(nodes):
-            raise _invalid(f"nodes.{without[0]}.kafka", "it is missing", "Give it to all nodes, since any may lead")
+        most = max(len(listed(each.kafka)) for each in nodes.values())
+        for node in [node for node, each in nodes.items() if len(listed(each.kafka)) < most]:
+            reason = "an address is missing" if nodes[node].kafka else "it is missing"
+            raise _invalid(f"nodes.{node}.kafka", reason, "Give it to all nodes, since any may lead")
         for node in sorted(set(file.preferred) - nodes.keys()):
             raise _invalid("preferred", f"there is no node {node}", f"Name some of: {', '.join(nodes)}")
     except OMSRuntimeException as cause:
@@ -174,10 +180,12 @@ def check_distinct(nodes: dict[str, NodeAddresses]) -> None:
     """Raise OMSRuntimeException 1418 if an address is used twice."""
     used: dict[str, str] = {}
     for node, addresses in nodes.items():
-        for kind, where in msgspec.structs.asdict(addresses).items():
+        for kind, text in msgspec.structs.asdict(addresses).items():
             option = f"nodes.{node}.{kind}"
-            if where and used.setdefault(where, option) != option:
-                raise _invalid(option, f"{where} is also {used[where]}", "Give each its own port")
+            for where in listed(text):
+                if where in used:
+                    raise _invalid(option, f"{where} is also {used[where]}", "Give each its own port")
+                used[where] = option
 
 
 def _full(option: str, text: str) -> str:

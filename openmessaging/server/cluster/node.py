@@ -95,7 +95,7 @@ class ClusterNode(Node):
             LedgerNode,
             msgspec.structs.replace(file.for_ledger(), heartbeats=self.timing.heartbeats),
             config.cluster.node,
-            self._directory,
+            self.directory,
             secret=secret,
             tls=file.tls(config, self.security),
             listen=config.cluster.listen,
@@ -109,7 +109,7 @@ class ClusterNode(Node):
         scheme = "https" if config.tls.certificate else "http"
         self.leadership = Leadership(self.ledger.replica, file, scheme, self.timing)
         notify = partial(asyncio.get_running_loop().call_soon_threadsafe, self.leadership.notify)
-        self._store = ReplicatedStore(self._directory, config.store)
+        self._store = ReplicatedStore(self.directory, config.store)
         self._signer = self._store.signer
         self._store_thread = StoreThread(self._store, self.ledger.replica, notify)
         return self._follower_driver()

@@ -25,5 +25,6 @@ TO_ANY_BROKER = {
     m.AlterConfigsRequest,
     m.IncrementalAlterConfigsRequest,
     m.DescribeLogDirsRequest,
+    m.DescribeQuorumRequest,
 }
 """A follower forwards these to the leader."""

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from openmessaging.model.kafka.errors import Error, KafkaError
-from openmessaging.server.config import address
+from openmessaging.server.config import address, listed
 
 if TYPE_CHECKING:
     from openmessaging.server.cluster.leadership import Leadership
@@ -40,17 +40,21 @@ def single(at: tuple[str, int]) -> Brokers:
     return Brokers(1, [1], [1], {1: at})
 
 
-def of_cluster(leadership: Leadership) -> Brokers:
+def of_cluster(leadership: Leadership, endpoint: int) -> Brokers:
     """The members of a cluster that this node leads. It comes first, where tools expect the preferred leader."""
     status = leadership.replica.status()
-    members = {_broker_id(each.id): each for each in sorted(status.members, key=lambda x: (x.id != status.node, x.id))}
+    members = {broker_id(each.id): each for each in sorted(status.members, key=lambda x: (x.id != status.node, x.id))}
     in_sync = [key for key, each in members.items() if each.reachable is not False]
     is_new = asyncio.get_running_loop().time() < leadership.serving_since + _LINGER
     found = {key: leadership.addresses_of(each).kafka for key, each in members.items() if is_new or key in in_sync}
-    found[leader := _broker_id(status.node)] = leadership.listed[status.node].kafka  # it may just have been removed
-    return Brokers(leader, list(members), in_sync, {key: address(at) for key, at in found.items() if at})
+    found[leader := broker_id(status.node)] = leadership.listed[status.node].kafka  # it may just have been removed
+    online = {key: address(listed(at)[endpoint]) for key, at in found.items() if endpoint < len(listed(at))}
+    if leader not in online:
+        reason = f"the leader's cluster file lacks Kafka address number {endpoint + 1}. Give all nodes the same file"
+        raise KafkaError(Error.NOT_LEADER_OR_FOLLOWER, reason)
+    return Brokers(leader, list(members), in_sync, online)
 
 
-def _broker_id(node: str) -> int:
+def broker_id(node: str) -> int:
     """A node's broker id: a hash of its name. Java's client uses the upper half of 31 bits itself."""
     return zlib.crc32(node.encode()) % 1_000_000_000

@@ -50,9 +50,15 @@ class Client:
     """The state of one connection, or of a forwarded request without a transport. Checks of rights raise KafkaError."""
 
     def __init__(
-        self, listener: KafkaListener, credentials: Credentials, transport: asyncio.Transport | None = None
+        self,
+        listener: KafkaListener,
+        endpoint: int,
+        credentials: Credentials,
+        transport: asyncio.Transport | None = None,
     ) -> None:
         self.listener, self.node, self.credentials = listener, listener.node, credentials
+        self.endpoint = endpoint
+        """Which of the listen addresses it came to, from 0."""
         self.number = next(_numbers)
         """The connection's sequence number."""
         self.id = ""
@@ -114,8 +120,8 @@ class Client:
     def brokers(self) -> brokers.Brokers:
         """The brokers with their addresses for this client."""
         if self.node.cluster is not None:
-            return brokers.of_cluster(self.node.cluster.leadership)
-        host, port = self.listener.advertised
+            return brokers.of_cluster(self.node.cluster.leadership, self.endpoint)
+        host, port = self.listener.advertised[self.endpoint]
         return brokers.single((host or self._arrived_at[0], port or self._arrived_at[1]))
 
     def warn(self, reason: str) -> None:
@@ -223,13 +229,10 @@ class Client:
             raise KafkaError(Error.COORDINATOR_LOAD_IN_PROGRESS)
         return False
 
-    def visible_groups(self) -> dict[str, tuple[AnyGroup, list[str]]]:
-        """The groups that the user may describe, each with its queues; none on a follower."""
-        return {
-            group_id: (group, queues)
-            for group_id, (group, queues) in (self.coordinator.all() if self.listener.leads else {}).items()
-            if not queues or any(self.may(Action.LOOK, queue) for queue in queues)
-        }
+    def visible_group(self, group_id: str) -> tuple[AnyGroup | None, list[str]]:
+        """As `Coordinator.find`, if the user may describe the group."""
+        group, queues = self.coordinator.find(group_id)
+        return (group, queues) if not queues or any(self.may(Action.LOOK, queue) for queue in queues) else (None, [])
 
     async def settle(self) -> None:
         """Wait until the answers so far may be sent. Raises OMSRuntimeException if they may never be."""

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any
 
 from openmessaging.model.errors import error
-from openmessaging.server.config import Config, address, listen_address
+from openmessaging.server.config import Config, address, listed, listen_address
 from openmessaging.serving.listener import Listener
 from openmessaging.serving.security import Security
 
@@ -23,12 +23,43 @@ def configure(config: Config, security: Security) -> Callable[[Node], Listener] 
     if "://" in config.kafka.listen:
         step = "Write HOST:PORT. The users and [tls] decide the security protocol"
         raise error(1418, f"kafka.listen: {config.kafka.listen} is no address", next_step=step, field="kafka.listen")
-    host, port = listen_address(config, security, config.kafka.listen, "kafka.listen")
-    advertised = _advertised(config.kafka.advertise) or ("" if host in _WILDCARDS else host, 0)
-    tls = security.tls(config.tls)
+    addresses = [listen_address(config, security, each, "kafka.listen") for each in listed(config.kafka.listen)]
+    for each in addresses:
+        if each[1] and addresses.count(each) > 1:
+            reason = f"kafka.listen: port {each[1]} is given twice"
+            raise error(1418, reason, next_step="Give each listener its own", field="kafka.listen")
+    given = listed(config.kafka.advertise) or [""] * len(addresses)
+    if len(given) != len(addresses):
+        reason = f"kafka.advertise: it has {len(given)} address(es), and kafka.listen has {len(addresses)}"
+        raise error(1418, reason, next_step="Write one HOST:PORT for each, in their order", field="kafka.advertise")
+    advertised = [
+        _advertised(text) or ("" if host in _WILDCARDS else host, 0)
+        for text, (host, _) in zip(given, addresses, strict=True)
+    ]
+    tls, defaults = security.tls(config.tls), _topic_defaults(config.kafka.topic_defaults)
     from openmessaging.server.kafka.listener import KafkaListener
 
-    return lambda node: KafkaListener(node, (host, port), advertised, tls)
+    return lambda node: KafkaListener(node, addresses, advertised, tls, defaults)
+
+
+def _topic_defaults(given: Mapping[str, Any]) -> dict[str, str]:
+    from openmessaging.model.kafka.errors import KafkaError
+    from openmessaging.server.kafka import settings
+
+    try:
+        return settings.checked(dict(_flattened(given)))
+    except KafkaError as cause:
+        step = "See the settings of a topic in docs/reference/kafka-protocol.md"
+        raise error(1418, f"kafka.topic_defaults: {cause}", next_step=step, field="kafka.topic_defaults") from None
+
+
+def _flattened(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, str]]:
+    """Settings as text. TOML reads a name with dots as tables, unless it is quoted."""
+    for name, value in table.items():
+        if isinstance(value, dict):
+            yield from _flattened(value, f"{prefix}{name}.")
+        else:
+            yield prefix + name, str(value).lower() if isinstance(value, bool) else str(value)
 
 
 def _advertised(text: str) -> tuple[str, int] | None:

@@ -44,8 +44,8 @@ class Connection(asyncio.Protocol):
     _transport: asyncio.Transport
     _task: asyncio.Task[None]
 
-    def __init__(self, listener: KafkaListener) -> None:
-        self._listener = listener
+    def __init__(self, listener: KafkaListener, endpoint: int) -> None:
+        self._listener, self._endpoint = listener, endpoint
         self._node = listener.node
         self._limits = listener.node.config.limits
         self._chunks: deque[memoryview] = deque()
@@ -66,7 +66,7 @@ class Connection(asyncio.Protocol):
         """Start serving, if there is room."""
         self._transport = cast(asyncio.Transport, transport)
         listener = self._listener
-        self.client = Client(listener, Credentials.of(transport.get_extra_info), self._transport)
+        self.client = Client(listener, self._endpoint, Credentials.of(transport.get_extra_info), self._transport)
         if listener.draining:
             self._transport.abort()
         elif len(listener.open) >= self._limits.max_connections or not self._node.sockets.enter():

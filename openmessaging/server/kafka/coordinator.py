@@ -18,8 +18,10 @@ from openmessaging.broker.group import Group
 from openmessaging.broker.membership import records
 from openmessaging.broker.membership.classic import ClassicGroup
 from openmessaging.broker.membership.consumer import ConsumerGroup, ShareGroup
+from openmessaging.broker.topics import group_expiry
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.kafka.errors import Error, KafkaError
+from openmessaging.server.kafka.idle_groups import IdleGroups
 from openmessaging.server.kafka.names import group_id_of, group_name
 from openmessaging.server.kafka.share_sessions import ShareSessions
 from openmessaging.server.kafka.topics import Topics
@@ -37,13 +39,14 @@ _MAX_STORED_BYTES = 16 << 20
 class Coordinator:
     """The groups of one store, by group id."""
 
-    def __init__(self, topics: Topics) -> None:
+    def __init__(self, topics: Topics, offsets_retention: float | None = None) -> None:
         self.topics = topics
         self._runner = topics.runner
         self._loop = asyncio.get_running_loop()
         self.now = self._loop.time
         self.groups: dict[str, AnyGroup] = {}
         self.shares = ShareSessions(topics)
+        self.idle = IdleGroups(topics, offsets_retention, lambda: map(group_name, self.groups))
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._subscribed: dict[str, frozenset[str]] = {}
         for group_id, stored in topics.engine.memberships.items():
@@ -63,26 +66,28 @@ class Coordinator:
             raise KafkaError(code, f"the group {group_id!r} has members of the {group.kind} protocol. {step}")
         return group
 
-    def all(self) -> dict[str, tuple[AnyGroup, list[str]]]:
-        """The groups with members or offsets, each with its queues. An empty one has the type that it had last."""
-        stored = self.stored()
-        groups = {group_id: _KINDS[each[-1].kafka_type or ClassicGroup.kind]() for group_id, each in stored.items()}
-        return {
-            group_id: (group, [*self.subscribed(group_id), *(each.queue.name for each in stored.get(group_id, ()))])
-            for group_id, group in (groups | self.groups).items()
-        }
+    def ids(self) -> list[str]:
+        """The ids for which `find` may have a group, sorted."""
+        return sorted({*self.groups, *map(group_id_of, list(self._runner.engine.groups_by_name))})
+
+    def find(self, group_id: str) -> tuple[AnyGroup | None, list[str]]:
+        """A group with members or offsets, and its queues. An empty one has the type that it had last."""
+        group, stored = self.groups.get(group_id), self.stored(group_id)
+        if group is None and stored:
+            group = _KINDS[stored[-1].kafka_type or ClassicGroup.kind]()
+        return group, [*self.subscribed(group_id), *(each.queue.name for each in stored)]
 
     def subscribed(self, group_id: str) -> frozenset[str]:
         """The queues that a group's members subscribe to."""
         return self._subscribed.get(group_id, frozenset())
 
-    def stored(self) -> dict[str, list[Group]]:
-        """The store's groups by group id, without those of routes and broadcasts."""
-        found: dict[str, list[Group]] = {}
-        for group in list(self._runner.engine.groups.values()):
-            if not (group.is_route or group.config.broadcast):
-                found.setdefault(group_id_of(group.name), []).append(group)
-        return found
+    def stored(self, group_id: str) -> list[Group]:
+        """The store's groups of a group id, without those of routes and broadcasts."""
+        try:
+            found = list(self._runner.engine.groups_by_name.get(group_name(group_id), {}).values())
+        except KafkaError:  # no group has so long a name
+            return []
+        return [group for group in found if not (group.is_route or group.config.broadcast)]
 
     def _stored_in(self, queue: str, group_id: str) -> Group | None:
         found = self._runner.engine.queues.get(queue)
@@ -124,6 +129,7 @@ class Coordinator:
         if (deadline := group.next_deadline()) == inf:
             self.groups.pop(group_id, None)
         else:
+            self.idle.used(name)
             self.groups[group_id], self._subscribed[group_id] = group, after
             self._timers[group_id] = self._loop.call_at(deadline + 0.001, self._expire, group_id)
 
@@ -134,7 +140,8 @@ class Coordinator:
         if changes := records.changes(self.topics.engine.memberships.get(group_id, {}), current if fits else {}):
             left = [self._stored_in(queue, group_id) for queue in sorted(queues - self.subscribed(group_id))]
             marks = [MarkGroup(each.id, group.kind) for each in left if each is not None]
-            self.topics.change(None, lambda _, now_ms: Entry(now_ms, [*marks, PutMembers(group_id, changes)]))
+            notes = [note for each in self.stored(group_id) for note in group_expiry.used(self.topics.engine, each)]
+            self.topics.change(None, lambda _, now_ms: Entry(now_ms, [*marks, *notes, PutMembers(group_id, changes)]))
 
     def _expire(self, group_id: str) -> None:
         # If it cannot be stored, it is with the group's next change, or the member times out again after a restart.
@@ -144,6 +151,7 @@ class Coordinator:
 
     def close(self) -> None:
         """Forget all members."""
+        self.idle.close()
         for timer in self._timers.values():
             timer.cancel()
         self._runner.assigned.clear()

@@ -38,6 +38,8 @@ class _Request(msgspec.Struct, array_like=True, tag=1):
     rights: Rights
     secure: bool
     frame: bytes
+    endpoint: int = 0
+    """0.3.0 neither writes nor reads it."""
 
 
 class _Response(msgspec.Struct, array_like=True, tag=2):
@@ -67,7 +69,9 @@ class Forwarder:
         if (leader := leadership.other_leader) is None:
             raise Hangup("this node knows no leader. See `oms cluster status`")
         assert client.identity is not None
-        request = _Request(secrets.randbits(63), client.identity.rights(), client.credentials.secure, frame)
+        request = _Request(
+            secrets.randbits(63), client.identity.rights(), client.credentials.secure, frame, client.endpoint
+        )
         answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._waiting[request.number] = answer
         moved = asyncio.create_task(leadership.until(lambda: leadership.other_leader != leader, _TIMEOUT))
@@ -103,7 +107,8 @@ class Forwarder:
         frame = b""
         with suppress(Hangup, OMSRuntimeException):
             if self._leadership.serving and (parsed := frames.parse(request.frame)).api.request in TO_ANY_BROKER:
-                client = Client(self._listener, Credentials(peer=request.rights.peer, secure=request.secure))
+                credentials = Credentials(peer=request.rights.peer, secure=request.secure)
+                client = Client(self._listener, request.endpoint, credentials)
                 client.act_as(Identity.with_rights(request.rights))
                 client.begin(parsed)
                 parts = await respond(client, parsed)

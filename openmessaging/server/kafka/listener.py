@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Iterable
+from functools import partial
 from typing import TYPE_CHECKING
 
-from openmessaging.server.config import join_address
+from openmessaging.server.config import join_address, listed
 from openmessaging.server.kafka.connection import Connection
 from openmessaging.server.kafka.coordinator import Coordinator
 from openmessaging.server.kafka.fetch_session import MAX_PARTITIONS, Room
@@ -28,15 +29,21 @@ class KafkaListener(Listener):
 
     Args:
         node: the node.
-        address: where it listens.
-        advertised: where clients are sent. An empty host or port 0 stands for that of their connection.
+        addresses: where it listens.
+        advertised: where the clients of each address are sent. An empty host or port 0 is their connection's.
         tls: None for plain text.
+        topic_defaults: the settings of new topics.
     """
 
     protocol = "kafka"
 
     def __init__(
-        self, node: Node, address: tuple[str, int], advertised: tuple[str, int], tls: ssl.SSLContext | None
+        self,
+        node: Node,
+        addresses: list[tuple[str, int]],
+        advertised: list[tuple[str, int]],
+        tls: ssl.SSLContext | None,
+        topic_defaults: dict[str, str],
     ) -> None:
         self.node = node
         self.coordinator = self._coordinator_of(node.driver)
@@ -44,11 +51,11 @@ class KafkaListener(Listener):
         self.forwarder = None if node.cluster is None else Forwarder(self, node.cluster)
         self.refusals = RefusalLog()
         self.fetch_room = Room()
-        self.advertised = advertised
+        self.advertised, self.topic_defaults = advertised, topic_defaults
         self.open: set[Connection] = set()
         self.draining = False
-        self._address, self._tls = address, tls
-        self._server: asyncio.Server | None = None
+        self._addresses, self._tls = list(addresses), tls
+        self._servers: list[asyncio.Server] = []
         node.metrics.gauges.append(self._gauges)
 
     def _gauges(self) -> Iterable[Family]:
@@ -61,7 +68,8 @@ class KafkaListener(Listener):
 
     def _coordinator_of(self, store: Driver) -> Coordinator | None:
         outdated = tuple if self.node.cluster is None else self.node.cluster.outdated_nodes
-        return None if store.runner is None else Coordinator(Topics(store.runner, outdated))
+        retention = self.node.config.kafka.offsets_retention or None
+        return None if store.runner is None else Coordinator(Topics(store.runner, outdated), retention)
 
     @property
     def leads(self) -> bool:
@@ -70,10 +78,16 @@ class KafkaListener(Listener):
 
     @property
     def bootstrap_servers(self) -> str:
-        """The addresses to give to clients."""
+        """The addresses to give to the clients of the first listen address."""
+        return self.all_bootstrap_servers()[0]
+
+    def all_bootstrap_servers(self) -> list[str]:
+        """The addresses to give to the clients of each listen address."""
         if self.node.cluster is not None:
-            return ",".join(each.kafka for each in self.node.cluster.file.nodes.values())
-        return join_address((self.advertised[0] or "localhost", self.advertised[1] or self._address[1]))
+            nodes = [listed(each.kafka) for each in self.node.cluster.file.nodes.values()]
+            return [",".join(each) for each in zip(*nodes, strict=True)]
+        pairs = zip(self.advertised, self._addresses, strict=True)
+        return [join_address((host or "localhost", port or bound)) for (host, port), (_, bound) in pairs]
 
     @property
     def connections(self) -> int:
@@ -88,18 +102,20 @@ class KafkaListener(Listener):
     async def start(self) -> None:
         """Listen. Raises OSError."""
         keep_buffers_on_heap()
-        host, port = self._address
         handshake = None if self._tls is None else self.node.config.limits.handshake
-        self._server = await asyncio.get_running_loop().create_server(
-            lambda: Connection(self), host, port, ssl=self._tls, backlog=1024, ssl_handshake_timeout=handshake
-        )
-        self._address = host, self._server.sockets[0].getsockname()[1]
+        for number, (host, port) in enumerate(self._addresses):
+            connection = partial(Connection, self, number)
+            server = await asyncio.get_running_loop().create_server(
+                connection, host, port, ssl=self._tls, backlog=1024, ssl_handshake_timeout=handshake
+            )
+            self._servers.append(server)
+            self._addresses[number] = host, server.sockets[0].getsockname()[1]
 
     def drain(self) -> None:
         """Stop accepting clients and delivering. Offsets can still be committed."""
         self.draining = True
-        if self._server is not None:
-            self._server.close()
+        for server in self._servers:
+            server.close()
 
     async def dismiss(self, grace: float) -> None:
         """Disconnect the clients of the store, which then ask for the new leader."""

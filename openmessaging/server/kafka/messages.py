@@ -199,6 +199,7 @@ class OffsetCommitRequestPartition(Message):
     partition_index: Annotated[int, Wire("int32")] = 0
     committed_offset: Annotated[int, Wire("int64")] = 0
     committed_leader_epoch: Annotated[int, Wire("int32", since=6)] = -1
+    commit_timestamp: Annotated[int, Wire("int64", since=1, until=1)] = -1
     committed_metadata: Annotated[str | None, Wire("string", null_since=0)] = None
 
 
@@ -791,6 +792,7 @@ class DescribeConfigsResourceResult(Message):
     name: Annotated[str, Wire("string")] = ""
     value: Annotated[str | None, Wire("string", null_since=0)] = None
     read_only: Annotated[bool, Wire("bool")] = False
+    is_default: Annotated[bool, Wire("bool", until=0)] = False
     config_source: Annotated[int, Wire("int8", since=1)] = -1
     is_sensitive: Annotated[bool, Wire("bool")] = False
     synonyms: Annotated[list[DescribeConfigsSynonym], Wire(DescribeConfigsSynonym, array=True, since=1)] = []
@@ -1530,12 +1532,87 @@ class DeleteShareGroupOffsetsResponse(Message):
     ] = []
 
 
+class ListPartitionReassignmentsTopics(Message):
+    name: Annotated[str, Wire("string")] = ""
+    partition_indexes: Annotated[list[int], Wire("int32", array=True)] = []
+
+
+class ListPartitionReassignmentsRequest(Message):
+    timeout_ms: Annotated[int, Wire("int32")] = 60000
+    topics: Annotated[
+        list[ListPartitionReassignmentsTopics] | None, Wire(ListPartitionReassignmentsTopics, array=True, null_since=0)
+    ] = None
+
+
+class OngoingPartitionReassignment(Message):
+    partition_index: Annotated[int, Wire("int32")] = 0
+    replicas: Annotated[list[int], Wire("int32", array=True)] = []
+    adding_replicas: Annotated[list[int], Wire("int32", array=True)] = []
+    removing_replicas: Annotated[list[int], Wire("int32", array=True)] = []
+
+
+class OngoingTopicReassignment(Message):
+    name: Annotated[str, Wire("string")] = ""
+    partitions: Annotated[list[OngoingPartitionReassignment], Wire(OngoingPartitionReassignment, array=True)] = []
+
+
+class ListPartitionReassignmentsResponse(Message):
+    throttle_time_ms: Annotated[int, Wire("int32")] = 0
+    error_code: Annotated[int, Wire("int16")] = 0
+    error_message: Annotated[str | None, Wire("string", null_since=0)] = None
+    topics: Annotated[list[OngoingTopicReassignment], Wire(OngoingTopicReassignment, array=True)] = []
+
+
+class DescribeQuorumRequestPartitionData(Message):
+    partition_index: Annotated[int, Wire("int32")] = 0
+
+
+class DescribeQuorumRequestTopicData(Message):
+    topic_name: Annotated[str, Wire("string")] = ""
+    partitions: Annotated[
+        list[DescribeQuorumRequestPartitionData], Wire(DescribeQuorumRequestPartitionData, array=True)
+    ] = []
+
+
+class DescribeQuorumRequest(Message):
+    topics: Annotated[list[DescribeQuorumRequestTopicData], Wire(DescribeQuorumRequestTopicData, array=True)] = []
+
+
+class ReplicaState(Message):
+    replica_id: Annotated[int, Wire("int32")] = 0
+    log_end_offset: Annotated[int, Wire("int64")] = 0
+    last_fetch_timestamp: Annotated[int, Wire("int64", since=1)] = -1
+    last_caught_up_timestamp: Annotated[int, Wire("int64", since=1)] = -1
+
+
+class DescribeQuorumResponsePartitionData(Message):
+    partition_index: Annotated[int, Wire("int32")] = 0
+    error_code: Annotated[int, Wire("int16")] = 0
+    leader_id: Annotated[int, Wire("int32")] = 0
+    leader_epoch: Annotated[int, Wire("int32")] = 0
+    high_watermark: Annotated[int, Wire("int64")] = 0
+    current_voters: Annotated[list[ReplicaState], Wire(ReplicaState, array=True)] = []
+    observers: Annotated[list[ReplicaState], Wire(ReplicaState, array=True)] = []
+
+
+class DescribeQuorumResponseTopicData(Message):
+    topic_name: Annotated[str, Wire("string")] = ""
+    partitions: Annotated[
+        list[DescribeQuorumResponsePartitionData], Wire(DescribeQuorumResponsePartitionData, array=True)
+    ] = []
+
+
+class DescribeQuorumResponse(Message):
+    error_code: Annotated[int, Wire("int16")] = 0
+    topics: Annotated[list[DescribeQuorumResponseTopicData], Wire(DescribeQuorumResponseTopicData, array=True)] = []
+
+
 APIS = (
     Api(0, ProduceRequest, ProduceResponse, 0, 11, 9),
     Api(1, FetchRequest, FetchResponse, 4, 12, 12),
     Api(2, ListOffsetsRequest, ListOffsetsResponse, 1, 7, 6),
     Api(3, MetadataRequest, MetadataResponse, 0, 12, 9),
-    Api(8, OffsetCommitRequest, OffsetCommitResponse, 2, 9, 8),
+    Api(8, OffsetCommitRequest, OffsetCommitResponse, 1, 9, 8),
     Api(9, OffsetFetchRequest, OffsetFetchResponse, 1, 9, 6),
     Api(10, FindCoordinatorRequest, FindCoordinatorResponse, 0, 4, 3),
     Api(11, JoinGroupRequest, JoinGroupResponse, 0, 9, 6),
@@ -1546,8 +1623,8 @@ APIS = (
     Api(16, ListGroupsRequest, ListGroupsResponse, 0, 5, 3),
     Api(17, SaslHandshakeRequest, SaslHandshakeResponse, 0, 1, 99),
     Api(18, ApiVersionsRequest, ApiVersionsResponse, 0, 4, 3),
-    Api(19, CreateTopicsRequest, CreateTopicsResponse, 2, 7, 5),
-    Api(20, DeleteTopicsRequest, DeleteTopicsResponse, 1, 6, 4),
+    Api(19, CreateTopicsRequest, CreateTopicsResponse, 0, 7, 5),
+    Api(20, DeleteTopicsRequest, DeleteTopicsResponse, 0, 6, 4),
     Api(21, DeleteRecordsRequest, DeleteRecordsResponse, 0, 2, 2),
     Api(22, InitProducerIdRequest, InitProducerIdResponse, 0, 4, 2),
     Api(23, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, 2, 4, 4),
@@ -1555,10 +1632,10 @@ APIS = (
     Api(25, AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, 0, 3, 3),
     Api(26, EndTxnRequest, EndTxnResponse, 0, 3, 3),
     Api(28, TxnOffsetCommitRequest, TxnOffsetCommitResponse, 0, 3, 3),
-    Api(29, DescribeAclsRequest, DescribeAclsResponse, 1, 3, 2),
-    Api(32, DescribeConfigsRequest, DescribeConfigsResponse, 1, 4, 4),
+    Api(29, DescribeAclsRequest, DescribeAclsResponse, 0, 3, 2),
+    Api(32, DescribeConfigsRequest, DescribeConfigsResponse, 0, 4, 4),
     Api(33, AlterConfigsRequest, AlterConfigsResponse, 0, 2, 2),
-    Api(35, DescribeLogDirsRequest, DescribeLogDirsResponse, 1, 4, 2),
+    Api(35, DescribeLogDirsRequest, DescribeLogDirsResponse, 0, 4, 2),
     Api(36, SaslAuthenticateRequest, SaslAuthenticateResponse, 0, 2, 2),
     Api(37, CreatePartitionsRequest, CreatePartitionsResponse, 0, 3, 2),
     Api(42, DeleteGroupsRequest, DeleteGroupsResponse, 0, 2, 2),
@@ -1577,4 +1654,6 @@ APIS = (
     Api(90, DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, 0, 1, 0),
     Api(91, AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, 0, 0, 0),
     Api(92, DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse, 0, 0, 0),
+    Api(46, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse, 0, 0, 0),
+    Api(55, DescribeQuorumRequest, DescribeQuorumResponse, 0, 1, 0),
 )

@@ -79,6 +79,11 @@ def value(settings: Mapping[str, str], name: str) -> str:
     return settings.get(name, SETTINGS[name].default)
 
 
+def max_message_bytes(settings: Mapping[str, str]) -> int:
+    """The size of the largest batch that a topic takes."""
+    return min(int(value(settings, "max.message.bytes")), MAX_MESSAGE_BYTES)
+
+
 def items(text: str) -> list[str]:
     """The items of a list."""
     return [item.strip() for item in text.split(",") if item.strip()]
@@ -141,7 +146,7 @@ def own_settings(queue: Queue) -> dict[str, str]:
 
 def described(own: Mapping[str, str], queue: Queue | None = None) -> list[tuple[str, str, int, int]]:
     """Name, value, source and type of every setting of a topic."""
-    values = dict(own)
+    values = {**own, "max.message.bytes": str(max_message_bytes(own))}
     if queue is not None and queue.config.get("retention") != "keep":
         values.setdefault("retention.ms", str(TOPIC_RETENTION_MS))
     return [(name, value(values, name), OWN if name in own else DEFAULT, each.kind) for name, each in SETTINGS.items()]

@@ -1,15 +1,20 @@
 """Topics, groups and their offsets."""
 
+import struct
+
 import httpx
 import pytest
 
+from openmessaging.cli import serve
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.kafka.errors import Error
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.configure import configure
 from openmessaging.serving.security import Security
+from openmessaging.testing.servers import free_port
 from tests.server.kafka.conftest import KAFKA
-from tests.server.kafka.wire import Transacting, Wire, batch, join
+from tests.server.kafka.test_idle_groups import opened
+from tests.server.kafka.wire import Transacting, Wire, batch, join, sized
 from tests.servers import config_of, memory, serving
 from tests.waiting import PATIENCE, until
 
@@ -58,6 +63,62 @@ def test_tools_find_the_brokers_settings_and_the_sizes(wire):
     asked = m.DescribeConfigsRequest([m.DescribeConfigsResource(4, "1", ["default.replication.factor"])])
     assert [each.value for each in wire.call(asked).results[0].configs] == ["1"]
     assert 5000 < wire.call(m.DescribeLogDirsRequest(None)).results[0].topics[0].partitions[0].partition_size < 5200
+
+
+def test_tools_find_the_disk_and_the_quorum(tmp_path):
+    with opened(tmp_path) as (_, wire):
+        (disk,) = wire.call(m.DescribeLogDirsRequest(None)).results
+        assert 0 < disk.usable_bytes <= disk.total_bytes
+        (log,) = wire.call(m.DescribeQuorumRequest()).topics[0].partitions
+        assert [(each.replica_id, each.log_end_offset) for each in log.current_voters] == [(1, log.high_watermark)]
+
+
+def test_the_fields_that_only_old_clients_have(wire):
+    body = b"\0\1g" + struct.pack(">ihi", -1, 0, 1) + b"\0\1t" + struct.pack(">iiqq", 1, 0, 7, -1) + b"\0\1m"
+    wire.socket.sendall(sized(struct.pack(">hhih", 8, 1, 0, -1) + body))
+    assert wire.next_frame()
+    assert wire.committed("g", "t") == m.OffsetFetchResponsePartition(0, 7, -1, "m")
+    wire.alter("t", "retention.ms", "5")
+    (found,) = wire.call(m.DescribeConfigsRequest([m.DescribeConfigsResource(2, "t", None)]), 0).results
+    assert [each.name for each in found.configs if not each.is_default] == ["retention.ms"]
+
+
+def test_the_servers_defaults_are_for_new_topics_only(tmp_path):
+    with opened(tmp_path):
+        pass
+    with opened(tmp_path, topic_defaults={"retention": {"ms": 5000}}) as (served, wire):
+        wire.call(m.MetadataRequest([m.MetadataRequestTopic(name="used")]))
+        wire.create("created")
+        wire.create("table", settings={"cleanup.policy": "compact"})
+        for topic in ("own", "reset"):
+            wire.create(topic, settings={"retention.ms": "-1"})
+        assert wire.alter("t", "segment.ms", "7") == wire.alter("reset", "retention.ms", None, operation=1) == 0
+        ages = {topic: queue.retention()[0] for topic, queue in served.node.driver.runner.engine.topics.items()}
+        assert ages == {"t": None, "used": 5000, "created": 5000, "table": None, "own": None, "reset": 5000}
+
+
+def test_what_kafka_refuses_is_logged_or_refused_but_what_is_stored_stays_usable(tmp_path, caplog):
+    odd = {"segment.bytes": "100", "segment.ms": "0", "min.insync.replicas": "0", "max.message.bytes": "20000000"}
+    with opened(tmp_path) as (_, wire):
+        assert wire.create("a.b.c", settings=odd).error_code == wire.create("a_b_c").error_code == 0
+        assert all(word in caplog.text for word in (*odd, "collide"))
+        assert wire.settings("a.b.c")["max.message.bytes"] == "4194256"
+    with opened(tmp_path, strict=True) as (_, wire):
+        for name, text in odd.items():
+            assert wire.create("new", 1, {name: text}).error_code == wire.alter("t", name, text) == Error.INVALID_CONFIG
+        assert wire.create("a.b_c").error_code == Error.INVALID_TOPIC_EXCEPTION
+        assert wire.alter("a.b.c", "retention.ms", "5") == 0
+
+
+def test_each_listener_advertises_its_own_address():
+    ports = free_port(), free_port()
+    given = serve.command.make_context("serve", ["--store", "s", *(f"--kafka={port}" for port in ports)]).params
+    listen = serve.configured(**{name: given[name] for name in given.keys() - {"check", "as_json"}}).kafka.listen
+    with serving(memory(), kafka={"listen": listen, "advertise": "inside:1, outside:2"}):
+        for port, told in zip(ports, [("inside", 1), ("outside", 2)], strict=True):
+            with Wire(f"127.0.0.1:{port}") as wire:
+                found = *wire.call(m.MetadataRequest([])).brokers, wire.call(m.FindCoordinatorRequest("g"), 2)
+                assert {(each.host, each.port) for each in found} == {told}
 
 
 def test_an_offset_is_given_back_as_it_was_committed(wire):
@@ -139,6 +200,10 @@ def test_a_silent_member_is_removed(served, wire):
         ({"kafka": {"listen": "PLAINTEXT://127.0.0.1:9092"}}, "HOST:PORT"),
         ({"kafka": {**KAFKA, "advertise": "PLAINTEXT://broker:9092"}}, "HOST:PORT"),
         ({"kafka": {**KAFKA, "advertise": "broker"}}, "HOST:PORT"),
+        ({"kafka": {"listen": "9092,0.0.0.0:9093"}}, "no users"),
+        ({"kafka": {"listen": "9092,9092"}}, "twice"),
+        ({"kafka": {"listen": "9092,9093", "advertise": "broker:9092"}}, "one HOST:PORT for each"),
+        ({"kafka": {**KAFKA, "topic_defaults": {"retention": {"ms": "7d"}}}}, "topic_defaults: retention.ms"),
     ],
 )
 def test_what_cannot_work_is_refused_at_the_start(sections, reason):

@@ -1,5 +1,6 @@
 """Kafka's clients on three nodes."""
 
+import re
 from contextlib import closing
 
 import pytest
@@ -13,7 +14,7 @@ from openmessaging.server.cluster.node import ClusterNode
 from openmessaging.server.config import ClusterSection, Config, KafkaSection
 from openmessaging.server.kafka import brokers
 from openmessaging.server.kafka import messages as m
-from openmessaging.testing.servers import LocalCluster
+from openmessaging.testing.servers import LocalCluster, free_port
 from tests.server.cluster.nodes import Nodes
 from tests.server.kafka.test_clients import consumer_of
 from tests.server.kafka.test_security import sign_in
@@ -146,6 +147,17 @@ def test_nothing_is_written_that_a_node_of_an_earlier_release_cannot_read(tmp_pa
     with Brokers(tmp_path, "a") as nodes:
         nodes.start("a")
         assert "earlier release: c" in nodes.connect(nodes.leader()).create("t").error_message
+
+
+def test_every_node_tells_the_addresses_of_the_listener_that_was_asked(tmp_path):
+    with Brokers(tmp_path) as nodes:
+        nodes.file.write_text(re.sub('kafka = "', lambda found: f"{found[0]}{free_port()}, ", nodes.file.read_text()))
+        nodes.start("abc")
+        inside, outside = nodes[nodes.leader()].kafka.all_bootstrap_servers()
+        for addresses in (inside.split(","), outside.split(",")):
+            for wire in map(nodes.enter_context, map(Wire, addresses)):
+                assert {f"{x.host}:{x.port}" for x in wire.call(m.MetadataRequest([])).brokers} == {*addresses}
+                assert len(wire.call(m.DescribeQuorumRequest()).topics[0].partitions[0].current_voters) == 3
 
 
 def test_every_node_needs_its_address_in_the_cluster_file(tmp_path):

@@ -83,7 +83,8 @@ def test_without_room_a_client_is_served_without_a_session(served, wire):
     assert (bool(consumer.id), room.left) == (True, 0)
     consumer.send({0: 0, 1: 0})
     assert wire.receive().error_code == Error.FETCH_SESSION_ID_NOT_FOUND
-    assert len((consumer := Fetching(wire)).fetch({0: 0, 1: 0})) == 2
+    consumer = Fetching(wire)
+    assert len(consumer.fetch({0: 0, 1: 0})) == 2
     assert (consumer.id, room.left, served.node.driver.runner.readers.waiting) == (0, 1, {})
 
 

@@ -31,6 +31,24 @@ def test_a_native_consumer_gets_nulls_binary_keys_and_the_time_0(wire, native):
     assert (empty.key, empty.data, dict(empty.properties)) == ("", b"", {"raw": b"\xfe"})
 
 
+def test_a_time_before_1970_and_a_header_name_that_is_no_text_fail_no_batch(wire, native):
+    class NoText(str):
+        def encode(self):
+            return b"a\xff"
+
+    sent = batch(record(time=-315_619_200_000), record(time=5, headers=[(NoText(), b"v")]), attributes=1)
+    assert wire.produce("t", sent).error_code == 0
+    first, second = records_in(wire.fetch("t").records).values()
+    assert (first.timestamp_ms, second.headers, wire.offset_at("t", 0)) == (
+        -315_619_200_000,
+        [("a\uf7ff", b"v")],
+        (1, 5),
+    )
+    assert [dict(each.properties) for each in native.resource_manager().browse("t")] == [{}, {"a\uf7ff": "v"}]
+    far_apart = batch(*(record(time=each) for each in (0, (1 << 63) - 1, -2)))
+    assert wire.produce("t", far_apart).error_code == Error.INVALID_TIMESTAMP
+
+
 def test_routes_filters_copies_and_dead_letters_keep_a_record(wire, native):
     manager = native.resource_manager()
     manager.routing("t", "routed")

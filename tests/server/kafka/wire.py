@@ -167,7 +167,9 @@ class Wire:
         return self.call(request).topics[0].partitions[0]
 
     def commit(self, group, topic, offset, partition=0, metadata="", joined=None):
-        topics = [m.OffsetCommitRequestTopic(topic, [m.OffsetCommitRequestPartition(partition, offset, 0, metadata)])]
+        topics = [
+            m.OffsetCommitRequestTopic(topic, [m.OffsetCommitRequestPartition(partition, offset, 0, -1, metadata)])
+        ]
         member = (joined.generation_id, joined.member_id) if joined else ()
         return self.call(m.OffsetCommitRequest(group, *member, topics=topics)).topics[0].partitions[0].error_code
 

@@ -8,9 +8,10 @@ from functools import partial
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry, PutGroupSettings, UpdateGroup
 from openmessaging.broker.topics import decisions
+from openmessaging.broker.topics.group_expiry import NOTE
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.kafka.errors import Error, KafkaError
-from openmessaging.server.kafka import group_settings, settings
+from openmessaging.server.kafka import group_settings, portability, settings
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.client import Client
 from openmessaging.server.kafka.names import EVERY_QUEUE
@@ -72,12 +73,14 @@ def _alter(client: Client, kind: int, name: str, edit: _Edit, dry: bool) -> None
 
 
 def _alter_group(client: Client, group_id: str, edit: _Edit, dry: bool) -> None:
-    groups = client.coordinator.stored().get(group_id, [])
+    if group_id.startswith(NOTE):
+        raise KafkaError(Error.INVALID_GROUP_ID, "a group whose id begins with NUL has no settings. Choose another id")
+    groups = client.coordinator.stored(group_id)
     client.need_group(Action.MANAGE, group_id, [EVERY_QUEUE, *(each.queue.name for each in groups)])
 
     def decide(engine: Engine, now_ms: int) -> Entry:
         before = engine.group_settings.get(group_id, {})
-        if not before and len(engine.group_settings) >= group_settings.MAX_GROUPS:
+        if not before and sum(not key.startswith(NOTE) for key in engine.group_settings) >= group_settings.MAX_GROUPS:
             reason = f"{group_settings.MAX_GROUPS:,} groups have settings. Delete those that are not needed"
             raise KafkaError(Error.POLICY_VIOLATION, reason)
         after = group_settings.checked(edit(before))
@@ -92,7 +95,9 @@ def _alter_topic(client: Client, topic: str, edit: _Edit, dry: bool) -> None:
 
     def decide(engine: Engine, now_ms: int) -> Entry:
         before = settings.own_settings(queue)
-        after = settings.checked(edit(before))
+        restored = {name: text for name, text in client.listener.topic_defaults.items() if name in before}
+        after = settings.checked({**restored, **edit(before)})
+        portability.check_settings(client, topic, dict(after.items() - before.items()))
         try:
             return decisions.put_topic(engine, now_ms, queue, topic, settings.config_changes(before, after), after)
         except OMSRuntimeException as failure:

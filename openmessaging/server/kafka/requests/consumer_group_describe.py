@@ -28,11 +28,10 @@ def _describe(
     client: Client, request: m.ConsumerGroupDescribeRequest | m.ShareGroupDescribeRequest, kind: type[ConsumerGroup]
 ) -> m.ConsumerGroupDescribeResponse:
     results = [m.ConsumerGroupDescribeDescribedGroup(group_id=each) for each in dict.fromkeys(request.group_ids)]
-    known = client.visible_groups()
     for result in results:
         with client.reporting(result):
             client.need_group(Action.LOOK, result.group_id, client.coordinator.subscribed(result.group_id))
-            group, queues = known.get(result.group_id, (None, []))
+            group, queues = client.visible_group(result.group_id)
             if not isinstance(group, kind) or group.kind != kind.kind:
                 raise KafkaError(Error.GROUP_ID_NOT_FOUND)
             result.group_state, result.assignor_name = group.phase, group.assignor

@@ -12,7 +12,7 @@ from openmessaging.broker.entry import Entry
 from openmessaging.broker.topics import decisions
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.server.kafka import messages as m
-from openmessaging.server.kafka import names, settings
+from openmessaging.server.kafka import names, portability, settings
 from openmessaging.server.kafka.client import Client
 from openmessaging.serving.security.grants import Action
 
@@ -38,7 +38,9 @@ def _create(client: Client, topic: m.CreatableTopic, result: m.CreatableTopicRes
     brokers = client.brokers()
     for each in topic.assignments:
         brokers.check_replicas(each.broker_ids)
-    own = settings.checked({each.name: each.value for each in topic.configs})
+    own = settings.checked({**client.listener.topic_defaults, **{each.name: each.value for each in topic.configs}})
+    portability.check_name(client, topic.name)
+    portability.check_settings(client, topic.name, own)
     config = settings.config_changes({}, own)
 
     def decide(engine: Engine, now_ms: int) -> Entry:

@@ -21,7 +21,7 @@ async def handle(client: Client, request: m.DeleteGroupsRequest) -> m.DeleteGrou
 
 def _delete(client: Client, group_id: str) -> None:
     coordinator = client.coordinator
-    groups = coordinator.stored().get(group_id, [])
+    groups = coordinator.stored(group_id)
     client.need_group(Action.MANAGE, group_id, [each.queue.name for each in groups])
     if coordinator.group(group_id).members:
         raise KafkaError(Error.NON_EMPTY_GROUP)

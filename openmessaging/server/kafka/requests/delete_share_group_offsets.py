@@ -19,7 +19,7 @@ async def handle(client: Client, request: m.DeleteShareGroupOffsetsRequest) -> m
         coordinator, group_id, name = client.coordinator, request.group_id, names.group_name(request.group_id)
         if coordinator.typed(group_id, ShareGroup).members:
             raise KafkaError(Error.NON_EMPTY_GROUP)
-        if group_id not in coordinator.stored():
+        if not coordinator.stored(group_id):
             raise KafkaError(Error.GROUP_ID_NOT_FOUND)
         for topic in request.topics:
             response.responses.append(result := m.DeleteShareGroupOffsetsResponseTopic(topic.topic_name))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from math import ceil
+
 from openmessaging.broker.membership.classic import INITIAL_DELAY
 from openmessaging.broker.topics.transactions import MAX_TIMEOUT_MS
 from openmessaging.model.kafka.errors import Error, KafkaError
@@ -23,8 +25,10 @@ async def handle(client: Client, request: m.DescribeConfigsRequest) -> m.Describ
             for key, text, source, value_type in _settings(client, kind, name):
                 if not keys or key in keys:
                     synonyms = [m.DescribeConfigsSynonym(key, text, source)] if request.include_synonyms else []
-                    fixed = kind == settings.BROKER
-                    found = m.DescribeConfigsResourceResult(key, text, fixed, source, False, synonyms, value_type)
+                    fixed, default = kind == settings.BROKER, source == settings.DEFAULT
+                    found = m.DescribeConfigsResourceResult(
+                        key, text, fixed, default, source, False, synonyms, value_type
+                    )
                     result.configs.append(found)
     return response
 
@@ -44,7 +48,8 @@ def _settings(client: Client, kind: int, name: str) -> list[tuple[str, str, int,
         )
     if not name:
         return []
-    limits = client.topics.engine.limits
+    limits, defaults = client.topics.engine.limits, client.listener.topic_defaults
+    retention = client.node.config.kafka.offsets_retention
     protocol = ("SASL_" if client.node.security.active else "") + ("SSL" if client.credentials.secure else "PLAINTEXT")
     values = {
         "advertised.listeners": (f"{protocol}://{join_address(online[name])}", settings.LIST),
@@ -53,14 +58,16 @@ def _settings(client: Client, kind: int, name: str) -> list[tuple[str, str, int,
         "default.replication.factor": (len(brokers.replicas), settings.INT),
         "delete.topic.enable": ("true", settings.BOOLEAN),
         "group.initial.rebalance.delay.ms": (round(INITIAL_DELAY * 1000), settings.INT),
-        "log.cleanup.policy": (settings.value({}, "cleanup.policy"), settings.LIST),
-        "log.message.timestamp.type": (settings.value({}, "message.timestamp.type"), settings.STRING),
-        "log.retention.bytes": (settings.value({}, "retention.bytes"), settings.LONG),
-        "log.retention.ms": (settings.value({}, "retention.ms"), settings.LONG),
-        "message.max.bytes": (settings.value({}, "max.message.bytes"), settings.INT),
+        "inter.broker.protocol.version": ("4.3-IV0", settings.STRING),  # user interfaces choose their features by it
+        "log.cleanup.policy": (settings.value(defaults, "cleanup.policy"), settings.LIST),
+        "log.message.timestamp.type": (settings.value(defaults, "message.timestamp.type"), settings.STRING),
+        "log.retention.bytes": (settings.value(defaults, "retention.bytes"), settings.LONG),
+        "log.retention.ms": (settings.value(defaults, "retention.ms"), settings.LONG),
+        "message.max.bytes": (settings.max_message_bytes(defaults), settings.INT),
         "min.insync.replicas": (len(brokers.replicas) // 2 + 1, settings.INT),
         "node.id": (name, settings.INT),
         "num.partitions": (limits.default_partitions, settings.INT),
+        "offsets.retention.minutes": (ceil(retention / 60) or (1 << 31) - 1, settings.INT),
         "transaction.max.timeout.ms": (MAX_TIMEOUT_MS, settings.INT),
     }
     return [(key, str(value), settings.STATIC, value_type) for key, (value, value_type) in values.items()]

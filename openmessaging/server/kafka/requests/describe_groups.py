@@ -12,12 +12,12 @@ from openmessaging.serving.security.grants import Action
 
 async def handle(client: Client, request: m.DescribeGroupsRequest) -> m.DescribeGroupsResponse:
     """Describe the groups."""
-    response, known = m.DescribeGroupsResponse(), client.visible_groups()
+    response = m.DescribeGroupsResponse()
     for group_id in dict.fromkeys(request.groups):
         response.groups.append(result := m.DescribedGroup(group_id=group_id))
         with client.reporting(result):
             client.need_group(Action.LOOK, group_id, client.coordinator.subscribed(group_id))
-            group, queues = known.get(group_id, (None, []))
+            group, queues = client.visible_group(group_id)
             if request.include_authorized_operations:
                 result.authorized_operations = authorized.on_group(client, group_id, queues)
             if not isinstance(group, ClassicGroup):

@@ -1,6 +1,9 @@
-"""DescribeLogDirs: the bytes of each partition, which user interfaces show. All share one directory."""
+"""DescribeLogDirs: the bytes of each partition and of the disk, which user interfaces show. All share one directory."""
 
 from __future__ import annotations
+
+import shutil
+from contextlib import suppress
 
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.client import Client
@@ -15,6 +18,8 @@ async def handle(client: Client, request: m.DescribeLogDirsRequest) -> m.Describ
     result = m.DescribeLogDirsResult(log_dir="log")
 
     def measure() -> None:
+        with suppress(OSError):  # a store in memory has no disk
+            result.total_bytes, _, result.usable_bytes = shutil.disk_usage(client.node.directory)
         for topic, queue in queues.items():
             chosen = [each for each in queue.partitions if request.topics is None or (topic, each.number) in wanted]
             size = client.topics.runner.indexes.size

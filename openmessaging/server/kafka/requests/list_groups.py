@@ -11,9 +11,11 @@ async def handle(client: Client, request: m.ListGroupsRequest) -> m.ListGroupsRe
     """List the groups of the given states and types, or all."""
     states, kinds = set(map(str.lower, request.states_filter)), set(map(str.lower, request.types_filter))
     with client.reporting(response := m.ListGroupsResponse()):
-        response.groups = [
-            m.ListedGroup(group_id, group.protocol_type or CONSUMER, group.phase, group.kind)
-            for group_id, (group, _) in (sorted(client.visible_groups().items()) if client.coordinates() else ())
-            if (not states or group.phase.lower() in states) and (not kinds or group.kind in kinds)
-        ]
+        for group_id in client.coordinator.ids() if client.coordinates() else ():
+            group, _ = client.visible_group(group_id)
+            if group and (not states or group.phase.lower() in states) and (not kinds or group.kind in kinds):
+                response.groups.append(
+                    m.ListedGroup(group_id, group.protocol_type or CONSUMER, group.phase, group.kind)
+                )
+            await client.take_turns()
     return response

@@ -12,7 +12,7 @@ from openmessaging.broker.entry import Entry
 from openmessaging.broker.queue import Queue
 from openmessaging.broker.topics import decisions
 from openmessaging.broker.topics.reader import LEADER_EPOCH
-from openmessaging.server.kafka import authorized, names
+from openmessaging.server.kafka import authorized, names, portability, settings
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.brokers import CLUSTER_ID, Brokers
 from openmessaging.server.kafka.client import Client
@@ -53,9 +53,11 @@ def _create_if_missing(client: Client, topic: str) -> None:
     def decide(engine: Engine, now_ms: int) -> Entry | None:
         if name in engine.queues:
             return None
-        return decisions.create_topic(engine, now_ms, name, topic, limits.default_partitions, {}, {})
+        config = settings.config_changes({}, own := client.listener.topic_defaults)
+        return decisions.create_topic(engine, now_ms, name, topic, limits.default_partitions, config, own)
 
     if limits.auto_create and name not in client.topics.engine.queues and client.may_create(name):
+        portability.check_name(client, topic)
         client.change(None, decide)
 
 

@@ -1,4 +1,4 @@
-"""OffsetCommit: stores offsets as they are given, and moves the queue's group there. Offsets do not expire.
+"""OffsetCommit: stores offsets as they are given, and moves the queue's group there.
 
 While a group has members, only those of its current generation may commit.
 """
@@ -56,6 +56,7 @@ def _commit(
     if offsets:
         client.adopt(queue, topic.name)
         client.change(queue, decide)
+        coordinator.idle.used(name)
 
 
 def valid_offsets(

@@ -16,7 +16,7 @@ from openmessaging.serving.security.grants import Action
 async def handle(client: Client, request: m.OffsetDeleteRequest) -> m.OffsetDeleteResponse:
     """Delete the offsets. A queue's group goes with its last one."""
     with client.reporting(response := m.OffsetDeleteResponse()):
-        if request.group_id not in client.coordinator.groups and request.group_id not in client.coordinator.stored():
+        if client.coordinator.find(request.group_id)[0] is None:
             raise KafkaError(Error.GROUP_ID_NOT_FOUND)
     for topic in () if response.error_code else request.topics:
         results = [m.OffsetDeleteResponsePartition(each.partition_index) for each in topic.partitions]

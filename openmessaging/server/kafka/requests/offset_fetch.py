@@ -45,8 +45,8 @@ def _group(client: Client, group_id: str, wanted: _Wanted, stable: bool) -> m.Of
         if wanted is not None:
             result.topics = [_topic(client, name, each.name, each.partition_indexes, unstable) for each in wanted]
             return result
-        for topic, queue in client.topics.all().items():
-            if name in queue.groups and client.may(Action.LOOK, queue.name):
+        for queue in [each.queue for each in client.coordinator.stored(group_id)]:
+            if (topic := names.topic_name(client.topics.engine, queue)) and client.may(Action.LOOK, queue.name):
                 found = _topic(client, name, topic, range(queue.count), unstable)
                 found.partitions = [each for each in found.partitions if each.committed_offset != -1 or each.error_code]
                 result.topics += [found] if found.partitions else []

@@ -63,11 +63,10 @@ def _store(client: Client, topic: str, data: bytes, result: m.PartitionProduceRe
     partition = client.partition(topic, result.index, Action.SEND)
     queue = partition.queue
     own = queue.topic.settings if queue.topic else {}
-    limit = min(int(settings.value(own, "max.message.bytes")), settings.MAX_MESSAGE_BYTES)
-    if len(data) > limit:
-        step = f"Send less, or raise the topic's max.message.bytes, up to {settings.MAX_MESSAGE_BYTES:,}"
-        raise KafkaError(Error.MESSAGE_TOO_LARGE, f"a batch for {queue.name} has more than {limit:,} bytes. {step}")
+    _check_size(data, own, queue.name)
     batch, arrived_ms = check(data), client.node.now_ms()
+    if len(batch.data) > len(data):
+        _check_size(batch.data, own, queue.name)
     if queue.compact and batch.keyless:
         result.record_errors = [m.BatchIndexAndErrorMessage(x.delta, "no key") for x in records(data) if x.key is None]
         raise KafkaError(Error.INVALID_RECORD, f"{queue.name} is compacted, so each record needs a key")
@@ -91,10 +90,16 @@ def _store(client: Client, topic: str, data: bytes, result: m.PartitionProduceRe
         client.usage.take(wrapped.count, len(data))
 
 
+def _check_size(data: bytes, own: Mapping[str, str], queue: str) -> None:
+    if len(data) > (limit := settings.max_message_bytes(own)):
+        step = f"Send less, or raise the topic's max.message.bytes, up to {settings.MAX_MESSAGE_BYTES:,}"
+        raise KafkaError(Error.MESSAGE_TOO_LARGE, f"a batch for {queue} has more than {limit:,} bytes. {step}")
+
+
 def _check_times(batch: CheckedBatch, own: Mapping[str, str], now_ms: int) -> None:
     for name, away_ms in (
         ("message.timestamp.after.max.ms", batch.header.max_ms - now_ms),
-        ("message.timestamp.before.max.ms", now_ms - batch.min_ms if batch.min_ms >= 0 else 0),
+        ("message.timestamp.before.max.ms", now_ms - batch.min_ms if batch.min_ms != -1 else 0),
     ):
         if name in own and away_ms > int(own[name]):
             raise KafkaError(Error.INVALID_TIMESTAMP, f"a record's time is further from now than {name} allows")

@@ -31,6 +31,7 @@ from openmessaging.server.kafka.requests import (
     describe_groups,
     describe_log_dirs,
     describe_producers,
+    describe_quorum,
     describe_share_group_offsets,
     describe_transactions,
     end_txn,
@@ -42,6 +43,7 @@ from openmessaging.server.kafka.requests import (
     leave_group,
     list_groups,
     list_offsets,
+    list_partition_reassignments,
     list_transactions,
     metadata,
     offset_commit,
@@ -104,6 +106,8 @@ HANDLERS: dict[type[Message], Callable[[Client, Any], Awaitable[Message | None]]
     m.DescribeShareGroupOffsetsRequest: describe_share_group_offsets.handle,
     m.AlterShareGroupOffsetsRequest: alter_share_group_offsets.handle,
     m.DeleteShareGroupOffsetsRequest: delete_share_group_offsets.handle,
+    m.ListPartitionReassignmentsRequest: list_partition_reassignments.handle,
+    m.DescribeQuorumRequest: describe_quorum.handle,
 }
 BEFORE_SIGN_IN = (m.ApiVersionsRequest, m.SaslHandshakeRequest, m.SaslAuthenticateRequest)
 _MAY_BE_STALE = (

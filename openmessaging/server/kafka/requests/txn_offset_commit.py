@@ -43,6 +43,7 @@ def _add(
     coordinator.check_may_commit(queue.name, group_id, Error.UNKNOWN_MEMBER_ID)
     client.adopt(queue, topic)
     client.change(queue, lambda engine, now_ms: decisions.commit(engine, now_ms, queue, name, {}))
+    coordinator.idle.used(name)
 
     def decide(engine: Engine, now_ms: int, found: Transaction) -> Entry:
         group = engine.group(queue.name, name)
