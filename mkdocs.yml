@@ -88,6 +88,7 @@ nav:
       - how-to/upgrade.md
       - how-to/inspect-a-store.md
       - explanation/storage-in-short.md
+      - explanation/stale-offsets.md
   - Clusters and logs:
       - how-to/cluster.md
       - how-to/deploy-a-cluster.md

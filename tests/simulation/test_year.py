@@ -1,8 +1,17 @@
 """The simulated year passes, and finds each of the mistakes that let a store age badly."""
 
+from unittest import mock
+
 import pytest
 
+from openmessaging.broker import store
+from openmessaging.broker.atomic import idempotent
 from openmessaging.broker.maintenance import compaction, live, reclaim, retention, thinning
+from openmessaging.broker.replay import browser
+from openmessaging.broker.topics import group_expiry
+from openmessaging.mirror.hold import Hold
+from openmessaging.model.replay import Page
+from openmessaging.runtime.threads.consuming import table
 from openmessaging.simulation.seeds import run_seed
 from openmessaging.storage import backup_series
 from tests.simulation.seeding import finds
@@ -24,6 +33,14 @@ MISTAKES = {
     "compaction counts only messages": (compaction, "segment_bytes", lambda _: 1 << 40),
     "deletions are not weighed": (compaction, "_GAIN", 2),
     "a backup ends at a gap": (backup_series, "has_gap", lambda *_: False),
+    "a read checks no history": (browser, "checked", lambda *_: (0, 0)),
+    "a restored store keeps its id": (store, "store_id", lambda _: "same"),
+    "a table misses a purge": (table.LiveTable, "_drop_before", lambda *_: None),
+    "a table misses added partitions": (browser, "Page", lambda *fields: Page(*fields[:3], 0)),
+    "a table takes a moved key's old row": (table, "_is_older", lambda *_: False),
+    "a mirror holds nothing": (Hold, "move", mock.AsyncMock()),
+    "new producers evict a mirror": (idempotent.Deduplication, "spared", lambda _: []),
+    "abandoned groups stay": (group_expiry, "candidates", lambda _: []),
 }
 
 

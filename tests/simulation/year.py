@@ -1,37 +1,57 @@
 """A year of one store: jobs, long retries, dead letters, delays, tables, limits of age and size, queues that come and
-go, backups, restores and crashes. Maintenance runs in small steps between them, and its writes may fail.
+go, backups, restores and crashes. Maintenance runs in small steps between them, and its writes may fail. A Kafka topic
+with abandoned groups is routed to a queue, which is consumed and mirrored. That mirror, and a program that follows a
+table, outlive every restore.
 
 Contents are compared with a model. At rest, the disk holds at most twice the model's live bytes plus three segments,
-and nothing is written. Over the year, maintenance rewrites at most 1.5 times the bodies that were sent.
+the state in memory follows what is live, and nothing is written. Over the year, maintenance rewrites at most 1.5 times
+the bodies that were sent.
 """
 
 from __future__ import annotations
 
+import asyncio
 import copy
+import gc
+import random
 import sys
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
 from unittest import mock
 
+from openmessaging.broker.atomic import idempotent
 from openmessaging.broker.maintenance import steps
 from openmessaging.broker.maintenance.backups import BackupAdmin
 from openmessaging.broker.maintenance.usage import holders_in
-from openmessaging.broker.store import StoreOptions, open_store
+from openmessaging.broker.store import StoreOptions, open_memory, open_store
+from openmessaging.broker.topics import decisions, group_expiry
+from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
+from openmessaging.mirror import Mirror
 from openmessaging.model.batch import decode
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.kafka import stored
+from openmessaging.model.kafka.batch import check
 from openmessaging.model.message import Record
+from openmessaging.model.routing import Route
 from openmessaging.model.spi import Delivery
+from openmessaging.runtime.threads.consuming.table import LiveTable
 from openmessaging.simulation.seeds import main
 from openmessaging.storage.backup_series import series_for, series_in, write_store_backup
 from openmessaging.storage.restore import restore_backup
 from tests.broker.stores import SMALL, Client, disk_bytes
+from tests.server.kafka import wire
 from tests.simulation.broker import DiskFaults
 
 JOBS, BY_AGE, BY_SIZE, PASSING = (f"default://{name}" for name in ("jobs", "by-age", "by-size", "passing"))
 TABLES = "default://prices", "default://documents"
+EVENTS, FEED, FOLLOWED = (f"default://{name}" for name in ("events", "feed", "followed"))
 GROUPS = {"workers": {}, "ordered": {"order": "key"}}
 DAY = 86_400
-AGE, SIZE = 10 * DAY, 20_000
+AGE, SIZE, GROUP_AGE = 10 * DAY, 20_000, 7 * DAY
 OVERHEAD = 170
 """The most that a message takes beside its body: headers, its place in an entry, and its index entry."""
 LETTER_OVERHEAD = 300
@@ -48,6 +68,40 @@ class Model:
     by_age: dict[bytes, int] = field(default_factory=dict)
     by_size: list[bytes] = field(default_factory=list)
     passing: list[bytes] = field(default_factory=list)
+    events: dict[bytes, int] = field(default_factory=dict)
+    """The topic's records, with their store times."""
+    consumed: int = 0
+    mirrored: int = 0
+    commits: dict[str, tuple[int, int]] = field(default_factory=dict)
+    """The offset and the day of each Kafka group's last commit."""
+    committed_ms: dict[str, int] = field(default_factory=dict)
+    day: int = 0
+    """The days that this history has had. A restore takes it back, unlike the clock."""
+    followed: dict[str, bytes] = field(default_factory=dict)
+
+
+class Reconnecting:
+    """A driver for the store that a run has open now."""
+
+    def __init__(self, run: YearRun) -> None:
+        self._run = run
+
+    def __getattr__(self, name: str):
+        return getattr(self._run.driver, name)
+
+
+class Awaited:
+    """A blocking driver or subscription for asyncio, without the threads that no seed could replay."""
+
+    def __init__(self, inner) -> None:
+        self._inner = inner
+
+    def __getattr__(self, name: str):
+        async def call(*arguments):
+            result = found(*arguments)
+            return Awaited(result) if name == "subscribe" else result
+
+        return call if callable(found := getattr(self._inner, name)) else found
 
 
 class YearRun(DiskFaults):
@@ -66,18 +120,28 @@ class YearRun(DiskFaults):
         admin.create_queue(BY_SIZE, 1, {"retention": "keep", "retention_bytes": SIZE})
         for name in TABLES:
             admin.create_queue(name, 1, {"compact": True})
+        self._create_topic(EVENTS, {"retention_age": AGE})
+        self._create_topic(FOLLOWED, {"compact": True})
+        admin.create_route(Route("default://feeding", EVENTS, [FEED]), "earliest")
+        self.table = LiveTable(Reconnecting(self), FOLLOWED, [], DAY)
         self._work()
+        self._new_mirror()
 
     def run(self) -> str:
         """Run 365 days and check; return the trace hash."""
         actions: list[Callable[[], None]] = (
             [self._jobs] * 40 + [self._work] * 25 + [self._delay] * 8 + [self._update] * 14 + [self._limited] * 6
             + [self._pass_by] * 2 + [self._back_up] * 3 + [self._rest] * 3
+            + [self._produce] * 10 + [self._mirror] * 3 + [self._change_followed] * 10 + [self._look_up] * 3
             + [self._crash, self._kill, self._lose_indexes, self._empty_a_table, self._restore]
         )  # fmt: skip
-        with mock.patch.object(steps, "STEP_COST", self.random.choice((150, 1_000, 10_000))):
+        with (
+            mock.patch.object(steps, "STEP_COST", self.random.choice((150, 1_000, 10_000))),
+            mock.patch.object(idempotent, "MAX_PRODUCERS", 4),
+        ):
             for _ in range(365):
                 self.random.choice(actions)()
+                self._expire_groups()
                 self.client.runner.flush()
                 self._maintain()
                 self.clock.advance(DAY)
@@ -88,6 +152,8 @@ class YearRun(DiskFaults):
                 self._step(False)
             self._work(failures=0)
             assert not any(self.model.due.values()), "jobs are lost"
+            self._mirror()
+            self._look_up()
             self._rest()
         return self.disk.trace_hash()
 
@@ -97,6 +163,7 @@ class YearRun(DiskFaults):
         store = open_store(self.root, options, disk=self.disk, clock=self.clock, chance=self.random, background=False)
         self.client = Client(store)
         self.client.sequence = self.number
+        self.driver = BlockingEmbeddedDriver(store, lambda: None)
 
     def _bodies(self, count: int, sizes: tuple[int, ...] = (100, 1_000, 3_000)) -> list[bytes]:
         first, self.number = self.number, self.number + count
@@ -137,6 +204,100 @@ class YearRun(DiskFaults):
                         due[record.data] = self.clock.now_ms() + 1000 * delay
                         client.nack(group, delivery, delay, offsets=[offset])
             assert min(due.values(), default=sys.maxsize) > self.clock.now_ms() - 2000 * DAY, "a job is overdue"
+        self._route()
+        group, found = client.join("readers", FEED), []
+        while more := client.receive(group):
+            found += more
+        assert [each.encode() for each in found] == list(self.model.events)[self.model.consumed :], "a route differs"
+        self.model.consumed += len(found)
+
+    def _route(self) -> None:
+        while self.driver.describe_route("default://feeding").lag:
+            self._step(False)
+
+    def _create_topic(self, name: str, config: dict) -> None:
+        self.client.runner.change(lambda e, now: decisions.create_topic(e, now, name, name[10:], 1, config, {}))
+
+    def _produce(self) -> None:
+        """A Kafka producer sends, and a consumer commits, mostly in a group that it never uses again."""
+        bodies, change, now_ms = self._bodies(6), self.client.runner.change, self.clock.now_ms()
+        sent = check(wire.batch(*bodies))
+        batch = stored.wrap(sent, now_ms, 1, self.number)
+        runner = self.client.runner
+        with runner.lock:
+            partition = runner.engine.queue(EVENTS).partitions[0]
+            runner.stage_locked(decisions.produce(runner.engine, now_ms, partition, sent.header, batch)[0])
+        runner.flush()
+        self.model.events |= dict.fromkeys(bodies, now_ms)
+        name, offset = self.random.choice(("steady", *[f"console-{self.number}"] * 2)), len(self.model.events)
+        change(lambda e, now: decisions.commit(e, now, e.queue(EVENTS), name, {0: decisions.Committed(offset)}))
+        self.model.commits[name] = offset, self.model.day
+        self.model.committed_ms[name] = now_ms
+        self._route()
+
+    def _expire_groups(self) -> None:
+        model, runner = self.model, self.client.runner
+        due = group_expiry.check(
+            runner.engine, self.clock.now_ms(), group_expiry.candidates(runner.engine), 1000 * GROUP_AGE
+        )
+        if due.operations:
+            runner.change(lambda *_: due)
+        for name, (offset, day) in list(model.commits.items()):
+            if group := runner.engine.queue(EVENTS).groups.get(name):
+                assert decisions.committed(group.cursors[0]).offset == offset
+                assert (model.day - day) * DAY <= GROUP_AGE, "an abandoned group stays"
+            else:
+                assert self.clock.now_ms() - model.committed_ms[name] >= 1000 * GROUP_AGE, "a group has expired early"
+                del model.commits[name]
+        model.day += 1
+
+    def _new_mirror(self) -> None:
+        target = open_memory(StoreOptions(), clock=self.clock, chance=random.Random(0), background=False)
+        self.target, self.mirrored_root = BlockingEmbeddedDriver(target, lambda: None), self.root
+        self.mirrored_from = self.driver.describe_queue(FEED).offsets[0][0]
+        self._mirror()
+
+    def _mirror(self) -> None:
+        async def copy() -> None:
+            ends = [
+                SimpleNamespace(get_driver=mock.AsyncMock(return_value=Awaited(each)), full=str, is_own=True)
+                for each in (self.driver, self.target)
+            ]
+            mirror = Mirror(*ends, name="m", state=Path("never written"))
+            await mirror.run(await mirror.plan([FEED]), lambda *_: None)
+
+        try:
+            asyncio.run(copy())
+        except OMSRuntimeException as failure:
+            if failure.code != 1418 or self.mirrored_root == self.root:
+                raise AssertionError(f"the mirror has stopped without a restore: {failure}") from failure
+            self._new_mirror()
+            return
+        copied = [record.data for _, _, record in _messages(self.target.read(FEED, 0, 0, 10_000))]
+        assert copied == list(self.model.events)[self.mirrored_from :], "the mirror differs"
+        self.model.mirrored = len(self.model.events)
+        for number in range(4):
+            self.target.open_producer(f"pod-{self.number}-{number}")
+
+    def _change_followed(self) -> None:
+        how, count = self.random.randrange(12), self.driver.describe_queue(FOLLOWED).partitions
+        if how == 0:
+            self.driver.purge_queue(FOLLOWED)
+            self.model.followed = {}
+        elif how == 1:
+            self.driver.delete_queue(FOLLOWED)
+            self._create_topic(FOLLOWED, {"compact": True})
+            self.model.followed, count = {}, 1
+        elif how == 2:
+            count += 1
+            self.client.runner.change(lambda e, now: decisions.add_partitions(e, now, e.queue(FOLLOWED), count))
+        for key, body in zip(self.random.sample(range(12), 4), self._bodies(4, (10,)), strict=True):
+            self.client.send(Record(body, str(key)), queue=FOLLOWED, partition=key % count)
+            self.model.followed[str(key)] = body
+
+    def _look_up(self) -> None:
+        rows = {key: message.data for key, message in self.table.messages().items()}
+        assert rows == self.model.followed, "the followed table differs"
 
     def _update(self) -> None:
         name, keys, count, size = self.random.choice(((TABLES[0], 150, 30, 300), (TABLES[1], 3, 1, 20_000)))
@@ -222,6 +383,8 @@ class YearRun(DiskFaults):
         runner = self.client.runner
         assert runner.live.of(bool) <= 1.5 * live + SMALL // 2, "a quota counts too much"
         assert holders_in(self.root, self.disk, self.clock) == runner.live.holders()
+        memory, unsettled = _memory(runner.engine), sum(map(len, self.model.due.values()))
+        assert memory <= 100_000 + 300 * unsettled, f"{memory:,} bytes of state for {unsettled:,} unsettled jobs"
         before = runner.rewritten_bytes
         for _ in range(10):
             self.clock.advance(1)
@@ -249,6 +412,11 @@ class YearRun(DiskFaults):
             assert self.client.admin.describe_group(JOBS, name).lag + delayed == len(due)
         jobs = {body for due in model.due.values() for body in due}
         values = [body for rows in model.tables.values() for body in rows.values()]
+        events, kept = list(model.events), [record.data for record in self._read(EVENTS)]
+        assert kept == events[len(events) - len(kept) :]
+        assert {body for body, ms in model.events.items() if now_ms - ms <= 1000 * AGE} <= set(kept)
+        assert all(now_ms - model.events[body] <= 1000 * (AGE + 62) for body in kept), "records outlive their age"
+        values += [*kept, *events[min(model.consumed, model.mirrored) :], *model.followed.values()]
         return _size([*jobs, *values, *dead, *passing, *by_age, *by_size]) + LETTER_OVERHEAD * len(dead)
 
     def _read(self, name: str) -> list[Record]:
@@ -270,6 +438,18 @@ def _messages(deliveries: list[Delivery]) -> list[tuple[Delivery, int, Record]]:
         for each in deliveries
         for place, record in enumerate(decode(each.data)[2][each.first : each.last], each.first)
     ]
+
+
+def _memory(engine) -> int:
+    """The bytes of an engine's objects, without its view of the log, whose caches have limits of their own."""
+    seen, left, size = {id(engine.contents)}, [engine], 0
+    while left:
+        if id(each := left.pop()) not in seen and not callable(each):
+            seen.add(id(each))
+            size += sys.getsizeof(each)
+            if isinstance(each, dict | list | set | tuple | deque) or ".broker." in type(each).__module__:
+                left += gc.get_referents(each)
+    return size
 
 
 def _size(bodies: list[bytes]) -> int:
