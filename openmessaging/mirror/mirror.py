@@ -327,13 +327,18 @@ class _Run:
         reached, history = (None, "") if mark is None else (mark.position, mark.history)
         if self._numbers:
             producer, mark = await self._producers.open(number), None
-            last = producer.sequences.get(self._queue)
-            reached, history = None if last is None else last + 1, producer.metadata.get(self._queue, history)
+            if (last := producer.sequences.get(self._queue)) is not None:
+                reached, history = last + 1, producer.metadata.get(self._queue, history)
+            elif self._start != "latest" or not self._was_there:
+                reached = None
         if reached is None:
             begin = await begin_at(self._source, info, number, self._start)
             reader = await self._reader(number, begin, "")
             if producer is None:
                 self._state.save(self._queue, number, begin, reader.history)
+            elif self._start == "latest":  # the target has a position only with a message, and "latest" moves on
+                with suppress(OSError):
+                    self._state.save(self._queue, number, begin, reader.history)
             return _Start(producer, begin, None, True, reader)
         if reached > end:
             text = f"{self._queue}, partition {number} ends at {end}, the mirror {self._name!r} was at {reached}"

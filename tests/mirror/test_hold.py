@@ -78,15 +78,15 @@ async def test_what_arrives_during_a_run_is_copied_by_the_next(tmp_path, monkeyp
     async with oms.connect(tmp_path / "source") as source, oms.connect(tmp_path / "target") as target:
         there, here = await target.get_driver(), await source.get_driver()
         monkeypatch.setattr(there, "capabilities", there.capabilities - {Capability.UNIQUE})  # positions are in a file
-        read = here.read
+        read = here.read_page
 
         async def read_after_a_send(*arguments):
-            monkeypatch.setattr(here, "read", read)
+            monkeypatch.setattr(here, "read_page", read)
             await source.send(QUEUE, "meanwhile")
             return await read(*arguments)
 
         await source.send(QUEUE, "before")
-        monkeypatch.setattr(here, "read", read_after_a_send)
+        monkeypatch.setattr(here, "read_page", read_after_a_send)
         mirror = Mirror(source, target, name="m", state=tmp_path / "state")
         assert [await mirror.run(await mirror.plan(), lambda *_: None) for _ in range(2)] == [1, 1]
 

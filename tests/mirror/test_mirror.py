@@ -141,20 +141,20 @@ async def dying_while_it_stores() -> None:
             await producer.send([producer.create_message("q", b"%d" % number) for number in range(100)])
         reading, driver = await source.get_driver(), await target.get_driver()
         driver.capabilities = driver.capabilities - {Capability.UNIQUE}  # type: ignore[misc]
-        read, send = reading.read, driver.send
+        read, send = reading.read_page, driver.send
 
         async def last(batches: Any) -> Any:
             await send(batches)
             raise ConnectionError("killed")
 
-        async def few(queue: str, partition: int, offset: int, _: int, wait: float = 0.0) -> Any:
-            return await read(queue, partition, offset, 10, wait)
+        async def few(queue: str, partition: int, offset: int, count: int, *rest: Any) -> Any:
+            return await read(queue, partition, offset, min(count, 10), *rest)
 
         moving = Mirror(source, target, name="m", state=Path("state.json"))
         driver.send = last  # type: ignore[method-assign]
         with pytest.raises(ConnectionError):
             await moving.run(await moving.plan(), lambda *_: None)
-        driver.send, reading.read = send, few  # type: ignore[method-assign]
+        driver.send, reading.read_page = send, few  # type: ignore[method-assign]
         await moving.run(await moving.plan(), lambda *_: None)
         assert (await target.resource_manager().describe_queue("q")).messages == 100
 

@@ -10,10 +10,12 @@ from click.testing import CliRunner
 
 import openmessaging as oms
 from openmessaging import blocking
+from openmessaging.app.jobs.queues import Cancellations
 from openmessaging.broker.topics import decisions
 from openmessaging.cli import backup, restore
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.record import Record
+from openmessaging.drivers.interface import refuse
 from openmessaging.jobs import KeyState
 from openmessaging.mirror import Mirror
 from openmessaging.runtime.threads.consuming.reader import Reader
@@ -21,6 +23,8 @@ from openmessaging.streaming import Scan
 from openmessaging.testing.servers import free_port
 from tests.connectors.worker.support import Collected, pipeline, run, running
 from tests.servers import serving
+from tests.streaming.conftest import fill
+from tests.streaming.windows.harness import catch_up, define, opened, results
 from tests.waiting import PATIENCE, until, until_async
 
 CAUSES = {"made again": "made again", "restored": "restored", "copied back": "earlier state"}
@@ -204,9 +208,33 @@ async def test_a_job_never_has_the_result_of_another(server, mq, cause):
         assert (await site.job(mq.send("reports", "-").message_id, queue="reports")).state == "waiting"
 
 
-async def mirror(source, target, tmp_path, follow=False):
+async def test_cancellations_are_those_that_are_stored(server, mq, cause):
+    async with oms.connect(server.url) as own:
+        cancelled = Cancellations(await own.get_driver(), "default://q.g")
+        mq.send(cancelled.queue, "1", key="old")
+        await cancelled.refresh()
+        await asyncio.to_thread(server.go_back, lambda mq: mq.send(cancelled.queue, "1", key="new"))
+        await cancelled.refresh()
+        assert list(cancelled.ids) == ["new"]
+        mq.resource_manager().purge_queue(cancelled.queue)
+        await cancelled.refresh()
+        assert not cancelled.ids
+
+
+def test_a_window_looks_up_in_a_table_that_was_made_again_with_as_many_rows(mq):
+    with opened(mq, define("in", size=1, tables=["q"], sql='select rate from "in", q')) as job:
+        fill(mq, "in", [{"t": 0}])
+        for rate in (1, 2):
+            mq.resource_manager().delete_queue("q")
+            mq.table("q").put("EUR", {"rate": rate})
+            fill(mq, "in", [{"t": rate * 1_000}])
+            catch_up(job)
+    assert [each["rate"] for each in results(mq)] == [1, 2]
+
+
+async def mirror(source, target, tmp_path, **options):
     async with oms.connect(source) as reading, oms.connect(target) as writing:
-        made = Mirror(reading, writing, name="m", state=tmp_path / "state", follow=follow)
+        made = Mirror(reading, writing, name="m", state=tmp_path / "state", **options)
         return await made.run(await made.plan(["q"]), lambda *_: None)
 
 
@@ -218,6 +246,23 @@ async def test_a_mirror_refuses_a_source_that_has_grown_past_its_position(server
     with pytest.raises(oms.OMSRuntimeException, match=f"{cause}.*another --name"):
         await mirror(server.url, tmp_path / "target", tmp_path)
     assert keys_in(tmp_path / "target") == "ab"
+
+
+async def test_a_mirror_compares_its_last_message_where_reads_are_not_checked(server, mq, tmp_path, monkeypatch):
+    monkeypatch.setattr("openmessaging.runtime.timeouts.BoundedDriver.read_page", partial(refuse, "read_page"))
+    server.save()
+    put("ab", mq)
+    assert [await mirror(server.url, tmp_path / "target", tmp_path) for _ in range(2)] == [2, 0]
+    server.go_back(partial(put, "xyz"))
+    with pytest.raises(oms.OMSRuntimeException, match="has other messages now"):
+        await mirror(server.url, tmp_path / "target", tmp_path)
+
+
+async def test_a_mirror_from_the_latest_message_begins_at_its_first_run(server, mq, tmp_path):
+    for key in "abc":
+        put(key, mq)
+        await mirror(server.url, tmp_path / "target", tmp_path, start="latest")
+    assert keys_in(tmp_path / "target") == "bc"
 
 
 async def test_a_mirror_leaves_no_gap_in_a_target_that_was_restored(server, mq, tmp_path):

@@ -335,12 +335,19 @@ class YearRun(DiskFaults):
 
     def _restore(self) -> None:
         if self.backups:
+            self._look_up()
             index, self.model = self.random.choice(list(self.backups.items()))
             source = series_for(series_in(self.disk, f"{self.root}-backup"), index, None)
             self.root, self.backups = self.root + "+", {}
             restore_backup(self.disk, source, self.root, index, lambda *_: None)
             self._kill()
+            if self.random.random() < 0.5:  # it grows past the reader's offset, whose message is then compacted away
+                for partition in range(self.driver.describe_queue(FOLLOWED).partitions):
+                    key, bodies = f"busy {partition}", self._bodies(40, (1_000,))
+                    self.client.send(*[Record(body, key) for body in bodies], queue=FOLLOWED, partition=partition)
+                    self.model.followed[key] = bodies[-1]
             self._rest()
+            self._look_up()
 
     def _lose_indexes(self) -> None:
         self.disk.kill()

@@ -53,6 +53,13 @@ def test_going_on_behind_the_last_event(node: Serving, client: httpx.Client, que
         assert next(events)["id"] == place
 
 
+def test_an_event_id_beyond_the_end_is_refused(client: httpx.Client, queue: str) -> None:
+    send(client, queue, "a")
+    refused = client.get(f"/v1/queues/{queue}/events", headers={"last-event-id": "0:2"})
+    assert refused.status_code == 400
+    assert "now ends at offset 1" in refused.text
+
+
 def test_every_message_comes_once_whoever_breaks_off(node: Serving, client: httpx.Client, queue: str) -> None:
     send(client, queue, *(str(number) for number in range(40)))
     seen: list[int] = []

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from openmessaging import blocking
-from openmessaging.model.batch import encode, encode_shared
+from openmessaging.model.batch import encode, encode_own, encode_shared
 from openmessaging.model.message import Record
 from openmessaging.serving.native.settings import Limits
 from openmessaging.transport.connection import SILENT_HEARTBEATS
@@ -285,3 +285,10 @@ def test_properties_and_headers_have_limits_too(raw: Raw, properties: dict, head
     assert raw.refused().code == code
     raw.send_frame(Kind.PING, 3, b"")
     assert raw.next().kind == Kind.PONG  # the connection goes on
+
+
+def test_a_copy_may_have_the_large_headers_of_a_kafka_record(raw: Raw) -> None:
+    raw.hello()
+    batch = encode_own([Record(b"x", None, {"trace": "x" * 100_000}, {"messageId": "1"})], 1)
+    raw.send_frame(Kind.SEND, 2, Send([SendItem(QUEUE, None, batch.head + batch.payload)]))
+    assert raw.next().kind == Kind.STORED
