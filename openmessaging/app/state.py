@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Callable
 from functools import partial
@@ -12,7 +11,7 @@ from openmessaging.app.results import is_pending, replies_of
 from openmessaging.app.signature import Parameter, without_none
 from openmessaging.model.codec import Decode, decoder, encode
 from openmessaging.model.conversion import shown
-from openmessaging.model.errors import OMSUnsupportException, error
+from openmessaging.model.errors import OMSDestinationException, OMSUnsupportException, error
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage
@@ -131,7 +130,6 @@ class StateKeeper:
         self._listener = listener
         self._table = table
         self._producer = producer
-        self._reading = asyncio.Lock()
         kind = next(found for each in listener.signature.parameters if (found := value_type(each)) is not None)
         self._codec = partial(encode, listener.codec), decoder(listener.codec, kind)
 
@@ -143,8 +141,7 @@ class StateKeeper:
             if not key:
                 raise Refusal(f"{name} keeps state per key, and the message has none. Send it with key=")
             context.attributes.pop(_CHANGE, None)  # middleware may call again
-            async with self._reading:  # or an older read could overwrite a newer one
-                stored = await self._table.get(key)
+            stored = await self._stored(key)
             state: KeyState[Any] = KeyState(key, b"" if stored is None else stored.data, *self._codec)
             context.attributes[_STATE] = state
             try:
@@ -156,6 +153,14 @@ class StateKeeper:
             return result
 
         return with_state
+
+    async def _stored(self, key: str) -> Message | None:
+        try:
+            return await self._table.get(key)
+        except OMSDestinationException:  # as at a start; failing would make dead letters of good messages
+            logger.warning("%s was deleted, so the state of %s begins anew", self._table.queue, self._listener.name)
+            await provide_table(self._table._driver, self._table.queue)
+            return await self._table.get(key)
 
     def dropping(self, handle: Serve) -> Serve:
         """Drop a call's change if middleware raises, even if an error rule handles that."""

@@ -636,7 +636,7 @@ class Engine(State):
             wanted: Sequence[int | None] = place(group.queue, to)
         else:
             offsets = place(group.queue, [0 if offset is None else offset for offset in to])
-            given = [*to, *[None] * (len(offsets) - len(to))]  # priority partitions created since the lookup stay
+            given = [*to, *[None] * (len(offsets) - len(to))]  # partitions created since the lookup stay
             wanted = [None if each is None else offset for each, offset in zip(given, offsets, strict=True)]
         cursors = zip(group.cursors, wanted, strict=True)
         moves = [(cursor.partition.id, offset) for cursor, offset in cursors if offset is not None]
@@ -833,9 +833,9 @@ def place(queue: Queue, to: str | Sequence[int]) -> list[int]:
             text = f"{to!r} is no position here"
             raise error(1418, text, next_step="Give earliest, latest, offset:<n> or ts:<ms>", field="start")
         to = [int(number)] * len(partitions)
-    if not queue.count <= len(to) <= len(partitions):
+    if not (1 if queue.topic else queue.count) <= len(to) <= len(partitions):  # a topic can get more
         raise error(1418, f"{len(to)} offsets for {len(partitions)} partitions", field="start")
-    given = [*to, *(each.start for each in partitions[len(to) :])]  # priority partitions created since the lookup
+    given = [*to, *(each.start for each in partitions[len(to) :])]  # partitions created since the lookup
     return [min(max(offset, each.start), each.stable_end) for offset, each in zip(given, partitions, strict=True)]
 
 

@@ -24,7 +24,7 @@ class Hold:
         if not self._is_allowed:
             return
         try:
-            if _is_consumed(info):
+            if info.config.get("compact") or _is_consumed(info):  # a table keeps its tombstones for a group
                 await self._seek([positions.get(number, 0) for number in range(len(info.offsets))])
             elif self._group in info.groups:  # as the only group, it would make the queue delete what was copied
                 await self._source.delete_group(self._queue, self._group)
@@ -50,5 +50,5 @@ class Hold:
 
 def _is_consumed(info: QueueInfo) -> bool:
     """Whether the queue deletes what its own groups have acknowledged."""
-    deletes = info.config.get("retention", "consumed") == "consumed" and not info.config.get("compact")
+    deletes = info.config.get("retention", "consumed") == "consumed"
     return deletes and any(not group.startswith((PREFIX, "route-")) for group in info.groups)

@@ -165,6 +165,8 @@ class _Start(NamedTuple):
     """When resuming from a file, the checkpoint's time."""
     is_new: bool
     reader: Reader
+    history: str
+    """The one that is saved with the position."""
 
 
 class _Run:
@@ -196,6 +198,8 @@ class _Run:
         self._browses = Capability.BROWSE in source.capabilities
         self._positions: dict[int, int] = {}
         """By partition, the offset before which all is in the target."""
+        self._ends: list[int] = []
+        """The end of each partition when the source was last described."""
         self._numbers = self._browses and Capability.UNIQUE in target.capabilities
 
     async def prepare(self) -> None:
@@ -232,12 +236,16 @@ class _Run:
         if not self._browses:
             await self._consume()
             return
-        hold, hold_at = Hold(self._source, self._queue, self._name), 0.0
+        hold, hold_at, begin = Hold(self._source, self._queue, self._name), 0.0, self._start
         async with asyncio.TaskGroup() as group:
             while True:
                 info = await self._source.describe_queue(self._queue)
+                self._ends = [end for _, end in info.offsets]
+                # A partition that was added since the mirror began has only messages from after its start.
+                if not self._start.startswith("ts:") and (self._positions or await self._has_begun(info)):
+                    begin = "earliest"
                 for number in range(len(self._positions), len(info.offsets)):
-                    start = await self._position(info, number)
+                    start = await self._position(info, number, begin)
                     self._positions[number] = start.position
                     group.create_task(self._copy_partition(info, number, start, gaps))
                 if gaps is not None and time.monotonic() >= hold_at:
@@ -267,7 +275,7 @@ class _Run:
 
     async def _copy_partition(self, info: QueueInfo, number: int, start: _Start, gaps: list[str] | None) -> None:
         first, end = info.offsets[number]
-        producer, position, since, is_new, reader = start
+        producer, position, since, is_new, reader, history = start
         if gaps is None:
             position = max(position, first)
         base = base_of(info, number)
@@ -278,22 +286,22 @@ class _Run:
             if left:
                 async with self._producers.locks[number] if producer else nullcontext():
                     await self._writer.write(left, producer, history)
-            if producer is None:
-                self._state.save(self._queue, number, position, history)
-            elif not self._producers.keep_metadata:
-                with suppress(OSError):  # the position is in the target, so the mirror works without a file
-                    self._state.save(self._queue, number, position, history)
+            if producer is None or not self._producers.keep_metadata:
+                self._note(number, position, history)
             self._positions[number] = position
             self._progress(self._queue, count)
 
         while self._follow or position < end:
-            wait = WAIT if self._follow else 0.0
-            deliveries = await self._read(reader, position, wait)
+            known_end = self._ends[number]
+            deliveries = await self._read(reader, position, WAIT if self._follow else 0.0)
             if not deliveries:
+                # Pass what has no message, such as a transaction's marker, or its deletion would look like a loss.
+                if gaps is not None and position < known_end:
+                    gaps += await self._gap(number, position, [known_end], end if is_new else 0)
+                    position = self._positions[number] = known_end
+                    self._note(number, position, history)
                 if self._follow:
                     continue
-                if gaps is not None:
-                    gaps += await self._gap(number, position, [end], end if is_new else 0)
                 break
             messages = taken(deliveries, base)
             offsets = [each.offset or 0 for each in messages]
@@ -321,25 +329,40 @@ class _Run:
                     raise
                 await asyncio.sleep(WAIT)
 
-    async def _position(self, info: QueueInfo, number: int) -> _Start:
+    def _note(self, number: int, position: int, history: str) -> None:
+        """Save a position in the file. A mirror whose target has the positions works without one."""
+        with suppress(OSError) if self._numbers else nullcontext():
+            self._state.save(self._queue, number, position, history)
+
+    async def _has_begun(self, info: QueueInfo) -> bool:
+        """Whether an earlier run has left a position in some partition."""
+        for number in range(len(info.offsets)) if self._was_there else ():
+            if self._numbers and self._queue in (await self._producers.open(number)).sequences:
+                return True
+            if self._state.mark(self._queue, number):
+                return True
+        return False
+
+    async def _position(self, info: QueueInfo, number: int, start: str) -> _Start:
         first, end = info.offsets[number]
         producer, mark = None, self._state.mark(self._queue, number)
         reached, history = (None, "") if mark is None else (mark.position, mark.history)
+        # The target has a position only with a message, so the file has the start until then.
+        keeps_start = self._start == "latest" or self._start.startswith("offset:")
         if self._numbers:
             producer, mark = await self._producers.open(number), None
             if (last := producer.sequences.get(self._queue)) is not None:
-                reached, history = last + 1, producer.metadata.get(self._queue, history)
-            elif self._start != "latest" or not self._was_there:
+                stored = producer.metadata.get(self._queue)
+                passed = (reached or 0) if stored == history else 0  # offsets without a message after that one
+                reached, history = max(last + 1, passed), stored or history
+            elif not (keeps_start and self._was_there):
                 reached = None
         if reached is None:
-            begin = await begin_at(self._source, info, number, self._start)
+            begin = await begin_at(self._source, info, number, start)
             reader = await self._reader(number, begin, "")
-            if producer is None:
-                self._state.save(self._queue, number, begin, reader.history)
-            elif self._start == "latest":  # the target has a position only with a message, and "latest" moves on
-                with suppress(OSError):
-                    self._state.save(self._queue, number, begin, reader.history)
-            return _Start(producer, begin, None, True, reader)
+            if producer is None or keeps_start:
+                self._note(number, begin, reader.history)
+            return _Start(producer, begin, None, True, reader, reader.history)
         if reached > end:
             text = f"{self._queue}, partition {number} ends at {end}, the mirror {self._name!r} was at {reached}"
             raise error(1418, text, next_step="It is another queue than before: give the mirror another --name")
@@ -347,7 +370,7 @@ class _Run:
             text = f"{self._queue} is not in the target any more, the mirror {self._name!r} was at {reached}"
             raise error(1418, text, next_step="Give the mirror another --name to begin anew")
         reader = await self._reader(number, reached, history)
-        return _Start(producer, reached, None if mark is None else mark.at_ms, False, reader)
+        return _Start(producer, reached, None if mark is None else mark.at_ms, False, reader, history)
 
     async def _reader(self, number: int, position: int, history: str) -> Reader:
         """A reader of a partition that has checked a saved history. Raises OMSRuntimeException 1418."""

@@ -140,7 +140,7 @@ class Writer:
 
     def _placement(self, message: Taken) -> PartitionAndPriority:
         key = message.record.message_key
-        if self._like_source:
+        if self._like_source and message.partition < self._partitions:  # the source may get more
             partition = message.partition
         elif key is not None:
             partition = partition_of_key(key, self._partitions)

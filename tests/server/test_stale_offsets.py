@@ -11,6 +11,7 @@ from click.testing import CliRunner
 import openmessaging as oms
 from openmessaging import blocking
 from openmessaging.app.jobs.queues import Cancellations
+from openmessaging.broker.entry import Entry, Placed
 from openmessaging.broker.topics import decisions
 from openmessaging.cli import backup, restore
 from openmessaging.connectors.interface import ConnectException
@@ -18,6 +19,7 @@ from openmessaging.connectors.record import Record
 from openmessaging.drivers.interface import refuse
 from openmessaging.jobs import KeyState
 from openmessaging.mirror import Mirror
+from openmessaging.model.kafka import stored
 from openmessaging.runtime.threads.consuming.reader import Reader
 from openmessaging.streaming import Scan
 from openmessaging.testing.servers import free_port
@@ -50,6 +52,13 @@ class Server:
             self.stop()
             shutil.copytree(self.store, self.saved)
             self.start()
+
+    def add_partitions(self, count):
+        runner = self.node.driver.runner
+        runner.change(lambda engine, ms: decisions.put_topic(engine, ms, engine.queue("default://q"), "q", {}, {}))
+        runner.change(lambda engine, ms: decisions.add_partitions(engine, ms, engine.queue("default://q"), count))
+        grown_ms = runner.clock.now_ms()
+        until(lambda: runner.clock.now_ms() > grown_ms)
 
     def go_back(self, then=lambda mq: None):
         """Lose all since `save`. `then` uses the store before any client is back."""
@@ -136,16 +145,10 @@ def test_a_table_follows_a_purge_and_the_restore_that_undoes_it(server, mq):
 
 
 def test_every_reader_of_a_table_finds_a_key_that_added_partitions_have_moved(server, mq):
-    def grow(count):
-        runner = server.node.driver.runner
-        runner.change(lambda engine, ms: decisions.add_partitions(engine, ms, engine.queue("default://q"), count))
-        grown_ms = runner.clock.now_ms()
-        until(lambda: runner.clock.now_ms() > grown_ms)
-
     table, rows = mq.table("q"), {}
     live = table.follow()
     for count in (2, 3, 5):
-        grow(count)
+        server.add_partitions(count)
         rows |= {str(key): b"" if key % 7 == count else b"%d" % count for key in range(30)}
         with blocking.connect(server.url) as writer:
             for key, body in rows.items():
@@ -181,6 +184,10 @@ async def test_a_worker_counts_from_the_value_that_is_stored(server, mq, cause):
         await asyncio.to_thread(server.go_back, lambda mq: mq.send("q", "100", key="k"))
         await app.send("payments", 1, key="k")
         assert await totals.get() == 101
+        await until_async(lambda: mq.resource_manager().describe_group("payments", "default").lag == 0)
+        mq.resource_manager().delete_queue("q")
+        await app.send("payments", 1, key="k")
+        assert await totals.get() == 1
 
 
 async def test_a_job_never_has_the_result_of_another(server, mq, cause):
@@ -265,6 +272,38 @@ async def test_a_mirror_from_the_latest_message_begins_at_its_first_run(server, 
     assert keys_in(tmp_path / "target") == "bc"
 
 
+@pytest.mark.parametrize("follow", [False, True])
+async def test_a_mirror_from_the_latest_message_copies_an_added_partition_whole(server, mq, tmp_path, follow):
+    copy = partial(mirror, server.url, tmp_path / "target", tmp_path, start="latest", follow=follow)
+    first = asyncio.create_task(copy())
+    await until_async(lambda: mq.resource_manager().describe_queue("q").groups == ["mirror.m"])  # for the tombstones
+    server.add_partitions(2)
+    mq.get_driver().seek_group("default://q", "mirror.m", [0])  # as one that has not seen the new partition yet
+    with blocking.connect(server.url) as writer:
+        writer.send("q", "1", key="a", partition=1)
+    if not follow:
+        await first
+        await copy()
+    await until_async(lambda: keys_in(tmp_path / "target") == "a")
+    first.cancel()
+    await asyncio.wait([first])
+
+
+async def test_a_deleted_marker_of_a_transaction_is_no_loss_to_a_mirror(server, mq, tmp_path):
+    mq.resource_manager().delete_queue("q")
+    put("a", mq)
+    runner = server.node.driver.runner
+    with runner.lock:
+        partition, now_ms = runner.engine.queue("default://q").partitions[0], runner.clock.now_ms()
+        marker = stored.marker(1, 0, now_ms, committed=True)
+        runner.stage_locked(Entry(now_ms, (), [Placed(partition.id, 1, 1, now_ms)], [marker]))
+    runner.flush()
+    assert await mirror(server.url, tmp_path / "target", tmp_path) == 1
+    mq.resource_manager().purge_queue("q")
+    put("b", mq)
+    assert await mirror(server.url, tmp_path / "target", tmp_path) == 1
+
+
 async def test_a_mirror_leaves_no_gap_in_a_target_that_was_restored(server, mq, tmp_path):
     with blocking.connect(tmp_path / "source") as source:
         put("a", source)
@@ -309,6 +348,20 @@ async def test_a_sink_writes_all_new_messages(server, mq, how, tasks):
         await until_async(lambda: sink.data == list("ab"))
         await asyncio.to_thread(server.go_back, partial(put, "xyz"))
         await until_async(lambda: sink.data, lambda data: data == list("abxyz"))
+
+
+async def test_a_file_sink_keeps_the_records_that_a_restore_has_taken(server, mq, tmp_path):
+    files = tmp_path / "files"
+    given = pipeline(queue="q", sink={"type": "file", "path": str(files), "batch": {"count": 1}})
+    async with oms.connect(server.url) as own:
+        for count, (key, step) in enumerate((("a", server.save), ("b", partial(server.go_back, partial(put, "x")))), 1):
+            put(key, mq)
+            async with running(own, given):
+                await until_async(lambda: len(list(files.glob("q+*.jsonl"))), count.__eq__)
+            await asyncio.to_thread(step)
+        with pytest.raises(ConnectException, match="would be overwritten with other records"):
+            await run(own, given)
+    assert [each.read_text() for each in sorted(files.glob("q+*"))] == ['"a"\n', '"b"\n']
 
 
 async def test_a_source_leaves_out_nothing_that_a_restore_has_taken(server, mq):

@@ -13,15 +13,16 @@ from msgspec import Meta
 from openmessaging.model.batch import HOLE
 from openmessaging.model.cloud_event_http import Mode
 from openmessaging.model.destination import DEFAULT_NAMESPACE
-from openmessaging.model.errors import error
+from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, error
 from openmessaging.model.message import Message
-from openmessaging.model.replay import stale_offset
+from openmessaging.model.replay import is_stale, stale_offset
 from openmessaging.model.spi import Delivery
 from openmessaging.runtime.aio.consuming.reader import Reader
 from openmessaging.runtime.positions import end_of, messages_of, no_position
 from openmessaging.server.http.binding.form import form_of, part_of
 from openmessaging.server.http.messages import BodyForm, to_view
 from openmessaging.server.http.names import Namespace, queue_of
+from openmessaging.server.http.problem import problem_of
 from openmessaging.server.http.request import Request, Response
 from openmessaging.server.http.router import Route, SocketRoute, converted
 from openmessaging.server.http.streams import EVENT_STREAM, KEEP_ALIVE, event, event_stream, pieces, run_duplex
@@ -142,7 +143,14 @@ async def _events(
     with contextlib.closing(reading):
         yield event("", "place", reading.cursor())
         while not request.app.stopping:
-            messages = await reading.more()
+            try:
+                messages = await reading.more()
+            except OMSRuntimeException as failure:
+                if not (is_stale(failure) or isinstance(failure, OMSDestinationException)):
+                    raise
+                # A browser reconnects with this id, which is the beginning of the next queue of that name.
+                yield event(msgspec.json.encode(problem_of(failure)).decode(), "error", "0:0")
+                return
             for piece in pieces(event(_text(each, body, mode), "", reading.cursor(each)) for each in messages):
                 yield piece
             if not messages:

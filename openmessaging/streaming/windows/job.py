@@ -171,7 +171,7 @@ class Job:
             began = time.monotonic()
             try:
                 is_active = bool(self._processor or self._claimed) or self._is_vacant(began)
-                self._busy_since = began
+                self._busy_since, only_loads = began, is_active and self._processor is None
                 has_more = is_active and self.step(began)
             except BaseException as failure:  # also a function's SystemExit, which would end this thread silently
                 pause = self._note(failure, pause)
@@ -179,6 +179,8 @@ class Job:
                 continue
             finally:
                 self._busy_since = None
+            if only_loads and has_more:  # the step that failed is yet to come
+                continue
             if self.failure is not None:
                 logger.info("window %s works again", self.definition.name)
             self.failure, pause = None, _WATCH

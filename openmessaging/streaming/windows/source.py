@@ -96,14 +96,14 @@ class Source:
         offsets, may_lose = info.offsets, not self._is_described and info.config.get("retention") != "consumed"
         self._is_described, held_back = True, dict(info.held_back)
         if len(offsets) < len(self.partitions):
-            raise self._gone(f"{self.queue} was made anew: it has fewer partitions than before")
+            raise self._replaced("it has fewer partitions than before")
         for number, (first, end) in enumerate(offsets):
             if number == len(self.partitions):
                 self.partitions.append(Partition(number, PartitionState(first, first)))
             partition = self.partitions[number]
             partition.end, partition.activity.is_held_back = end, number in held_back
             if partition.position > end:
-                raise self._gone(f"{self.queue} was made anew: partition {number} ends before {partition.position}")
+                raise self._replaced(f"partition {number} ends before {partition.position}")
             self._check_is_kept(partition, first)
             if may_lose and partition.last_stored_ms and first > max(partition.position, partition.read_to or 0):
                 text = "%s, partition %d: any messages at offsets %d to %d were deleted while the job was stopped"
@@ -208,7 +208,7 @@ class Source:
         except OMSRuntimeException as failure:
             if not is_stale(failure):
                 raise
-            raise self._gone(f"{self.queue} was made anew: {failure.reason.removeprefix(f'{self.queue}, ')}") from None
+            raise self._replaced(failure.reason.removeprefix(f"{self.queue}, ")) from None
 
     def _check_is_same(self, partition: Partition) -> None:
         """Compare the last message with the checkpoint, which works after a restart and on other systems too."""
@@ -217,7 +217,7 @@ class Source:
         last = partition.position - 1
         for chunk in chunks.read(self._driver, self.queue, partition.number, last, last + 1, may_shrink=True):
             if chunk.times != [partition.last_stored_ms]:
-                raise self._gone(f"{self.queue} was made anew: partition {partition.number} has other messages now")
+                raise self._replaced(f"partition {partition.number} has other messages now")
 
     @contextmanager
     def _needing(self, partition: int, start: int) -> Iterator[None]:
@@ -235,6 +235,10 @@ class Source:
     def _deleted(self, partition: int, start: int, first: int) -> OMSRuntimeException:
         text = f"{self.queue}, partition {partition}: offsets {start} to {first - 1} are needed, but deleted already"
         return self._gone(text)
+
+    def _replaced(self, sign: str) -> OMSRuntimeException:
+        step = f"If the store was restored, wait: the job goes on from its restored checkpoint. {self._restart}"
+        return error(1501, f"{self.queue} was made anew or restored: {sign}", next_step=step)
 
     def _gone(self, text: str) -> OMSRuntimeException:
         return error(1501, text, next_step=self._restart)

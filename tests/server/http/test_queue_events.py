@@ -60,6 +60,18 @@ def test_an_event_id_beyond_the_end_is_refused(client: httpx.Client, queue: str)
     assert "now ends at offset 1" in refused.text
 
 
+def test_a_stream_resumes_at_the_beginning_of_a_queue_that_was_made_again(node, client, queue) -> None:
+    send(client, queue, "old")
+    with following(node, f"/v1/queues/{queue}/events?start=earliest") as events:
+        assert [next(events)["id"] for _ in range(2)] == ["0:0", "0:1"]
+        client.delete(f"/v1/queues/{queue}")
+        last = next(events)
+    assert (last["event"], json.loads(last["data"])["code"]) == ("error", 1404)
+    send(client, queue, "first", "second")
+    with following(node, f"/v1/queues/{queue}/events?after={last['id']}") as events:
+        assert json.loads([next(events), next(events)][1]["data"])["text"] == "first"
+
+
 def test_every_message_comes_once_whoever_breaks_off(node: Serving, client: httpx.Client, queue: str) -> None:
     send(client, queue, *(str(number) for number in range(40)))
     seen: list[int] = []

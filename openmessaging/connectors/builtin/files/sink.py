@@ -147,6 +147,8 @@ class FileSink:
                 if part[0].offset == 0:  # perhaps of a queue that was deleted and created again
                     marker = f"{dataset.directory}/.owners/{name}.id"
                     self._claim(dataset, marker, str(part[0].born), {name}.intersection(dataset.names()))
+                if isinstance(part[0].offset, int):
+                    self._check_repeats(dataset, part)
                 if dataset.earlier:  # after a reset of the offsets, batches may end elsewhere than they did
                     for other in dataset.earlier.intersection(self._name(dataset, record) for record in part) - {name}:
                         self._location.remove(f"{dataset.directory}/{other}")
@@ -184,6 +186,22 @@ class FileSink:
             f"{dataset.directory} has files from another store, sink or queue of the same name, such as "
             f"{min(existing)}, which would be overwritten. Move them away, or set another `path`"
         )
+
+    def _check_repeats(self, dataset: Dataset, records: list[Record]) -> None:
+        """Note how far a partition is written, and refuse to replace a file with records that were sent after it."""
+        marker = f"{dataset.directory}/.owners/{dataset.prefix}{_escaped(records[0].partition)}{self._suffix}.end"
+        last, newest = -1, 0
+        with suppress(FileNotFoundError, ValueError), self._location.open(marker) as file:
+            last, newest = map(int, file.read().split())
+        others = {self._name(dataset, each) for each in records if each.offset <= last and each.born > newest}
+        if others and (taken := others.intersection(dataset.names())):
+            raise ConnectException(
+                f"{dataset.directory}/{min(taken)} would be overwritten with other records, as after a restore of the "
+                "store. Move it and the later files away, or set another `path`"
+            )
+        if records[-1].offset > last:
+            newest = max(newest, *(each.born for each in records))
+            self._location.write(marker, b"%d %d" % (records[-1].offset, newest), self._context.task)
 
     def _encode(self, records: list[Record], dataset: Dataset) -> bytes:
         if self._format == "parquet":
