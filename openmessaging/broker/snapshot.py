@@ -138,17 +138,17 @@ class _State(msgspec.Struct, array_like=True, gc=False):
 
 
 class _CheckedTransactions(_Transactions):
-    keys: msgspec.Raw  # type: ignore[assignment]
+    keys: list[tuple[str, list[msgspec.Raw]]]  # type: ignore[assignment]
 
 
 class _CheckedState(_State):
-    """What `check` loads. Decoding the deduplication keys would hold the GIL for longer than all else, and their values
-    come unchanged from operations that were read back."""
+    """What `check` loads. It decodes the deduplication keys one by one: all at once would hold the GIL for long."""
 
     transactions: _CheckedTransactions | None = None
 
 
 _STATE, _CHECKED = Format(_State), Format(_CheckedState)
+_decode_key = msgspec.msgpack.Decoder(tuple[str, Place]).decode
 
 
 def dump(state: State) -> bytes:
@@ -167,7 +167,10 @@ def check(data: bytes) -> bytes:
     """Return what `dump` wrote once it has been loaded again, so that no unreadable snapshot replaces a good one or
     lets the log be trimmed. Needs no lock. Raises OMSRuntimeException 1501."""
     try:
-        _load(State(), _CHECKED.decode_strictly(memoryview(data)[1:]))
+        _load(State(), stored := _CHECKED.decode_strictly(memoryview(data)[1:]))
+        for _, keys in stored.transactions.keys if stored.transactions else ():
+            for key in keys:
+                _decode_key(key)
     except Exception as cause:
         raise _unreadable(cause) from cause
     return data

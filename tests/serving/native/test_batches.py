@@ -7,6 +7,7 @@ import pytest
 from msgspec import msgpack
 
 from openmessaging import blocking
+from openmessaging.drivers.embedded.aio import EmbeddedDriver
 from openmessaging.model.batch import OWN_IDS, encode, encode_shared
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Record
@@ -17,6 +18,7 @@ from openmessaging.serving.native.batches import fitting, last_fitting, validate
 from openmessaging.serving.native.settings import Limits
 from openmessaging.wire import SendItem
 from openmessaging.wire.bodies import delivered_pieces
+from openmessaging.wire.operations import operation
 from tests.servers import memory, serving
 from tests.waiting import PATIENCE
 
@@ -101,6 +103,7 @@ def test_a_server_that_answers_with_more_is_asked_for_less(monkeypatch: pytest.M
         lambda self, request, value: self._answer(requests.Kind.RESULT, request, requests._encode([value])),
     )
     monkeypatch.setattr(link, "MAX_ANSWER_BYTES", 0)
+    monkeypatch.setattr(EmbeddedDriver, "read_page", lambda *_: operation("read_page", ()))  # 0.1.0 lacks it
 
     async def reading(url: str) -> None:
         import openmessaging as oms

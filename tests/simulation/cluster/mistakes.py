@@ -241,7 +241,7 @@ MISTAKES = {
     "send confirmed before the commit": Mistake("broker", LeaderStorage, "flush", _flushes_locally),
     "description without the read index": Mistake("broker", LeaderRunner, "confirm", _returns(None)),
     "leases end at a fail-over": Mistake("broker", ReplicatedStore, "promote", _followed_by(_releases_leases)),
-    "lease ids go on after a restore": Mistake("broker", store, "_disown_receipts", _returns(None)),
+    "lease ids go on after a restore": Mistake("broker", store, "_fence_after_restore", _returns(None)),
     "same gap in lease ids after each restore": Mistake(
         "broker", store, "skip_leases", lambda right, engine, _: right(engine, Random(0))
     ),
