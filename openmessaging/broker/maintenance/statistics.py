@@ -40,10 +40,12 @@ def _totals(queue: Queue) -> QueueTotals:
         stored += partition.visible
         gone += partition.start + partition.holes
     for group in queue.groups.values():
-        behind = 0
+        behind, at_rest = 0, group.is_at_rest()
         for cursor in group.cursors:  # `Group.lag` and `in_flight` in one go, without sorting what they add up
             if cursor.partition.visible > cursor.next:
                 behind += cursor.partition.visible - cursor.next
+            if at_rest:
+                continue
             if cursor.waiting:
                 behind += sum(span.end - span.start for span in cursor.waiting)
             if cursor.leases:

@@ -39,16 +39,15 @@ class Budget:
 
 
 class Gap:
-    """The offsets `[start, end)` in which a reader found all records left out, and the empty batch that says so.
+    """The offsets `[start, end)` in which a reader found all records left out.
 
-    Some clients ignore that batch and ask for the same offset again. The next read then goes on from `end`.
+    Some clients move on by one offset at most when they get no record. The next read still goes on from `end`.
     """
 
-    __slots__ = ("batch", "config", "end", "start")
+    __slots__ = ("config", "end", "start")
 
     def __init__(self) -> None:
         self.start = self.end = 0
-        self.batch: Sequence[bytes | memoryview] = ()
         self.config: object = None
         """The queue's settings at that time: another filter, or another queue, leaves out other records."""
 
@@ -79,7 +78,7 @@ class TopicReader:
         """Read from an offset, and yield the buffers of each batch. The first batch of a fetch may exceed the limits.
 
         A batch whose records are all left out has no buffers, since some clients cannot read empty ones. Only if no
-        record follows is the last of them given, so that the reader gets past.
+        record follows does one batch stand for them all, so that the reader gets past.
 
         With `aborted` the read ends at the last stable offset, and each aborted transaction that it meets is added: the
         producer id by the first offset.
@@ -88,11 +87,11 @@ class TopicReader:
         """
         _check_range(partition, offset)
         if offset < partition.start == partition.visible:
-            yield [batch.encode([], batch.Header(partition.start - 1))]
+            yield [_spanning(offset, partition.start)]
             return
         if gap.config is not partition.queue.config or not gap.start <= offset < gap.end:
-            gap.config, gap.start, gap.end, gap.batch = partition.queue.config, offset, offset, ()
-        offset = first = gap.end
+            gap.config, gap.start, gap.end = partition.queue.config, offset, offset
+        asked, offset, first = offset, gap.end, gap.end
         has_records, end = False, partition.high_watermark if aborted is None else partition.visible
         limit, work = min(budget.bytes + max_bytes, budget.max_bytes), min(budget.work + budget.work_each, _WORK)
         for entry in self._entries(partition, offset, end):
@@ -112,7 +111,7 @@ class TopicReader:
             budget.work += _BATCH_WORK
             if len(found) == batch.HEADER.size:
                 if not has_records:
-                    gap.end, gap.batch = offset, _placed(found, entry)
+                    gap.end = offset
                 yield ()
                 continue
             if budget.batches and budget.bytes + len(found) > limit:  # it has grown by its conversion
@@ -125,9 +124,9 @@ class TopicReader:
             if offset < entry.base_offset + entry.count:
                 budget.exhausted = True
                 break
-        if not has_records:
+        if not has_records and gap.end > asked:
             budget.bytes += batch.HEADER.size if gap.end > first else 0  # a repeated one ends no wait
-            yield gap.batch
+            yield [_spanning(asked, gap.end)]
 
     def batch_with(self, partition: Partition, entry: IndexEntry, start: int, end: int) -> tuple[bytes, memoryview]:
         """A batch with at least its records from `start` to `end`, as buffers. Raises KafkaError as `fetch`."""
@@ -249,6 +248,15 @@ def _check_range(partition: Partition, offset: int) -> None:
     start = 0 if partition.queue.compact and partition.queue.topic is None else partition.start
     if not start <= offset <= partition.end:
         raise KafkaError(Error.OFFSET_OUT_OF_RANGE)
+
+
+def _spanning(offset: int, end: int) -> bytes:
+    """A batch that moves a reader from its offset to `end`, as one whose last records were compacted away.
+
+    It has a blank record just before that offset, which clients drop: an empty batch sends kafka-go back to offset 1.
+    """
+    base, records = (offset - 1, [KafkaRecord(0, -1, None, None)]) if offset else (0, [])
+    return batch.encode(records, batch.Header(base, last_delta=min(end - base, 1 << 31) - 1))
 
 
 def _placed(found: memoryview, entry: IndexEntry) -> tuple[bytes, memoryview]:

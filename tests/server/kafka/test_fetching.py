@@ -105,11 +105,12 @@ def test_a_reader_that_ignores_empty_batches_gets_past_expired_messages(served, 
     monkeypatch.setattr(reader, "_WORK", 20)
     for value in [b""] * 11 + [b"live", b"", b"live", b"", b""]:
         store(served, [Record(value, headers=None if value else {"expireTime": 2})], EXPIRES)
-    assert [counts(wire.fetch("t", offset)) for offset in (0, 0, 0, 14, 14)] == [[0], [0], [1, 1], [0], [0]]
+    assert [counts(wire.fetch("t")) for _ in range(3)] == [[0], [0], [1, 1]]
+    assert wire.values("t", 14) == wire.values("t", 14) == {13: None}
     wire.send(fetch("t", 14, min_bytes=1, max_wait_ms=LONG_MS))
     until(lambda: waits(served))
     store(served, [Record(b"next")])
-    assert counts(wire.receive().responses[0].partitions[0]) == [1]
+    assert [*records_in(wire.receive().responses[0].partitions[0].records)] == [16]
 
 
 def test_another_filter_gives_what_the_last_left_out(wire, native):

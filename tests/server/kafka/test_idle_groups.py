@@ -9,6 +9,8 @@ from openmessaging.broker.maintenance.figures import StoreFigures
 from openmessaging.broker.topics import group_expiry
 from openmessaging.model.kafka.errors import Error
 from openmessaging.server.kafka import messages as m
+from openmessaging.testing.servers import LocalCluster
+from tests.released import THIRD, released
 from tests.runtime.threads.quick import connect
 from tests.server.kafka.conftest import KAFKA
 from tests.server.kafka.test_cluster import Brokers
@@ -64,6 +66,29 @@ def test_the_next_leader_goes_on_counting(tmp_path):
         assert left_on(nodes.running[nodes.leader()], 0) == {"g"}
         nodes.transfer(successor := nodes.follower())
         assert left_on(nodes.running[successor], 8) == set()
+
+
+@pytest.mark.slow
+def test_a_node_of_0_3_follows_the_notes_and_forwards_in_both_directions(tmp_path):
+    def groups(node):
+        with Wire(node.bootstrap_servers) as wire:
+            return [each.group_id for each in wire.call(m.ListGroupsRequest()).groups]
+
+    cluster = LocalCluster(2, tmp_path, kafka=True, settings={"election_timeout": 3})
+    old, new = cluster.nodes.values()
+    old.environment["PYTHONPATH"] = str(released(THIRD))
+    new.environment["OMS_SERVE_KAFKA_OFFSETS_RETENTION"] = "1"
+    with cluster:
+        cluster.transfer(new)
+        with Wire(old.bootstrap_servers) as follower, connect(new.url) as native:
+            assert follower.create("t").error_code == 0
+            native.create_pull_consumer("t", "native").start()
+        with Wire(new.bootstrap_servers) as wire:
+            until(lambda: wire.commit("native", "t", 0) == wire.commit("abandoned", "t", 0) == 0)
+        until(lambda: groups(new) == ["native"])
+        cluster.transfer(old)
+        with Wire(new.bootstrap_servers) as follower:
+            assert ([*follower.topics()], groups(old)) == (["t"], ["native"])
 
 
 def test_native_groups_share_groups_and_offsets_of_an_open_transaction_stay(tmp_path):

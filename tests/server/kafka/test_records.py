@@ -136,4 +136,4 @@ def test_a_reader_gets_past_records_that_the_queues_filter_rejects(wire, native)
     wire.produce("t", batch(b"no", b"no"))
     assert wire.values("t") == {1: None}
     last = header_of(b"".join(wire.fetch("t", 3).records))
-    assert (last.base_offset, last.last_delta, last.count) == (3, 1, 0)
+    assert (last.base_offset, last.last_delta, last.count) == (2, 2, 1)  # kafka-go needs a record, and drops this
