@@ -96,6 +96,7 @@ class Runner:
         self._acks: dict[int, list[int]] = {}
         self.receivers = ReceiverWakeups()
         """By group id."""
+        engine.awaited = self.receivers.waiting
         self.readers = Wakeups()
         """By partition id."""
         self.assigned: set[tuple[str, str]] = set()
