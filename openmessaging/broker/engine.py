@@ -77,7 +77,7 @@ class Engine(State):
         self.limits = limits or Limits()
         self.timers = timers or TimerIndex(None, "")
         self.timers.delayed_partitions = self
-        self._random = random.random
+        self.random = random.random
 
     def snapshot(self) -> bytes:
         """The hard state; equal states give equal bytes. Write it only when the log is durable up to here, and after
@@ -151,11 +151,11 @@ class Engine(State):
 
     def decide_open_producer(self, now_ms: int, name: str) -> Entry:
         """Open a named producer: see `transactions.open_producer`."""
-        return transactions.open_producer(self, now_ms, name, self._random())
+        return transactions.open_producer(self, now_ms, name, self.random())
 
     def decide_create_schedule(self, now_ms: int, spec: ScheduleSpec, replace: bool) -> Entry | None:
         """Create a schedule: see `schedules.decide_create`."""
-        return schedules.decide_create(self, now_ms, spec, replace, self._random())
+        return schedules.decide_create(self, now_ms, spec, replace, self.random())
 
     def decide_receive(
         self,
@@ -475,7 +475,7 @@ class Engine(State):
                 return count
             if dead_letters.damaged != wanted:
                 spans = dead_letters.damaged  # retry these, so that nothing is lost or blocked
-        wait_ms = lease.group.backoff_ms(lease.attempt, self._random()) if delay is None else int(delay * 1000)
+        wait_ms = lease.group.backoff_ms(lease.attempt, self.random()) if delay is None else int(delay * 1000)
         draft.operations.append(Retry(lease.id, spans, draft.now_ms + wait_ms))
         return count
 

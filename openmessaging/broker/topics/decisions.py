@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
 from openmessaging.broker import entry as ops
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import AnyOperation, Entry, Placed
@@ -16,6 +18,8 @@ from openmessaging.model.batch import Batch
 from openmessaging.model.kafka.batch import TRANSACTIONAL, Header
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.model.spi import GroupConfig
+
+_ID_GAP = 1 << 30
 
 
 class Committed(NamedTuple):
@@ -31,8 +35,10 @@ def create_topic(
 ) -> Entry:
     """Create the queue `name` as a topic with `count` partitions. Raises as `Engine.decide_create_queue`."""
     _check_count(engine, count, 1)
-    created = engine.decide_create_queue(now_ms, name, count, {**config, "retention": "keep"})
-    return Entry(now_ms, [*created.operations, ops.PutTopic(engine.next_queue_id, topic, settings)])
+    [created] = engine.decide_create_queue(now_ms, name, count, {**config, "retention": "keep"}).operations
+    # The topic's UUID is made of the queue's id. A random gap tells it from those of other stores, in every release.
+    queue_id = engine.next_queue_id + int(engine.random() * _ID_GAP)
+    return Entry(now_ms, [replace(created, queue_id=queue_id), ops.PutTopic(queue_id, topic, settings)])
 
 
 def put_topic(

@@ -13,7 +13,6 @@ from openmessaging.server.config import address, listed
 if TYPE_CHECKING:
     from openmessaging.server.cluster.leadership import Leadership
 
-CLUSTER_ID = "openmessaging"
 _LINGER = 10.0
 """Seconds for which a new leader still lists dead brokers, as Kafka does. If its coordinator vanishes from the list
 before librdkafka has tried it again, sending offsets to a transaction hangs."""

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import base64
+import hashlib
 import secrets
 from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
@@ -44,6 +46,11 @@ class Topics:
         self._asked = self._confirmed = 0
         self._waiting: list[asyncio.Future[None]] = []
         self._producer_id, self._sequence = secrets.randbits(PRODUCER_BITS), 0
+
+    def cluster_id(self) -> str:
+        """The store's id in Kafka's form, a UUID in base64. It begins with a letter, as Kafka's tools need."""
+        digest = hashlib.sha256(self.runner.store_id().encode()).digest()
+        return base64.urlsafe_b64encode(b"o" + digest[:15]).decode().rstrip("=")
 
     def all(self) -> dict[str, Queue]:
         """The queues that Kafka's clients can use, by topic name."""

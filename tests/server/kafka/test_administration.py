@@ -209,3 +209,15 @@ def test_a_silent_member_is_removed(served, wire):
 def test_what_cannot_work_is_refused_at_the_start(sections, reason):
     with pytest.raises(OMSRuntimeException, match=reason):
         configure(config_of(memory(), **sections), Security())
+
+
+def test_cluster_and_topic_ids_differ_between_stores_and_outlast_a_restart(tmp_path):
+    def ids(store):
+        with serving(str(tmp_path / store), kafka=KAFKA) as server, Wire(server.node.kafka.bootstrap_servers) as wire:
+            wire.create("t")
+            found = wire.call(m.MetadataRequest(None))
+            return {found.cluster_id, bytes(found.topics[0].topic_id)}
+
+    first = ids("a")
+    assert ids("a") == first
+    assert not ids("b") & first

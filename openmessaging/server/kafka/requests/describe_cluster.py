@@ -5,7 +5,6 @@ from __future__ import annotations
 from openmessaging.model.kafka.errors import Error
 from openmessaging.server.kafka import authorized
 from openmessaging.server.kafka import messages as m
-from openmessaging.server.kafka.brokers import CLUSTER_ID
 from openmessaging.server.kafka.client import Client
 
 _BROKERS = 1
@@ -17,7 +16,9 @@ async def handle(client: Client, request: m.DescribeClusterRequest) -> m.Describ
         return m.DescribeClusterResponse(0, Error.MISMATCHED_ENDPOINT_TYPE, "this is a broker. Use bootstrap.servers")
     brokers = client.brokers()
     online = [m.DescribeClusterBroker(broker_id, *at) for broker_id, at in brokers.online.items()]
-    response = m.DescribeClusterResponse(cluster_id=CLUSTER_ID, controller_id=brokers.leader, brokers=online)
+    response = m.DescribeClusterResponse(
+        cluster_id=client.topics.cluster_id(), controller_id=brokers.leader, brokers=online
+    )
     if request.include_cluster_authorized_operations:
         response.cluster_authorized_operations = authorized.on_cluster(client)
     return response

@@ -14,7 +14,7 @@ from openmessaging.broker.topics import decisions
 from openmessaging.broker.topics.reader import LEADER_EPOCH
 from openmessaging.server.kafka import authorized, names, portability, settings
 from openmessaging.server.kafka import messages as m
-from openmessaging.server.kafka.brokers import CLUSTER_ID, Brokers
+from openmessaging.server.kafka.brokers import Brokers
 from openmessaging.server.kafka.client import Client
 from openmessaging.serving.security.grants import Action
 
@@ -23,7 +23,7 @@ async def handle(client: Client, request: m.MetadataRequest) -> m.MetadataRespon
     """Describe the given topics, or all."""
     brokers = client.brokers()
     online = [m.MetadataResponseBroker(broker_id, *at) for broker_id, at in brokers.online.items()]
-    response = m.MetadataResponse(0, online, CLUSTER_ID, brokers.leader)
+    response = m.MetadataResponse(0, online, client.topics.cluster_id(), brokers.leader)
     if request.include_cluster_authorized_operations:
         response.cluster_authorized_operations = authorized.on_cluster(client)
     describe = partial(_describe, client, request, brokers)
