@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from openmessaging.broker.atomic.idempotent import MAX_PRODUCERS
 from openmessaging.broker.draft import Limits
 from openmessaging.broker.replay.copies import MAX_KEPT
 from openmessaging.broker.routes.decisions import MAX_ROUTES
@@ -44,6 +45,12 @@ LIMITS = {
         Limit("as JSON over HTTP", sends.MAX_SEND_BYTES, "", "1413", True),
         Limit("number of messages", batch.MAX_MESSAGES, "", "1418"),
         Limit("number of messages as JSON over HTTP", messages.MAX_MESSAGES, "", "1418"),
+        Limit(
+            "named producers of a store; a mirror takes one per partition",
+            MAX_PRODUCERS,
+            "",
+            "one that has long sent nothing is forgotten (1409), a mirror's last",
+        ),
         Limit(
             "messages that wait in a producer",
             32 << 20,
