@@ -1074,6 +1074,52 @@ func (v *OutgoingBatch) Decode(r *Reader) {
 	r.require(seen, 3, "OutgoingBatch")
 }
 
+// Page: Messages that were read by offset, and what a reader must know to go on.
+type Page struct {
+	Deliveries []Delivery
+	History    string
+	First      int64
+	Partitions int64
+}
+
+// Encode writes v.
+func (v Page) Encode(w *Writer) {
+	w.Map(4)
+	w.Text("deliveries")
+	writeList(writeStruct[Delivery])(w, v.Deliveries)
+	w.Text("history")
+	w.Text(v.History)
+	w.Text("first")
+	w.Int(v.First)
+	w.Text("partitions")
+	w.Int(v.Partitions)
+}
+
+// Decode reads v.
+func (v *Page) Decode(r *Reader) {
+	*v = Page{}
+	var seen uint64
+	for range r.Map() {
+		switch string(r.TextBytes()) {
+		case "deliveries":
+			v.Deliveries = readList(readStruct[Delivery])(r)
+			seen |= 1 << 0
+		case "history":
+			v.History = r.Text()
+			seen |= 1 << 1
+		case "first":
+			v.First = r.Int()
+			seen |= 1 << 2
+		case "partitions":
+			v.Partitions = r.Int()
+			seen |= 1 << 3
+		default:
+			r.Skip(1)
+		}
+	}
+	r.require(seen, 4, "Page")
+}
+
 // Placement: The location of a stored batch. base_offset is that of its first message, or -1 if the system
 // reports none.
 type Placement struct {
@@ -3635,4 +3681,37 @@ func (v *CloseMailboxCall) Encode(w *Writer) {
 // DecodeResult reads the result.
 func (v *CloseMailboxCall) DecodeResult(r *Reader) {
 	v.Result = r.Any()
+}
+
+// ReadPageCall: Read as read, after checking the history of the reader's last page. With 0 messages it only
+// checks.
+type ReadPageCall struct {
+	Destination string
+	Partition   int64
+	Offset      int64
+	MaxMessages int64
+	Wait        float64
+	History     string
+	Result      Page
+}
+
+// Traits describes the operation.
+func (*ReadPageCall) Traits() Traits {
+	return Traits{"read_page", true, 0, ""}
+}
+
+// Encode writes the arguments.
+func (v *ReadPageCall) Encode(w *Writer) {
+	w.Array(6)
+	w.Text(v.Destination)
+	w.Int(v.Partition)
+	w.Int(v.Offset)
+	w.Int(v.MaxMessages)
+	w.Float(v.Wait)
+	w.Text(v.History)
+}
+
+// DecodeResult reads the result.
+func (v *ReadPageCall) DecodeResult(r *Reader) {
+	v.Result.Decode(r)
 }

@@ -1007,6 +1007,34 @@ func (v *CloseMailboxCall) EncodeResult(w *Writer) {
 	w.Any(v.Result)
 }
 
+// Decode reads the arguments.
+func (v *ReadPageCall) Decode(r *Reader) {
+	*v = ReadPageCall{}
+	for i := range r.fields(4) {
+		switch i {
+		case 0:
+			v.Destination = r.Text()
+		case 1:
+			v.Partition = r.Int()
+		case 2:
+			v.Offset = r.Int()
+		case 3:
+			v.MaxMessages = r.Int()
+		case 4:
+			v.Wait = r.Float()
+		case 5:
+			v.History = r.Text()
+		default:
+			r.Skip(1)
+		}
+	}
+}
+
+// EncodeResult writes the result.
+func (v *ReadPageCall) EncodeResult(w *Writer) {
+	v.Result.Encode(w)
+}
+
 // newCall returns an empty call.
 func newCall(name string) call {
 	switch name {
@@ -1108,6 +1136,8 @@ func newCall(name string) call {
 		return new(OpenMailboxCall)
 	case "close_mailbox":
 		return new(CloseMailboxCall)
+	case "read_page":
+		return new(ReadPageCall)
 	}
 	return nil
 }
