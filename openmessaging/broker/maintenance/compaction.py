@@ -159,11 +159,12 @@ class Compactor(Rounds):
 
 
 def _cleanable_end(runner: Runner, partition: Partition) -> int:
-    """The end of a pass: not past any open view, and in a topic before the newest batch and the minimum lag."""
+    """The end of a pass: not past any open view, and in a topic before a last marker and the minimum lag."""
     with runner.lock:
         topic, end = partition.queue.topic, partition.visible
         if topic is not None:
-            end -= 1
+            if partition.transactions.end >= end:  # Kafka's readers need the last marker to reach the end
+                end -= 1
             if lag_ms := int(topic.settings.get("min.compaction.lag.ms", 0)):
                 end = min(end, runner.live.stored_before(partition, runner.clock.now_ms() - lag_ms))
         if (seen := runner.views.earliest_end(partition.id, runner.clock.monotonic())) is not None:

@@ -28,7 +28,6 @@ FAILING = {
     "test_elect_leaders": "ElectLeaders is not served",
     "test_kafka_version_infer": "from the versions of the requests it infers Kafka 3.8, not 4.3",
     "test_list_config_resources": "ListConfigResources is not served",
-    "test_list_partition_reassignments": "ListPartitionReassignments is not served",
 }
 SKIPPED = {"test_kafka_consumer_offsets_for_time_old": "it is for Kafka before 0.10.1"}
 
