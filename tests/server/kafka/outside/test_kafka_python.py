@@ -22,7 +22,7 @@ FAILING = {
     "test_alter_replica_log_dirs": "AlterReplicaLogDirs is not served",
     "test_create_describe_delete_acls": "there are no ACLs, as on Kafka without an authorizer",
     "test_create_partitions": "it assigns them to broker 0, and this one is 1",
-    "test_describe_metadata_quorum": "DescribeQuorum is not served",
+    "test_describe_metadata_quorum": "the client needs a field of DescribeQuorum 2, and 0 and 1 are served",
     "test_describe_topic_partitions": "DescribeTopicPartitions is not served",
     "test_describe_topic_partitions_pagination": "DescribeTopicPartitions is not served",
     "test_elect_leaders": "ElectLeaders is not served",
