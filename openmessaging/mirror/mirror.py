@@ -166,7 +166,7 @@ class _Start(NamedTuple):
     is_new: bool
     reader: Reader
     history: str
-    """The one that is saved with the position."""
+    """The one that the target has with its last message, if any."""
 
 
 class _Run:
@@ -198,7 +198,7 @@ class _Run:
         self._browses = Capability.BROWSE in source.capabilities
         self._positions: dict[int, int] = {}
         """By partition, the offset before which all is in the target."""
-        self._ends: list[int] = []
+        self._ends: dict[int, int] = {}
         """The end of each partition when the source was last described."""
         self._numbers = self._browses and Capability.UNIQUE in target.capabilities
 
@@ -240,7 +240,7 @@ class _Run:
         async with asyncio.TaskGroup() as group:
             while True:
                 info = await self._source.describe_queue(self._queue)
-                self._ends = [end for _, end in info.offsets]
+                self._ends.update(enumerate(end for _, end in info.offsets))
                 # A partition that was added since the mirror began has only messages from after its start.
                 if not self._start.startswith("ts:") and (self._positions or await self._has_begun(info)):
                     begin = "earliest"
@@ -299,7 +299,8 @@ class _Run:
                 if gaps is not None and position < known_end:
                     gaps += await self._gap(number, position, [known_end], end if is_new else 0)
                     position = self._positions[number] = known_end
-                    self._note(number, position, history)
+                    await self._read(reader, position, 0.0)  # its history now covers them
+                    self._note(number, position, reader.history, follows=history)
                 if self._follow:
                     continue
                 break
@@ -329,10 +330,10 @@ class _Run:
                     raise
                 await asyncio.sleep(WAIT)
 
-    def _note(self, number: int, position: int, history: str) -> None:
+    def _note(self, number: int, position: int, history: str, follows: str = "") -> None:
         """Save a position in the file. A mirror whose target has the positions works without one."""
         with suppress(OSError) if self._numbers else nullcontext():
-            self._state.save(self._queue, number, position, history)
+            self._state.save(self._queue, number, position, history, follows)
 
     async def _has_begun(self, info: QueueInfo) -> bool:
         """Whether an earlier run has left a position in some partition."""
@@ -346,15 +347,16 @@ class _Run:
     async def _position(self, info: QueueInfo, number: int, start: str) -> _Start:
         first, end = info.offsets[number]
         producer, mark = None, self._state.mark(self._queue, number)
-        reached, history = (None, "") if mark is None else (mark.position, mark.history)
+        reached, history, follows = (None, "", "") if mark is None else (mark.position, mark.history, mark.follows)
+        stored = ""
         # The target has a position only with a message, so the file has the start until then.
         keeps_start = self._start == "latest" or self._start.startswith("offset:")
         if self._numbers:
             producer, mark = await self._producers.open(number), None
             if (last := producer.sequences.get(self._queue)) is not None:
-                stored = producer.metadata.get(self._queue)
-                passed = (reached or 0) if stored == history else 0  # offsets without a message after that one
-                reached, history = max(last + 1, passed), stored or history
+                stored = producer.metadata.get(self._queue, "")
+                if not stored or stored != follows:
+                    reached, history = last + 1, stored or history
             elif not (keeps_start and self._was_there):
                 reached = None
         if reached is None:
@@ -362,7 +364,7 @@ class _Run:
             reader = await self._reader(number, begin, "")
             if producer is None or keeps_start:
                 self._note(number, begin, reader.history)
-            return _Start(producer, begin, None, True, reader, reader.history)
+            return _Start(producer, begin, None, True, reader, "")
         if reached > end:
             text = f"{self._queue}, partition {number} ends at {end}, the mirror {self._name!r} was at {reached}"
             raise error(1418, text, next_step="It is another queue than before: give the mirror another --name")
@@ -370,7 +372,7 @@ class _Run:
             text = f"{self._queue} is not in the target any more, the mirror {self._name!r} was at {reached}"
             raise error(1418, text, next_step="Give the mirror another --name to begin anew")
         reader = await self._reader(number, reached, history)
-        return _Start(producer, reached, None if mark is None else mark.at_ms, False, reader, history)
+        return _Start(producer, reached, None if mark is None else mark.at_ms, False, reader, stored)
 
     async def _reader(self, number: int, position: int, history: str) -> Reader:
         """A reader of a partition that has checked a saved history. Raises OMSRuntimeException 1418."""

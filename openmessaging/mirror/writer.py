@@ -34,6 +34,8 @@ class Mark(msgspec.Struct, frozen=True):
     """When it was saved; all later messages were sent after this time."""
     history: str = ""
     """What tells the source's queue from another of its name."""
+    follows: str = ""
+    """The history that was stored with the last message, if the position has since passed offsets without one."""
 
 
 class State:
@@ -53,9 +55,9 @@ class State:
         """The checkpoint of a partition of a queue (full name); None before the first `save`."""
         return self._queues.get(queue, {}).get(number)
 
-    def save(self, queue: str, number: int, position: int, history: str = "") -> None:
+    def save(self, queue: str, number: int, position: int, history: str = "", follows: str = "") -> None:
         """Record that all messages of a partition before a position are in the target."""
-        self._queues.setdefault(queue, {})[number] = Mark(position, time.time_ns() // 1_000_000, history)
+        self._queues.setdefault(queue, {})[number] = Mark(position, time.time_ns() // 1_000_000, history, follows)
         ownership.make_directories(str(self.path.parent))
         beside = self.path.with_name(self.path.name + ".new")
         with open(beside, "wb", opener=lambda path, flags: ownership.open_file(path, flags, 0o666)) as file:
