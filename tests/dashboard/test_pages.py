@@ -35,7 +35,7 @@ def search(page, label: str, text: str) -> None:
 def test_the_overview_moves(visit):
     page = visit()
     expect(page.get_by_role("heading", name="Overview")).to_be_visible()
-    expect(page.get_by_text("live")).to_be_visible()
+    expect(page.get_by_text("live", exact=True)).to_be_visible()
     stored = page.locator(".tile", has_text="Stored").locator("dd")
     expect(stored).to_have_text(re.compile(r"^[1-9][\d,.]*/s$"))
     plot = page.get_by_role("img", name=re.compile("Messages per second.*stored: [1-9]"))
