@@ -18,8 +18,14 @@ _SWITCH = 0.0002
 would add tens of ms to a request while maintenance reads a segment."""
 
 
-def _addresses(context: click.Context, option: click.Parameter, given: Sequence[str]) -> list[tuple[str, int] | None]:
-    return [address(context, option, each.strip()) for text in given for each in text.split(",")]
+def _addresses(context: click.Context, option: click.Parameter, given: Sequence[str]) -> list[tuple[str, int]]:
+    """The addresses of a repeated option. As with other options, a later one overrides one of the same port."""
+    found: list[tuple[str, int]] = []
+    for text in given:
+        more = [at for each in text.split(",") if (at := address(context, option, each.strip()))]
+        ports = {port for _, port in more if port}
+        found = [each for each in found if each[1] not in ports] + more
+    return found
 
 
 @click.command("serve")

@@ -221,3 +221,8 @@ def test_cluster_and_topic_ids_differ_between_stores_and_outlast_a_restart(tmp_p
     first = ids("a")
     assert ids("a") == first
     assert not ids("b") & first
+
+
+def test_a_later_flag_for_the_same_port_overrides_the_earlier():
+    flags = ["--kafka", "9092", "--kafka", "9093", "--kafka", "localhost:9092"]
+    assert serve.command.make_context("serve", flags).params["kafka"] == [("127.0.0.1", 9093), ("localhost", 9092)]
