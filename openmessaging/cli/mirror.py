@@ -18,6 +18,7 @@ from openmessaging.cli.output import print_json
 from openmessaging.mirror.mirror import Mirror
 from openmessaging.mirror.plan import Plan
 from openmessaging.model.access_point import resolve
+from openmessaging.model.spi import Capability
 from openmessaging.model.url_options import with_options
 from openmessaging.runtime.aio.access_point import connect
 from openmessaging.runtime.positions import as_text
@@ -70,10 +71,8 @@ def command(
     Messages keep their ids, times, keys, properties, headers and order. Before it begins, the command lists what TO
     cannot represent. The same command continues where the last one ended, even if that was killed.
     """
-    digest = hashlib.sha256(f"{_identity(source)} {_identity(target)}".encode()).hexdigest()[:12]
-    file = state or user_data() / "mirrors" / f"{name or digest}.json"
     begin = as_text(position(start))
-    copied, said = asyncio.run(_mirror(source, target, queues, not once, begin, name or digest, file, yes))
+    copied, said = asyncio.run(_mirror(source, target, queues, not once, begin, name, state, yes))
     if as_json:
         print_json({"copied": copied, "losses": said})
     else:
@@ -95,12 +94,24 @@ def _identity(where: str) -> str:
 
 
 async def _mirror(
-    source: str, target: str, queues: tuple[str, ...], follow: bool, start: str, name: str, state: Path, yes: bool
+    source: str,
+    target: str,
+    queues: tuple[str, ...],
+    follow: bool,
+    start: str,
+    name: str | None,
+    state: Path | None,
+    yes: bool,
 ) -> tuple[int, list[str]]:
+    digest = hashlib.sha256(f"{_identity(source)} {_identity(target)}".encode()).hexdigest()[:12]
     here, ours, _ = connection(source, False)
     there, theirs, _ = connection(target, True)
     async with connect(here, ours) as begin, connect(there, theirs) as end:
-        mirror = Mirror(begin, end, name=name, state=state, start=start, follow=follow)
+        # A target that has the positions keeps mirrors of one name apart, so their files must be apart too.
+        in_target = Capability.BROWSE in begin.capabilities and Capability.UNIQUE in end.capabilities
+        stem = f"{name}.{digest}" if name and in_target else name or digest
+        state = state or user_data() / "mirrors" / f"{stem}.json"
+        mirror = Mirror(begin, end, name=name or digest, state=state, start=start, follow=follow)
         plan = await mirror.plan(queues)
         if not plan.is_lossless:
             for line in losses(plan):

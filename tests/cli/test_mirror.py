@@ -16,7 +16,8 @@ from tests.waiting import until
 
 
 @pytest.fixture
-def target(tmp_path: Path) -> str:
+def target(tmp_path: Path, monkeypatch) -> str:
+    monkeypatch.setattr(module, "user_data", lambda: tmp_path / "data")
     return f"oms:embedded://{tmp_path}/target"
 
 
@@ -29,6 +30,14 @@ def test_a_queue_moves(oms_cli: Oms, target: str) -> None:
     assert oms_cli("receive", "orders", "--peek", "--url", target).stdout == "a\nb\nc\nd\n"
     assert oms_cli.json("mirror", oms_cli.url, target, "--name", "other", "--from", "latest")["copied"] == 0
     assert oms_cli.error("mirror", oms_cli.url, target, "--queues", "nowhere")["code"] == 1404
+
+
+def test_mirrors_of_one_name_to_two_targets_each_keep_their_start(oms_cli: Oms, target: str) -> None:
+    copied = []
+    for url in (target, f"{target}-2") * 2:
+        oms_cli("send", "orders", "a")
+        copied.append(oms_cli.json("mirror", oms_cli.url, url, "--name", "same", "--from", "latest")["copied"])
+    assert copied == [0, 0, 2, 2]
 
 
 def test_what_is_lost_is_asked_about(oms_cli: Oms, target: str) -> None:
