@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -35,7 +36,7 @@ PATIENT = {"OPERATION_TIMEOUT": int(PATIENCE * 1000)}
 since_second = pytest.mark.parametrize("then", since(SECOND), indirect=True)
 older_ones_at_night = pytest.mark.parametrize("then", since(SECOND, costly=True), indirect=True)
 
-ADDED_AFTER_THIRD: list[str] = []
+ADDED_AFTER_THIRD = ["RecordDeduplication.metadata", "Recent.metadata"]  # it may pass over these, as tested below
 """Structs and fields that a store keeps and 0.3.0 does not know."""
 ADDED_IN_THIRD = [
     *("Skip.reserved", "_State.reserved"),  # 0.2.0 may pass over these; all others raise the format
@@ -59,6 +60,20 @@ def test_a_store_keeps_the_shapes_of_the_releases() -> None:
     assert shapes(ROOT, *ADDED_AFTER_THIRD, *ADDED_IN_THIRD) == second
     if second["shapes"] != first["shapes"]:
         assert all(new > old for new, old in zip(second["formats"], first["formats"], strict=True))
+
+
+@pytest.mark.parametrize("from_log", [False, True])
+def test_a_release_passes_over_a_mirrors_history_and_keeps_its_position(tmp_path: Path, from_log: bool) -> None:
+    """A higher format would stop a cluster's older nodes as soon as a mirror wrote to it."""
+    source, target = tmp_path / "source", tmp_path / "target"
+    for number, sources in enumerate((ROOT, released(THIRD), ROOT)):
+        with blocking.connect(source) as mq:
+            mq.send("q", str(number))
+        oms(sources, "mirror", str(source), str(target), "--state", str(tmp_path / "state"))
+        if from_log:
+            shutil.rmtree(target / "snapshots")
+    with blocking.connect(target) as mq:
+        assert [each.text for each in mq.resource_manager().browse("q")] == ["0", "1", "2"]
 
 
 STUCK = """
