@@ -330,7 +330,7 @@ class Group:
         return sum(ranges.size(lease.left) for cursor in self.cursors for lease in cursor.leases.values())
 
     def is_at_rest(self) -> bool:
-        """Whether no message is in flight or waits, so that each cursor is only an offset."""
+        """Whether the group has no message in flight and none waiting for a retry."""
         return not [cursor for cursor in self.cursors if cursor.leases or cursor.waiting._starts]
 
     def may_have_more(self) -> bool:

@@ -34,7 +34,7 @@ from openmessaging.model.spi import GroupConfig
 _SLACK = 1_000
 """Stale lease deadlines tolerated before the heap is rebuilt."""
 _MANY_GROUPS = 8
-"""From so many groups of a queue on, it pays to look only at those whose consumers wait."""
+"""The number of groups in a queue from which a send checks only those with waiting consumers."""
 
 
 class State:

@@ -166,7 +166,7 @@ class _Start(NamedTuple):
     is_new: bool
     reader: Reader
     history: str
-    """The one that the target has with its last message, if any."""
+    """The source's `Page.history` that was stored in the target with the last copied message, if any."""
 
 
 class _Run:

@@ -33,7 +33,7 @@ class Mark(msgspec.Struct, frozen=True):
     at_ms: int
     """When it was saved; all later messages were sent after this time."""
     history: str = ""
-    """What tells the source's queue from another of its name."""
+    """The token that detects a recreated or restored source queue."""
     follows: str = ""
     """The history that was stored with the last message, if the position has since passed offsets without one."""
 

@@ -448,7 +448,7 @@ def _messages(deliveries: list[Delivery]) -> list[tuple[Delivery, int, Record]]:
 
 
 def _memory(engine) -> int:
-    """The bytes of an engine's objects, without its view of the log, whose caches have limits of their own."""
+    """The memory that the broker's state uses, in bytes, without its bounded read caches."""
     seen, left, size = {id(engine.contents)}, [engine], 0
     while left:
         if id(each := left.pop()) not in seen and not callable(each):

@@ -40,7 +40,7 @@ def checked(history: str, store_id: str, queue: Queue, number: int, contents: St
 
 
 def written(store_id: str, queue: Queue, end: int, stored_ms: int) -> str:
-    """A history as readers keep it. Mirrors store it, so the form stays."""
+    """Encode the token that a reader sends with its next read. Mirrors store it, so its format must not change."""
     return f"{store_id}-{queue.id}-{end}-{stored_ms}"
 
 

@@ -16,13 +16,13 @@ from openmessaging.broker.state import State
 from openmessaging.model.spi import GroupConfig
 
 NOTE = "\0"
-"""Begins the key of a note. The id of the store's group follows."""
+"""The prefix of the key under which a group's expiry state is stored. The group's numeric id follows."""
 _NATIVE = {"native": ""}
 _UNCHANGED = GroupConfig()
 
 
 def candidates(state: State) -> list[int]:
-    """The ids to check: of all groups, and of deleted ones that have left a note."""
+    """The ids of all groups, and of deleted groups whose expiry state is still stored."""
     keys = [key[1:] for key in state.group_settings if key.startswith(NOTE)]
     return sorted({*state.groups, *(int(key) for key in keys if key.isdecimal())})
 
@@ -30,7 +30,7 @@ def candidates(state: State) -> list[int]:
 def check(
     state: State, now_ms: int, ids: Iterable[int], retention_ms: int | None, in_use: Container[str] = ()
 ) -> Entry:
-    """Note or delete some of the `candidates`. The entry has no operations if nothing changes.
+    """Mark groups as idle, and delete expired ones. The entry has no operations if nothing changes.
 
     Args:
         state: the store's state.

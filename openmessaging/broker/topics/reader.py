@@ -39,7 +39,7 @@ class Budget:
 
 
 class Gap:
-    """The offsets `[start, end)` in which a reader found all records left out.
+    """A range of offsets `[start, end)` with no record to deliver, such as expired or filtered ones.
 
     Some clients move on by one offset at most when they get no record. The next read still goes on from `end`.
     """
@@ -49,7 +49,7 @@ class Gap:
     def __init__(self) -> None:
         self.start = self.end = 0
         self.config: object = None
-        """The queue's settings at that time: another filter, or another queue, leaves out other records."""
+        """The queue's settings when the range was found. A new filter makes the range invalid."""
 
 
 class TopicReader:

@@ -35,7 +35,7 @@ class Message(msgspec.Struct, gc=False):
 
 
 class Encoded(list[Any]):
-    """An array whose items are the bytes of structs that were written before."""
+    """An array of structs that are already encoded."""
 
 
 class Wire(NamedTuple):

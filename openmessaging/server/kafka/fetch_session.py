@@ -73,7 +73,7 @@ class FetchSession:
         return self._size > 0
 
     def update(self, request: m.FetchRequest) -> None:
-        """Take over a request's partitions and offsets. Raises KafkaError, after which clients name all again."""
+        """Update the session from a fetch request. Raises KafkaError, after which the client sends a full fetch."""
         if request.session_epoch <= 0:
             self.id = 0 if request.session_epoch else secrets.randbelow(_MAX_INT) + 1
             before, self.topics = self.topics, {}
@@ -163,7 +163,7 @@ class FetchSession:
         del self._due[fetched]
 
     def served(self, fetched: Fetched) -> None:
-        """Put a partition behind those that have got nothing."""
+        """Move a partition that has returned records to the end of the fetch order."""
         self._due[fetched] = self._due.pop(fetched)
 
     def clear(self) -> None:
