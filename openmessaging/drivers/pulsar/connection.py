@@ -185,7 +185,7 @@ class Connection:
             )
         if status >= 300:
             failure = refused(status, text.decode(errors="replace"))
-            if status in (502, 503, 504) or any(words in failure.reason for words in TRANSIENT):
+            if status in (502, 503, 504) or TRANSIENT.search(text):
                 raise _NotNow from failure
             raise failure
         try:

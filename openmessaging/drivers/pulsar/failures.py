@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import Any
 
 import pulsar
@@ -55,15 +56,18 @@ _CODES = {
 }
 MOVING = ("ConnectError", "Timeout", "ServiceUnitNotReady", "NotConnected", "LookupError")
 """The client's errors while a topic has no owner."""
-TRANSIENT = ("non-faulty bookies", "unable to persist", "Connection refused", "Could not complete the operation")
-"""Errors of a broker whose bookies have just started, or that passed a request on to a dead broker."""
+TRANSIENT = re.compile(
+    b"non-faulty bookies|unable to persist|Connection refused|Could not complete the operation|BadVersionException"
+)
+"""Errors that pass: bookies have just started, a request went on to a dead broker, or two writes of metadata raced."""
 _UNREACHABLE = (Code.SERVICE_NOT_AVAILABLE, "Check that the brokers run and can be reached")
 
 
 def refused(status: int, text: str) -> OMSRuntimeException:
     """Translate an error response of the admin API."""
     try:
-        reason = str(json.loads(text)["reason"])
+        # An unexpected error comes with a banner and a Java stack trace for each broker that it passed.
+        reason = str(json.loads(text)["reason"]).partition("\nStacktrace:")[0].rpartition("\nMessage: ")[2].strip()
     except (ValueError, KeyError, TypeError):
         reason = text[:200] if text and not text.startswith("<") else f"status {status}"
     codes = {

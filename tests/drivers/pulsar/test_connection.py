@@ -26,6 +26,27 @@ async def test_a_request_passes_a_dead_broker_and_waits_for_the_topics_new_owner
             await connection.close()
 
 
+async def test_a_write_that_raced_with_the_brokers_own_is_repeated_and_other_errors_are_one_line():
+    def unexpected(text):
+        for _ in range(2):  # the partition's owner, and the broker that was asked
+            text = (
+                f"\n --- An unexpected error occurred in the server ---\n\nMessage: {text}\n\nStacktrace:\n\n\tat a.b"
+            )
+        return 500, {}, {"reason": text}
+
+    raced = unexpected("MetadataStoreException$BadVersionException: Version mismatch, actual=2, expect=1")
+    answers = [raced, raced, (200, {}, "stored"), unexpected("the ledger is gone")]
+    with answering(lambda *_: answers.pop(0)) as broker:
+        connection = Connection(Address(broker.removeprefix("http://"), broker, "public", lambda: "token"))
+        connection.patience = 60.0
+        path = "persistent/public/default/t/subscription/g/properties"
+        assert await connection.admin("PUT", path, {}) == "stored"
+        with pytest.raises(OMSRuntimeException) as raised:
+            await connection.admin("PUT", path, {})
+        await connection.close()
+    assert raised.value.reason == "the ledger is gone"
+
+
 async def test_the_token_does_not_follow_a_redirect_to_a_login_page():
     asked = []
     with (
