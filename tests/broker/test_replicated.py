@@ -31,6 +31,7 @@ from tests.broker.harness import decide_trim
 from tests.broker.maintenance.test_compaction import TABLE, compact, put, stored, table
 from tests.broker.stores import QUEUE, bodies, code_of, config, content, failure_of, open_client, simulated
 from tests.broker.timers.test_delays import send_delayed
+from tests.platforms import WINDOWS
 from tests.released import ROOT, released, run
 
 OTHER = "default://other"
@@ -520,6 +521,7 @@ def test_a_members_directory_is_no_single_store(cluster, old):
     assert "oms serve --cluster" in failure_of(open_client, DIRECTORY, disk=cluster.nodes["b"].disk).next_step
 
 
+@pytest.mark.skipif(WINDOWS, reason="the first release cannot write this store there: it renames over an open index")
 def test_a_released_store_becomes_the_first_node(tmp_path):
     run(released(), str(ROOT / "tests/data/stores/write.py"), str(tmp_path))
     expected = json.loads((tmp_path / "expected.json").read_text())

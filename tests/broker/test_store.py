@@ -7,6 +7,7 @@ import os
 import random
 import shutil
 
+import psutil
 import pytest
 
 from openmessaging.broker.store import StoreOptions, open_memory, open_store
@@ -29,6 +30,7 @@ from tests.broker.stores import (
     records,
     simulated,
 )
+from tests.platforms import WINDOWS
 
 
 def state(client: Client) -> bytes:
@@ -218,16 +220,16 @@ def test_a_close_that_fails_lets_the_directory_go(tmp_path, monkeypatch):
 
 
 def test_nothing_stays_open(tmp_path):
-    if not os.path.isdir("/proc/self/fd"):
-        pytest.skip("no /proc: open files cannot be counted here")
+    count = (lambda: 0) if WINDOWS else psutil.Process().num_fds
     gc.collect()  # what other tests left open
-    before = len(os.listdir("/proc/self/fd"))
+    before = count()
     for _ in range(3):
         client = open_client(tmp_path, background=True)
         client.send("a")
         client.receive(client.join())
         client.close()
-    assert len(os.listdir("/proc/self/fd")) == before
+    assert count() == before
+    shutil.rmtree(tmp_path)  # Windows refuses while a file is open
 
 
 def test_memory_has_the_same_manners():
