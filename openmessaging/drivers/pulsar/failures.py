@@ -59,7 +59,7 @@ MOVING = ("ConnectError", "Timeout", "ServiceUnitNotReady", "NotConnected", "Loo
 TRANSIENT = re.compile(
     b"non-faulty bookies|unable to persist|Connection refused|Could not complete the operation|BadVersionException"
 )
-"""Errors that pass: bookies have just started, a request went on to a dead broker, or two writes of metadata raced."""
+"""The admin errors to retry: bookies are starting, the topic's broker is down, or two metadata writes conflicted."""
 _UNREACHABLE = (Code.SERVICE_NOT_AVAILABLE, "Check that the brokers run and can be reached")
 
 
