@@ -12,7 +12,7 @@ import click
 from openmessaging.cli.cluster_recover import recover
 from openmessaging.cli.cluster_status import status, url_option
 from openmessaging.cli.options import connection, duration, json_option
-from openmessaging.cli.output import escape_controls, print_json
+from openmessaging.cli.output import counted, escape_controls, print_result
 from openmessaging.drivers.oms.admin import ClusterAdmin
 from openmessaging.model.errors import Code, error
 from openmessaging.wire.cluster import ClusterStatus
@@ -67,7 +67,7 @@ def add(node: str, file: str, timeout: float, url: str | None, as_json: bool) ->
             dialled = member.peer if member else at.peer
             if member is not None and member.reachable:
                 heard = time.monotonic()
-                lacks = "answers" if member.lag is None else f"lacks {member.lag:,} entries"
+                lacks = "answers" if member.lag is None else f"lacks {counted(member.lag, 'entry', 'entries')}"
                 progress = "is receiving a snapshot" if member.installing else lacks
             elif time.monotonic() - heard < timeout:
                 progress = f"has not answered yet at {dialled}"
@@ -107,7 +107,4 @@ def _run(url: str | None, work: Callable[[ClusterAdmin], Awaitable[T]]) -> T:
 
 
 def _report(after: ClusterStatus, as_json: bool, text: str) -> None:
-    if as_json:
-        print_json(after)
-    else:
-        print(escape_controls(text))
+    print_result(after, escape_controls(text), as_json)

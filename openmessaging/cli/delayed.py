@@ -9,7 +9,7 @@ import click
 
 from openmessaging.cli.failure import NOTHING
 from openmessaging.cli.options import connected, duration, moment, store_options, warn_if_past
-from openmessaging.cli.output import as_time, print_json, print_table
+from openmessaging.cli.output import as_time, print_json, print_result, print_table
 
 
 @click.group("delayed")
@@ -73,9 +73,6 @@ def _report(done: list[tuple[str, bool]], verb: str, as_json: bool) -> None:
     """Print the result for each message."""
     for message_id, well in done:
         document: dict[str, Any] = {"message_id": message_id, verb: well}
-        if as_json:
-            print_json(document)
-        else:
-            print(f"{verb} {message_id}" if well else f"too late: no message {message_id} waits")
+        print_result(document, f"{verb} {message_id}" if well else f"too late: no message {message_id} waits", as_json)
     if not all(well for _, well in done):
         click.get_current_context().exit(NOTHING)

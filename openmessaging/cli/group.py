@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from openmessaging.cli.options import confirm, connected, position, store_options, yes_option
-from openmessaging.cli.output import as_time, print_fields, print_json, print_table
+from openmessaging.cli.output import as_time, counted, print_fields, print_json, print_result, print_table
 from openmessaging.model.arguments.rate import per_second, rate_text
 from openmessaging.model.spi import GroupInfo
 
@@ -77,7 +77,9 @@ def pause(queue: str, group: str, url: str | None, as_json: bool) -> None:
     """
     with connected(url) as access_point:
         info = access_point.resource_manager().pause_group(queue, group)
-    _print_result(info, f"paused {info.name} of {info.queue}: {info.in_flight:,} messages still in flight", as_json)
+    print_result(
+        info, f"paused {info.name} of {info.queue}: {counted(info.in_flight, 'message')} still in flight", as_json
+    )
 
 
 @command.command("resume")
@@ -88,7 +90,7 @@ def resume(queue: str, group: str, url: str | None, as_json: bool) -> None:
     """Resume GROUP of QUEUE after a pause."""
     with connected(url) as access_point:
         info = access_point.resource_manager().resume_group(queue, group)
-    _print_result(info, f"resumed {info.name} of {info.queue}: {info.lag:,} messages behind", as_json)
+    print_result(info, f"resumed {info.name} of {info.queue}: {counted(info.lag, 'message')} behind", as_json)
 
 
 @command.command("limit")
@@ -105,7 +107,7 @@ def limit(queue: str, group: str, rate: str, url: str | None, as_json: bool) -> 
     with connected(url) as access_point:
         info = access_point.resource_manager().limit_group(queue, group, rate_limit)
     what = "has no rate limit" if rate_limit is None else f"is limited to {rate_text(rate_limit)}"
-    _print_result(info, f"{info.name} of {info.queue} {what}", as_json)
+    print_result(info, f"{info.name} of {info.queue} {what}", as_json)
 
 
 @command.command("seek")
@@ -127,7 +129,7 @@ def seek(queue: str, group: str, to: str, partition: int | None, url: str | None
         manager = access_point.resource_manager()
         manager.seek_group(queue, group, position(to) if partition is None else {partition: _offset(to)})
         info = manager.describe_group(queue, group)
-    _print_result(info, f"moved {info.name} of {info.queue} to {to}: {info.lag:,} messages behind", as_json)
+    print_result(info, f"moved {info.name} of {info.queue} to {to}: {counted(info.lag, 'message')} behind", as_json)
 
 
 @command.command("delete")
@@ -140,19 +142,12 @@ def delete(queue: str, group: str, yes: bool, url: str | None, as_json: bool) ->
     with connected(url) as access_point:
         manager = access_point.resource_manager()
         info = manager.describe_group(queue, group)
-        confirm(f"Delete the group {info.name} of {info.queue}, {info.lag:,} messages behind?", yes)
+        confirm(f"Delete the group {info.name} of {info.queue}, {counted(info.lag, 'message')} behind?", yes)
         manager.delete_group(queue, group)
     if as_json:
         print_json({"queue": info.queue, "group": info.name, "deleted": True})
     else:
         print(f"deleted the group {info.name} of {info.queue}")
-
-
-def _print_result(info: GroupInfo, text: str, as_json: bool) -> None:
-    if as_json:
-        print_json(info)
-    else:
-        print(text)
 
 
 def _state(info: GroupInfo) -> str:

@@ -14,7 +14,7 @@ from msgspec.structs import asdict
 from openmessaging.cli.failure import FAILED
 from openmessaging.cli.line import body_of, to_line
 from openmessaging.cli.options import json_option
-from openmessaging.cli.output import as_text, as_time, counting, escape_controls, print_json
+from openmessaging.cli.output import as_text, as_time, counted, counting, escape_controls, print_json
 from openmessaging.cli.store import finding_line
 from openmessaging.ledger.dledger import convert as logs
 from openmessaging.ledger.dledger.reader import Reader
@@ -234,7 +234,7 @@ def _disk_errors(what: str) -> Iterator[None]:
 
 def _entries(summary: logs.Summary) -> str:
     indexes = f" ({summary.first_index} to {summary.last_index})" if summary.entries else ""
-    return f"{summary.entries:,} {'entry' if summary.entries == 1 else 'entries'}{indexes}, format {summary.format}"
+    return f"{counted(summary.entries, 'entry', 'entries')}{indexes}, format {summary.format}"
 
 
 def _body(body: bytes) -> str:

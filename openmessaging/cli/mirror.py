@@ -13,7 +13,7 @@ from pathlib import Path
 import click
 
 from openmessaging.cli.options import confirm, connection, json_option, position, user_data, yes_option
-from openmessaging.cli.output import print_json
+from openmessaging.cli.output import counted, print_result
 from openmessaging.mirror.mirror import Mirror
 from openmessaging.mirror.plan import Plan
 from openmessaging.model.arguments.url_options import with_options
@@ -73,10 +73,7 @@ def command(
     """
     begin = as_text(position(start))
     copied, said = asyncio.run(_mirror(source, target, queues, not once, begin, name, state, yes))
-    if as_json:
-        print_json({"copied": copied, "losses": said})
-    else:
-        print(f"copied {copied:,} messages")
+    print_result({"copied": copied, "losses": said}, f"copied {counted(copied, 'message')}", as_json)
 
 
 def _identity(where: str) -> str:

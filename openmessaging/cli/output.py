@@ -16,6 +16,14 @@ def print_json(document: Any) -> None:
     sys.stdout.write(msgspec.json.encode(document).decode() + "\n")
 
 
+def print_result(document: Any, text: str, as_json: bool) -> None:
+    """Print a command's result: the document with --json, else the text."""
+    if as_json:
+        print_json(document)
+    else:
+        print(text)
+
+
 def print_table(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
     """A table: framed on a terminal; else columns with two spaces between, nothing cut. Numbers go to the right."""
     columns = list(map(escape_controls, columns))
@@ -60,6 +68,11 @@ def as_time(ms: int | None) -> str:
     if ms is None:
         return ""
     return datetime.fromtimestamp(ms / 1000, UTC).isoformat(" ", "seconds").replace("+00:00", "Z")
+
+
+def counted(count: int, noun: str, plural: str = "") -> str:
+    """A count with its noun: `1 row`, `2,000 rows`. Give `plural` if adding an s does not form it."""
+    return f"1 {noun}" if count == 1 else f"{count:,} {plural or noun + 's'}"
 
 
 @contextmanager

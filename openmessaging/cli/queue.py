@@ -14,7 +14,15 @@ from openmessaging import blocking as oms
 from openmessaging.cli.failure import NOTHING
 from openmessaging.cli.line import to_line
 from openmessaging.cli.options import confirm, connected, position, quoted, store_options, yes_option
-from openmessaging.cli.output import as_text, escape_controls, print_fields, print_json, print_table
+from openmessaging.cli.output import (
+    as_text,
+    counted,
+    escape_controls,
+    print_fields,
+    print_json,
+    print_result,
+    print_table,
+)
 from openmessaging.model.arguments.url_options import typed
 from openmessaging.model.driver.replay import CopyInfo
 from openmessaging.model.driver.settings import NATIVE_SETTINGS
@@ -192,10 +200,10 @@ def filter_queue(queue: str, sql: str | None, url: str | None, as_json: bool) ->
         info = manager.describe_queue(queue)
     found = info.config.get("filter") or ""
     text = f"what matches: {found}" if found else "every message"
-    _print_result(
-        as_json,
+    print_result(
         {"queue": info.name, "filter": found},
         found if sql is None else f"{info.name} gives its consumers {text}",
+        as_json,
     )
 
 
@@ -208,9 +216,10 @@ def delete(queue: str, yes: bool, url: str | None, as_json: bool) -> None:
     with connected(url) as access_point:
         manager = access_point.resource_manager()
         info = manager.describe_queue(queue)
-        confirm(f"Delete {info.name} with {info.messages:,} messages and {len(info.groups)} groups?", yes)
+        contents = f"{counted(info.messages, 'message')} and {counted(len(info.groups), 'group')}"
+        confirm(f"Delete {info.name} with {contents}?", yes)
         manager.delete_queue(queue)
-    _print_result(as_json, {"queue": info.name, "deleted": True}, f"deleted {info.name}")
+    print_result({"queue": info.name, "deleted": True}, f"deleted {info.name}", as_json)
 
 
 @command.command("purge")
@@ -222,22 +231,18 @@ def purge(queue: str, yes: bool, url: str | None, as_json: bool) -> None:
     with connected(url) as access_point:
         manager = access_point.resource_manager()
         info = manager.describe_queue(queue)
-        confirm(f"Drop all {info.messages:,} messages of {info.name}?", yes)
+        confirm(f"Drop {'' if info.messages == 1 else 'all '}{counted(info.messages, 'message')} of {info.name}?", yes)
         dropped = manager.purge_queue(queue)
     _note_held_back(info)
-    _print_result(as_json, {"queue": info.name, "purged": dropped}, f"dropped {dropped:,} messages of {info.name}")
+    print_result(
+        {"queue": info.name, "purged": dropped}, f"dropped {counted(dropped, 'message')} of {info.name}", as_json
+    )
 
 
 def _note_held_back(info: QueueInfo) -> None:
     if held := sum(count for _, count in info.held_back):
-        click.echo(f"{held:,} messages of {info.name} are left out: an open transaction holds them back", err=True)
-
-
-def _print_result(as_json: bool, document: dict[str, Any], text: str) -> None:
-    if as_json:
-        print_json(document)
-    else:
-        print(text)
+        left_out = f"{counted(held, 'message')} of {info.name} {'is' if held == 1 else 'are'} left out"
+        click.echo(f"{left_out}: an open transaction holds {'it' if held == 1 else 'them'} back", err=True)
 
 
 @command.command("copy")
@@ -263,10 +268,7 @@ def copy(source: str, target: str, start: str, until: str, name: str | None, url
         manager.describe_queue(target)
         _note_held_back(manager.describe_queue(source))
         info = manager.copy_queue(source, target, position(start), position(until), name=name, progress=show)
-    if as_json:
-        print_json(info)
-    else:
-        print(f"copied {info.source} to {info.target}")
+    print_result(info, f"copied {info.source} to {info.target}", as_json)
 
 
 @contextmanager

@@ -9,7 +9,7 @@ import click
 
 from openmessaging import blocking as oms
 from openmessaging.cli.options import confirm, connected, position, store_options, yes_option
-from openmessaging.cli.output import print_fields, print_json, print_table
+from openmessaging.cli.output import counted, print_fields, print_json, print_result, print_table
 from openmessaging.model.driver.routing import Explanation, RouteInfo
 from openmessaging.model.errors import Code, error
 from openmessaging.model.formats.json_form import from_json
@@ -105,7 +105,7 @@ def pause(route: str, url: str | None, as_json: bool) -> None:
     """Pause ROUTE until it is resumed; messages wait in its source meanwhile."""
     with connected(url) as access_point:
         info = access_point.resource_manager().pause_routing(route)
-    _print_result(info, f"paused {info.route.name}", as_json)
+    print_result(info, f"paused {info.route.name}", as_json)
 
 
 @command.command("resume")
@@ -115,7 +115,7 @@ def resume(route: str, url: str | None, as_json: bool) -> None:
     """Resume ROUTE where it was paused."""
     with connected(url) as access_point:
         info = access_point.resource_manager().resume_routing(route)
-    _print_result(info, f"{info.route.name} goes on, {info.lag:,} messages behind", as_json)
+    print_result(info, f"{info.route.name} goes on, {counted(info.lag, 'message')} behind", as_json)
 
 
 @command.command("delete")
@@ -127,12 +127,9 @@ def delete(route: str, yes: bool, url: str | None, as_json: bool) -> None:
     with connected(url) as access_point:
         manager = access_point.resource_manager()
         info = manager.describe_routing(route)
-        confirm(f"Delete {info.route.name}, with {info.lag:,} messages that it has not routed?", yes)
+        confirm(f"Delete {info.route.name}, with {counted(info.lag, 'message')} that it has not routed?", yes)
         manager.delete_routing(info.route.name)
-    if as_json:
-        print_json({"route": info.route.name, "deleted": True})
-    else:
-        print(f"deleted {info.route.name}")
+    print_result({"route": info.route.name, "deleted": True}, f"deleted {info.route.name}", as_json)
 
 
 @command.command("explain")
@@ -218,13 +215,6 @@ def _lines(found: Sequence[Explanation], indent: str) -> Iterator[str]:
         outcome = f"goes to {', '.join(each.targets)}" if each.targets else "goes nowhere"
         yield f"{indent}  {outcome}"
         yield from _lines(each.then, indent + "    ")
-
-
-def _print_result(info: RouteInfo, text: str, as_json: bool) -> None:
-    if as_json:
-        print_json(info)
-    else:
-        print(text)
 
 
 def _show(info: RouteInfo, as_json: bool) -> None:

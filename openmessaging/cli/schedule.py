@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from datetime import datetime
+from typing import Any
 
 import click
 
 from openmessaging.cli.options import confirm, connected, duration, moment, store_options, yes_option
-from openmessaging.cli.output import as_time, print_fields, print_json, print_table
+from openmessaging.cli.output import as_time, counted, print_fields, print_json, print_result, print_table
 from openmessaging.model.driver.schedule import ScheduleInfo
 
 
@@ -42,39 +42,20 @@ def command() -> None:
 @click.option("--priority", type=click.IntRange(1, 10), help="1 lowest to 10 highest; 5 when left out.")
 @click.option("--replace", is_flag=True, help="Change the schedule of this name, if there is one.")
 @store_options
-def create(
-    name: str,
-    queue: str,
-    body: str,
-    every: float | None,
-    growth: float | None,
-    cron: str | None,
-    zone: str,
-    start: datetime | None,
-    end: datetime | None,
-    count: int | None,
-    catch_up: int,
-    key: str | None,
-    priority: int | None,
-    replace: bool,
-    url: str | None,
-    as_json: bool,
-) -> None:
+def create(name: str, queue: str, body: str, key: str | None, url: str | None, as_json: bool, **options: Any) -> None:
     """Create the schedule NAME, which sends a message with BODY to QUEUE regularly.
 
     \b
     oms schedule create heartbeat beats ping --every 30s
     oms schedule create report reports --cron "0 6 * * MON" --zone Europe/Berlin
     """
-    if (every is None) == (cron is None):
+    if (options["every"] is None) == (options["cron"] is None):
         raise click.UsageError("Give --every or --cron.")
     with connected(url, create=True) as access_point:
         info = access_point.resource_manager().create_schedule(
-            name, queue, body.encode(errors="surrogateescape"), cron=cron, every=every, growth=growth,
-            zone=zone, start=start, end=end, count=count, catch_up=catch_up, replace=replace,
-            message_key=key, priority=priority,
-        )  # fmt: skip
-    _print_result(info, f"{info.name} sends to {info.queue} {_rule(info)}, next at {as_time(info.next_ms)}", as_json)
+            name, queue, body.encode(errors="surrogateescape"), message_key=key, **options
+        )
+    print_result(info, f"{info.name} sends to {info.queue} {_rule(info)}, next at {as_time(info.next_ms)}", as_json)
 
 
 @command.command("list")
@@ -121,7 +102,7 @@ def pause(name: str, url: str | None, as_json: bool) -> None:
     """Pause the schedule NAME until it is resumed."""
     with connected(url) as access_point:
         info = access_point.resource_manager().pause_schedule(name)
-    _print_result(info, f"paused {info.name}", as_json)
+    print_result(info, f"paused {info.name}", as_json)
 
 
 @command.command("resume")
@@ -131,7 +112,7 @@ def resume(name: str, url: str | None, as_json: bool) -> None:
     """Resume the schedule NAME. Messages that were due during the pause are not sent."""
     with connected(url) as access_point:
         info = access_point.resource_manager().resume_schedule(name)
-    _print_result(info, f"{info.name} goes on, {_state(info)}", as_json)
+    print_result(info, f"{info.name} goes on, {_state(info)}", as_json)
 
 
 @command.command("delete")
@@ -143,19 +124,9 @@ def delete(name: str, yes: bool, url: str | None, as_json: bool) -> None:
     with connected(url) as access_point:
         manager = access_point.resource_manager()
         info = manager.describe_schedule(name)
-        confirm(f"Delete the schedule {info.name} ({_rule(info)}, {info.sent:,} messages sent)?", yes)
+        confirm(f"Delete the schedule {info.name} ({_rule(info)}, {counted(info.sent, 'message')} sent)?", yes)
         manager.delete_schedule(name)
-    if as_json:
-        print_json({"schedule": info.name, "deleted": True})
-    else:
-        print(f"deleted the schedule {info.name}")
-
-
-def _print_result(info: ScheduleInfo, text: str, as_json: bool) -> None:
-    if as_json:
-        print_json(info)
-    else:
-        print(text)
+    print_result({"schedule": info.name, "deleted": True}, f"deleted the schedule {info.name}", as_json)
 
 
 def _rule(info: ScheduleInfo) -> str:

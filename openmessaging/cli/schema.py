@@ -16,7 +16,7 @@ import click
 
 from openmessaging.cli import schema_copy
 from openmessaging.cli.options import confirm, json_option, yes_option
-from openmessaging.cli.output import escape_controls, print_json, print_table
+from openmessaging.cli.output import escape_controls, print_json, print_result, print_table
 from openmessaging.cli.schema_copy import credentials, registry_at
 from openmessaging.cli.schema_sources import Revision, format_of, is_type, read
 from openmessaging.model.errors import OMSRuntimeException
@@ -154,10 +154,7 @@ def delete(subject: str, version: int | None, permanent: bool, yes: bool, url: s
             return await registry.delete(subject, version, permanent=True)
 
     versions = asyncio.run(send())
-    if as_json:
-        print_json({"subject": subject, "versions": versions})
-    else:
-        print(f"deleted {what}")
+    print_result({"subject": subject, "versions": versions}, f"deleted {what}", as_json)
 
 
 @command.command()
@@ -172,10 +169,7 @@ async def config(subject: str | None, compatibility: str | None, url: str | None
         if compatibility is not None:
             await registry.set_compatibility(subject, compatibility)
         mode = await registry.compatibility(subject)
-    if as_json:
-        print_json({"subject": subject, "compatibility": mode})
-    else:
-        print(mode)
+    print_result({"subject": subject, "compatibility": mode}, mode, as_json)
 
 
 @command.command("mode")
@@ -190,10 +184,7 @@ async def access_mode(subject: str | None, new: str | None, url: str | None, as_
         if new is not None:
             await registry.set_mode(subject, new)
         mode = await registry.mode(subject)
-    if as_json:
-        print_json({"subject": subject, "mode": mode})
-    else:
-        print(mode)
+    print_result({"subject": subject, "mode": mode}, mode, as_json)
 
 
 @command.command()

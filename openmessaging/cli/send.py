@@ -13,7 +13,7 @@ import click
 from openmessaging import blocking as oms
 from openmessaging.cli.line import at_line, from_line
 from openmessaging.cli.options import as_property, connected, duration, moment, store_options, warn_if_past
-from openmessaging.cli.output import counting, print_json
+from openmessaging.cli.output import counted, counting, print_json
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.system.text import lines as text_lines
 
@@ -162,10 +162,11 @@ def _send(producer: oms.Producer, messages: Iterable[oms.Message], batch: int, n
                     for result in results:
                         print_json(_document(result))
         except OMSRuntimeException as failure:
-            failure.reason += f" ({sent:,} messages were stored before)" if sent else ""
+            if sent:
+                failure.reason += f" ({counted(sent, 'message')} {'was' if sent == 1 else 'were'} stored before)"
             raise
     if not as_json:
-        print(f"sent {sent:,} message{'' if sent == 1 else 's'} to {name} ({durability or 'nothing to send'})")
+        print(f"sent {counted(sent, 'message')} to {name} ({durability or 'nothing to send'})")
 
 
 def _document(result: oms.SendResult) -> dict[str, Any]:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from openmessaging.cli.options import connected, store_options
-from openmessaging.cli.output import counting, print_json, print_table
+from openmessaging.cli.output import counted, counting, print_json, print_table
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.system.text import decoded
 
@@ -79,7 +79,7 @@ def command(
     elif output is not None and as_json:
         print_json({"file": str(output), "rows": count, "skipped": skipped.count})
     elif output is not None:
-        click.echo(f"{count:,} rows written to {output}")
+        click.echo(f"{counted(count, 'row')} written to {output}")
     if skipped.count:
         click.echo(f"oms: skipped {skipped.count:,} unreadable; the first: {skipped.first}", err=True)
 

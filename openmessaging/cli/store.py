@@ -19,7 +19,7 @@ from openmessaging.broker.maintenance.verify import verify as verify_store
 from openmessaging.cli.failure import FAILED
 from openmessaging.cli.line import body_of
 from openmessaging.cli.options import json_option
-from openmessaging.cli.output import as_text, as_time, escape_controls, print_fields, print_json, print_table
+from openmessaging.cli.output import as_text, as_time, counted, escape_controls, print_fields, print_json, print_table
 from openmessaging.model.batch import HOLE, OWN_IDS
 from openmessaging.model.batch import decode as decode_batch
 from openmessaging.model.errors import OMSRuntimeException
@@ -114,7 +114,8 @@ def verify(ctx: click.Context, directory: str, as_json: bool) -> None:
     else:
         for finding in report.findings:
             print(finding_line(finding))
-        counts = f"{report.entries:,} entries in {report.segments} segments, {report.snapshots} snapshots"
+        entries = counted(report.entries, "entry", "entries")
+        counts = f"{entries} in {counted(report.segments, 'segment')}, {counted(report.snapshots, 'snapshot')}"
         print(f"{'whole' if report.whole else 'damaged'}: {counts}, {report.index_files} index files")
     if not report.whole:
         ctx.exit(FAILED)
@@ -184,7 +185,7 @@ def repair(ctx: click.Context, directory: str, as_json: bool) -> None:
         for finding in left:
             print(finding_line(finding))
         total = sum(placed.count for _, batches in repaired for placed in batches)
-        print(f"{total:,} message{'' if total == 1 else 's'} left out")
+        print(f"{counted(total, 'message')} left out")
         if left:
             print(f"{len(left)} place{'' if len(left) == 1 else 's'} stay damaged: restore a backup")
     if left:

@@ -19,7 +19,7 @@ from openmessaging.cli.options import (
     warn_if_for_root_alone,
     yes_option,
 )
-from openmessaging.cli.output import as_time, print_json, print_table
+from openmessaging.cli.output import as_time, print_json, print_result, print_table
 from openmessaging.model.access_point import parse
 from openmessaging.model.destination import check_name
 from openmessaging.model.errors import Code, bad_argument, error
@@ -129,7 +129,7 @@ def add(
             raise bad_argument(f"the user {name} already exists", next_step="See `oms user token` and `oms user grant`")
         user = read.users[name] = User(hashed, [role.removeprefix("@") for role in roles], list(grants), list(subjects))
         token = "" if no_token else _new_token(user, None, (), "")
-    _print({"name": name, "token": token} if token else {"name": name}, as_json, token or f"{name} is added")
+    print_result({"name": name, "token": token} if token else {"name": name}, token or f"{name} is added", as_json)
 
 
 @command.command("list")
@@ -173,7 +173,7 @@ def delete(name: str, yes: bool, store: str | None, users: str | None, as_json: 
         else:
             _user(read, name)
             del read.users[name]
-    _print({"name": name, "deleted": True}, as_json, f"{name} is deleted")
+    print_result({"name": name, "deleted": True}, f"{name} is deleted", as_json)
 
 
 @command.command("token")
@@ -199,7 +199,7 @@ def token(
     """Make another token for the user NAME and print it."""
     with _changed(store, users) as read:
         made = _new_token(_user(read, name), expires, grants, note)
-    _print({"name": name, "token": made}, as_json, made)
+    print_result({"name": name, "token": made}, made, as_json)
 
 
 @command.command("rotate")
@@ -223,7 +223,7 @@ def rotate(name: str, keep: float, store: str | None, users: str | None, as_json
             each.expires_ms = ends if each.expires_ms is None else min(ends, each.expires_ms)
         user.tokens = {number: each for number, each in user.tokens.items() if (each.expires_ms or 0) > now_ms}
         made = _new_token(user, None, (), "")
-    _print({"name": name, "token": made}, as_json, made)
+    print_result({"name": name, "token": made}, made, as_json)
 
 
 @command.command("password")
@@ -237,7 +237,7 @@ def password(name: str, none: bool, store: str | None, users: str | None, as_jso
     hashed = "" if none else hash_password(_ask_password())
     with _changed(store, users) as read:
         _user(read, name).password = hashed
-    _print({"name": name, "password": not none}, as_json, f"{name} has {'no' if none else 'another'} password")
+    print_result({"name": name, "password": not none}, f"{name} has {'no' if none else 'another'} password", as_json)
 
 
 @command.command("grant")
@@ -253,7 +253,7 @@ def grant(name: str, grants: tuple[str, ...], store: str | None, users: str | No
             raise bad_argument("@admin may do everything already")
         grantee: User | Role = read.roles.setdefault(name[1:], Role()) if name.startswith("@") else _user(read, name)
         _change_grants(grantee, grants, lambda held, one: held.append(one) if one not in held else None)
-    _print({"name": name, "granted": list(grants)}, as_json, f"{name} may {', '.join(grants)}")
+    print_result({"name": name, "granted": list(grants)}, f"{name} may {', '.join(grants)}", as_json)
 
 
 @command.command("revoke")
@@ -279,7 +279,7 @@ def revoke(name: str, what: tuple[str, ...], store: str | None, users: str | Non
             held.remove(one)
 
         _change_grants(grantee, rest, take)
-    _print({"name": name, "revoked": list(what)}, as_json, f"{name} has lost {', '.join(what)}")
+    print_result({"name": name, "revoked": list(what)}, f"{name} has lost {', '.join(what)}", as_json)
 
 
 @command.command("limit")
@@ -303,7 +303,7 @@ def limit(name: str, none: bool, store: str | None, users: str | None, as_json: 
         user = _user(read, name)
         user.quota = msgspec.structs.replace(Quota() if none else user.quota, **given)
         quota = user.quota
-    _print({"name": name, "quota": quota}, as_json, f"{name}: {quota}")
+    print_result({"name": name, "quota": quota}, f"{name}: {quota}", as_json)
 
 
 @command.command("disable")
@@ -314,7 +314,7 @@ def disable(name: str, undo: bool, store: str | None, users: str | None, as_json
     """Lock out the user NAME and close its connections. Its rights and tokens are kept."""
     with _changed(store, users) as read:
         _user(read, name).disabled = not undo
-    _print({"name": name, "disabled": not undo}, as_json, f"{name} is {'let in again' if undo else 'disabled'}")
+    print_result({"name": name, "disabled": not undo}, f"{name} is {'let in again' if undo else 'disabled'}", as_json)
 
 
 def _change_grants(grantee: User | Role, texts: tuple[str, ...], change: Callable[[list[str], str], Any]) -> None:
@@ -360,13 +360,6 @@ def _without_secrets(user: User) -> dict[str, Any]:
     }
     rest = {"roles": user.roles, "grants": user.grants, "subjects": user.subjects, "quota": user.quota}
     return {**rest, "password": bool(user.password), "disabled": user.disabled, "tokens": tokens}
-
-
-def _print(document: dict[str, Any], as_json: bool, text: str) -> None:
-    if as_json:
-        print_json(document)
-    else:
-        print(text)
 
 
 def _now_ms() -> int:

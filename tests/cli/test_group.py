@@ -69,7 +69,7 @@ def test_seek_to_a_key_and_of_one_partition(oms_group: Oms) -> None:
 
 
 def test_delete(oms_group: Oms) -> None:
-    assert "1 messages behind?" in oms_group("group", "delete", "orders", "g", input="n\n", code=1).stderr
+    assert "1 message behind?" in oms_group("group", "delete", "orders", "g", input="n\n", code=1).stderr
     assert oms_group("group", "delete", "orders", "g", "--yes").stdout == "deleted the group g of default://orders\n"
     assert oms_group.error("group", "delete", "orders", "g", "--yes")["code"] == 1404
     oms_group("receive", "orders", "--group", "g", "--timeout", "0")
@@ -84,7 +84,7 @@ def test_pause_limit_and_resume(oms_group: Oms) -> None:
     text = oms_group("group", "describe", "orders", "g").stdout
     assert "expired         0\npaused          yes\nrate limit      100/m\n" in text
     assert oms_group.lines("receive", "orders", "--group", "g", "--timeout", "0", code=3) == []
-    assert oms_group("group", "resume", "orders", "g").stdout == "resumed g of default://orders: 1 messages behind\n"
+    assert oms_group("group", "resume", "orders", "g").stdout == "resumed g of default://orders: 1 message behind\n"
     assert oms_group.json("group", "limit", "orders", "g", "none")["rate_limit"] is None
     assert oms_group.error("group", "limit", "orders", "g", "0")["code"] == 1418
     assert oms_group.error("group", "pause", "orders", "nothing")["code"] == 1404

@@ -26,6 +26,8 @@ def test_each_format_has_the_same_rows(oms_cli: Oms, tmp_path) -> None:
     file = tmp_path / "out.parquet"
     assert oms_cli.json("sql", QUERY, "-o", str(file)) == {"file": str(file), "rows": 2, "skipped": 0}
     assert pyarrow.parquet.read_table(file).to_pylist() == ROWS
+    assert oms_cli("sql", QUERY, "-o", str(file)).stdout == f"2 rows written to {file}\n"
+    assert oms_cli("sql", "select 1", "-o", str(file)).stdout == f"1 row written to {file}\n"
 
 
 def test_a_long_table_says_that_it_is_cut(oms_cli: Oms) -> None:

@@ -14,7 +14,7 @@ import click
 
 from openmessaging.cli.connect.common import Command, file_argument, note
 from openmessaging.cli.options import json_option
-from openmessaging.cli.output import escape_controls, print_json, print_table
+from openmessaging.cli.output import escape_controls, print_json, print_result, print_table
 from openmessaging.connectors import plugins
 from openmessaging.connectors.pipeline import Kind, default_name
 from openmessaging.connectors.pipeline.document import to_yaml
@@ -73,10 +73,7 @@ def create(file: str, source: str, sink: str, as_json: bool) -> None:
             stream.write(STARTER.format(name=_scalar(default_name(path)), data=data, **sections))
     except OSError as cause:
         raise bad_argument(f"cannot create {path}: {cause.strerror}", next_step="Name a new file") from None
-    if as_json:
-        print_json({"file": str(path)})
-    else:
-        print(f"wrote {path}. Edit it, then try `oms connect dry-run {path}`")
+    print_result({"file": str(path)}, f"wrote {path}. Edit it, then try `oms connect dry-run {path}`", as_json)
 
 
 def _section(plugin: plugins.Plugin) -> Iterator[str]:

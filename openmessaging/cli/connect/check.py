@@ -10,10 +10,10 @@ from time import monotonic
 import click
 
 from openmessaging.cli.browse import browse
-from openmessaging.cli.connect.common import Command, counted, file_argument, files_argument, note
+from openmessaging.cli.connect.common import Command, file_argument, files_argument, note
 from openmessaging.cli.failure import FAILED, NOTHING
 from openmessaging.cli.options import connected, json_option, store_options
-from openmessaging.cli.output import escape_controls, print_json
+from openmessaging.cli.output import counted, escape_controls, print_json
 from openmessaging.connectors.lint import checked, lint
 from openmessaging.connectors.pipeline import Pipeline
 from openmessaging.connectors.pipeline.flow import QUEUE

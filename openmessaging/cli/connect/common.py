@@ -135,11 +135,6 @@ def note(text: str) -> None:
     click.echo(escape_controls(text), err=True)
 
 
-def counted(count: int, noun: str) -> str:
-    """A number with its noun."""
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
-
-
 def skipped(tasks: Iterable[TaskStatus]) -> list[str]:
     """The counts of skipped input, one line for each reason, such as `empty rows: 3`."""
     counts = sum((Counter(task.skipped) for task in tasks), Counter[str]())

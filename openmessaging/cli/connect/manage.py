@@ -13,10 +13,10 @@ from typing import Any, BinaryIO
 import click
 import msgspec
 
-from openmessaging.cli.connect.common import Command, counted, files_argument, note, skipped, system_options, systems
+from openmessaging.cli.connect.common import Command, files_argument, note, skipped, system_options, systems
 from openmessaging.cli.failure import FAILED, NOTHING
 from openmessaging.cli.options import confirm, yes_option
-from openmessaging.cli.output import escape_controls, print_fields, print_json, print_table
+from openmessaging.cli.output import counted, escape_controls, print_fields, print_json, print_result, print_table
 from openmessaging.connectors.lint import checked
 from openmessaging.connectors.pipeline import NAME, Pipeline
 from openmessaging.connectors.pipeline.document import to_yaml
@@ -53,10 +53,7 @@ async def _warn_without_workers(control: Connect) -> None:
 
 
 def _print_result(as_json: bool, text: str, **fields: Any) -> None:
-    if as_json:
-        print_json(fields)
-    else:
-        print(text)
+    print_result(fields, text, as_json)
 
 
 @click.command("apply", cls=Command)

@@ -14,9 +14,9 @@ from time import monotonic
 
 import click
 
-from openmessaging.cli.connect.common import Command, counted, file_argument, note, skipped, system_options, systems
+from openmessaging.cli.connect.common import Command, file_argument, note, skipped, system_options, systems
 from openmessaging.cli.connect.target import copies_files, prepare_target, require_empty_input
-from openmessaging.cli.output import print_json
+from openmessaging.cli.output import counted, print_json
 from openmessaging.cli.root import INTERRUPTED
 from openmessaging.connectors.lint import checked
 from openmessaging.connectors.pipeline import Pipeline

@@ -12,7 +12,8 @@ from collections.abc import Mapping
 from hashlib import sha256
 from typing import Any
 
-from openmessaging.cli.connect.common import counted, note
+from openmessaging.cli.connect.common import note
+from openmessaging.cli.output import counted
 from openmessaging.connectors import ConnectException, Pipeline, RetriableException, plugins
 from openmessaging.connectors.secrets import redact
 from openmessaging.connectors.worker import Connect, queues

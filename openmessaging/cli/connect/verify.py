@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from openmessaging.cli.connect.common import Command, counted, note, system_options, systems
+from openmessaging.cli.connect.common import Command, note, system_options, systems
 from openmessaging.cli.connect.manage import pipeline_argument, pipeline_or_name
 from openmessaging.cli.diff import DIFFERENT
 from openmessaging.cli.options import confirm, duration, yes_option
-from openmessaging.cli.output import escape_controls, print_json, print_table
+from openmessaging.cli.output import counted, escape_controls, print_json, print_table
 from openmessaging.connectors.lint import checked
 from openmessaging.connectors.pipeline import Pipeline
 from openmessaging.connectors.worker import Connect
