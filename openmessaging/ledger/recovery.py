@@ -16,8 +16,8 @@ from openmessaging.ledger.config import MEMBERSHIP
 from openmessaging.ledger.membership_file import MEMBER, Member, read_member, write_member
 from openmessaging.ledger.raft import Doubt, Membership, Vote
 from openmessaging.ledger.raft_log import decode_membership, snapshot_index
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, error
-from openmessaging.storage.files import failed, read_record
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, bad_argument
+from openmessaging.storage.files import damage_error, failed, read_record
 from openmessaging.storage.history import HISTORY, History, SavedHistory
 from openmessaging.storage.inspect import items_of
 from openmessaging.storage.interface import EntryKind
@@ -148,7 +148,7 @@ def recover(disk: Disk, directory: str, random: Random) -> None:
     held = inspect(disk, directory)
     if held.damaged_index is not None:  # the node could not replay it, nor refill another
         reason = f"{directory} is damaged at entry {held.damaged_index}, and its log ends at entry {held.last_index}"
-        raise error(Code.STORAGE_SERVICE_ERROR, reason, next_step=repair_step(directory), kind=ErrorKind.DAMAGED)
+        raise damage_error(reason, next_step=repair_step(directory))
     if held.last_index < 0:
         step = "Name the directory of a node that has data, or restore a backup"
         raise bad_argument(f"{directory} holds no entries, so the cluster would be empty", next_step=step)

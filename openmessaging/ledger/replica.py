@@ -31,7 +31,7 @@ from openmessaging.ledger.raft_log import RaftLog, snapshot_index
 from openmessaging.ledger.status import Status, members_of, role_of, waiting_for
 from openmessaging.ledger.watermark import Mark, Watermark
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, error
-from openmessaging.storage.files import failed
+from openmessaging.storage.files import damage_error, failed
 from openmessaging.storage.log import Log
 from openmessaging.storage.segment.writer import NO_SPACE
 from openmessaging.storage.transfer import FileList, Source, finish_install, store_files
@@ -426,7 +426,7 @@ class Replica:
             "Keep this directory: other nodes have lost data. To go on from it, stop all nodes and run "
             "`oms cluster recover` on it. To go on without those entries, move it away and start this node empty"
         )
-        self.fail(error(Code.STORAGE_SERVICE_ERROR, reason, next_step=step, kind=ErrorKind.DAMAGED))
+        self.fail(damage_error(reason, next_step=step))
 
     def _on_damage(self, index: int, failure: OMSRuntimeException) -> None:
         """Hand over but go on voting: the node that needed the entry may have no vote until it is refilled."""

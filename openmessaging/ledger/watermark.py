@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import struct
 import threading
-from contextlib import suppress
+from contextlib import closing, suppress
 from math import inf
 from typing import NamedTuple
 
@@ -41,7 +41,7 @@ class Mark(NamedTuple):
 
 
 class Verdict(NamedTuple):
-    """What the file says about a directory."""
+    """The result of comparing a member's log and vote with its watermark."""
 
     doubt: Doubt | None = None
     reason: str = ""
@@ -114,14 +114,11 @@ class Watermark:
             raise failed(f"cannot write {self._path}", failure) from failure
 
     def _begin(self, path: str) -> None:
-        file = self._disk.open(path, create=True)
-        try:
+        with closing(self._disk.open(path, create=True)) as file:
             self._id = _id_of(self._disk, path)
             self._written = self._synced = self._encode()
             file.write_at(0, [self._written + _crc(self._written)])
             file.sync()
-        finally:
-            file.close()
 
     def raise_to(self, term: int, index: int) -> None:
         """Note that the log is synced up to an entry."""

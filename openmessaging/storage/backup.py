@@ -17,8 +17,8 @@ import google_crc32c
 import msgspec
 
 from openmessaging.model.driver.backup import STATE, USERS_FILE, BackupPlan
-from openmessaging.model.errors import Code, ErrorKind, bad_argument, error
-from openmessaging.storage.files import contents, replace_whole, write_whole
+from openmessaging.model.errors import Code, bad_argument, error
+from openmessaging.storage.files import contents, damage_error, replace_whole, write_whole
 from openmessaging.storage.recovery import scan, segment_read
 from openmessaging.storage.segment.format import SEGMENT_HEADER_BYTES, newer_format, segment_name
 from openmessaging.storage.segment.writer import load_segment
@@ -102,11 +102,8 @@ def read_manifest(disk: Disk, directory: str) -> Manifest | None:
             return msgspec.json.decode(signed.manifest, type=Manifest)
     except (msgspec.DecodeError, LookupError, TypeError):
         pass
-    raise error(
-        Code.STORAGE_SERVICE_ERROR,
-        f"the backup is damaged: {path} fails its checksum",
-        next_step="Take another copy, or an older one",
-        kind=ErrorKind.DAMAGED,
+    raise damage_error(
+        f"the backup is damaged: {path} fails its checksum", next_step="Take another copy, or an older one"
     )
 
 
@@ -175,12 +172,7 @@ def users_in(disk: Disk, store: str) -> bytes:
 def check_target(disk: Disk, directory: str) -> None:
     """Check that a directory may be backed up into. Raises OMSRuntimeException 1418 when it holds other things."""
     names = [name for name in disk.list(directory) if name != LOCK]
-    if (
-        names
-        and BEGUN not in names
-        and MANIFEST not in names
-        and not any(_is_series(disk, directory, x) for x in names)
-    ):
+    if names and not any(name in (BEGUN, MANIFEST) or _is_series(disk, directory, name) for name in names):
         step = "Name an empty directory, or one that `oms backup` made"
         raise bad_argument(f"{directory} holds other files, as {names[0]}", next_step=step)
 
@@ -234,11 +226,8 @@ def _check_entries(file: File, path: str, before: Part, part: Part) -> None:
     if found.position != end:
         text = f"the store is damaged: {os.path.basename(path)} at position {found.position}, index {found.next_index}"
         kept = f"; {before.size_bytes:,} bytes of it were backed up earlier" if before.size_bytes else ""
-        raise error(
-            Code.STORAGE_SERVICE_ERROR,
-            text + kept,
-            next_step="Skip the damaged messages: oms store repair; earlier backups are as they were",
-            kind=ErrorKind.DAMAGED,
+        raise damage_error(
+            text + kept, next_step="Skip the damaged messages: oms store repair; earlier backups are as they were"
         )
 
 

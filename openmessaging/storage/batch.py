@@ -5,7 +5,8 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterator
 
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, error
+from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
+from openmessaging.storage.files import damage_error
 from openmessaging.storage.interface import EntryBatch
 from openmessaging.storage.segment.format import ENTRY, ENTRY_HEADER_BYTES, KINDS, TAIL_AT, crc_extend
 
@@ -63,4 +64,4 @@ def new_entries(batch: EntryBatch, next_index: int, next_position: int) -> Itera
 
 def _damaged(index: int) -> OMSRuntimeException:
     step = "If it happens again, run `oms store verify` on the node that sent it"
-    return error(Code.STORAGE_SERVICE_ERROR, f"entry {index} arrived damaged", next_step=step, kind=ErrorKind.DAMAGED)
+    return damage_error(f"entry {index} arrived damaged", next_step=step)

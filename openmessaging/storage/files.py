@@ -1,8 +1,9 @@
-"""Small files that are read and written whole."""
+"""Small files that are read and written whole, and the errors for a failing disk and for damage."""
 
 from __future__ import annotations
 
 import os
+from contextlib import closing
 from typing import TypeVar
 
 import google_crc32c
@@ -18,6 +19,7 @@ STORE_ID = "id"
 """The file with a store's id."""
 RESTORED = "restored"
 """The empty file that marks a store which was restored from a backup and not opened since."""
+_CHECK_DISK = "Check the directory's permissions, the free space and the disk"
 
 Record = TypeVar("Record", bound=msgspec.Struct)
 
@@ -26,11 +28,8 @@ def contents(disk: Disk, path: str) -> bytes:
     """Read a small file; empty if it is missing. Raises OSError."""
     if not disk.exists(path):
         return b""
-    file = disk.open(path, read_only=True)
-    try:
+    with closing(disk.open(path, read_only=True)) as file:
         return file.read_at(0, file.size())
-    finally:
-        file.close()
 
 
 def write_whole(disk: Disk, path: str, parts: list[bytes]) -> None:
@@ -69,12 +68,7 @@ def read_record(disk: Disk, path: str, kind: type[Record]) -> Record | None:
     data = contents(disk, path)
     if len(data) <= 4 or google_crc32c.value(data[4:]) != int.from_bytes(data[:4], "big"):
         step = "Move this node's directory aside so that its cluster refills it, or restore a backup"
-        raise error(
-            Code.STORAGE_SERVICE_ERROR,
-            f"the store is damaged: {path}: its CRC does not match",
-            next_step=step,
-            kind=ErrorKind.DAMAGED,
-        )
+        raise damage_error(f"the store is damaged: {path}: its CRC does not match", next_step=step)
     try:
         return Format(kind).decode(data[4:])
     except msgspec.DecodeError as failure:
@@ -82,9 +76,11 @@ def read_record(disk: Disk, path: str, kind: type[Record]) -> Record | None:
         raise error(Code.UNSUPPORTED_VERSION, f"{path} has an unknown format: {failure}", next_step=step) from failure
 
 
-def failed(what: str, failure: OSError) -> OMSRuntimeException:
+def failed(what: str, failure: OSError, *, next_step: str = _CHECK_DISK) -> OMSRuntimeException:
     """The error for a disk that fails."""
-    text = f"{what}: {failure.strerror or failure}"
-    return error(
-        Code.STORAGE_SERVICE_ERROR, text, next_step="Check the directory's permissions, the free space and the disk"
-    )
+    return error(Code.STORAGE_SERVICE_ERROR, f"{what}: {failure.strerror or failure}", next_step=next_step)
+
+
+def damage_error(reason: str, *, next_step: str) -> OMSRuntimeException:
+    """The error for stored or received bytes that are damaged."""
+    return error(Code.STORAGE_SERVICE_ERROR, reason, next_step=next_step, kind=ErrorKind.DAMAGED)

@@ -31,8 +31,9 @@ from typing import NamedTuple
 import google_crc32c
 import msgspec
 
-from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.storage.cache import BlockCache, OpenFiles
+from openmessaging.storage.files import failed
 from openmessaging.storage.segment.format import newer_format
 from openmessaging.system.disk import Disk, File
 
@@ -689,10 +690,8 @@ class PartitionIndexes:
         return self._cache_ids
 
     def _failed(self, what: str, failure: OSError) -> OMSRuntimeException:
-        return error(
-            Code.STORAGE_SERVICE_ERROR,
-            f"cannot {what} an index in {self._directory}: {failure.strerror or failure}",
-            next_step="Check the free space and the disk",
+        return failed(
+            f"cannot {what} an index in {self._directory}", failure, next_step="Check the free space and the disk"
         )
 
 

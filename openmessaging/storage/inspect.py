@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, error
-from openmessaging.storage.files import read_record
+from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument
+from openmessaging.storage.files import damage_error, read_record
 from openmessaging.storage.history import HISTORY, SavedHistory
 from openmessaging.storage.index import ENTRY_BYTES, HEADER_BYTES, check_header, entry_is_whole, entry_seed
 from openmessaging.storage.interface import SegmentInfo
@@ -99,12 +99,7 @@ def info(directory: str, disk: Disk | None = None) -> StoreInfo:
     logs = log_directory(directory, disk)
     segments, findings = segments_of(disk, logs)
     if findings:
-        raise error(
-            Code.STORAGE_SERVICE_ERROR,
-            f"{findings[0].path}: {findings[0].what}",
-            next_step="Run `oms store verify`",
-            kind=ErrorKind.DAMAGED,
-        )
+        raise damage_error(f"{findings[0].path}: {findings[0].what}", next_step="Run `oms store verify`")
     mark = read_clean(disk, directory)
     infos = [
         SegmentInfo(segment.base_index, segment.base_position, read.end - segment.base_position, segment.path)

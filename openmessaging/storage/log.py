@@ -21,6 +21,7 @@ from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, err
 from openmessaging.model.limits import MAX_ENTRY_BYTES
 from openmessaging.storage.batch import new_entries, whole_entries
 from openmessaging.storage.cache import BLOCK_BYTES, TAIL_BYTES, BlockCache, OpenFiles
+from openmessaging.storage.files import failed
 from openmessaging.storage.interface import AppendHook, AppendResult, EntryBatch, EntryKind, SegmentInfo, StoredEntry
 from openmessaging.storage.recovery import CleanMark, Opened, finish_truncation, open_log, save_history, write_clean
 from openmessaging.storage.segment.format import (
@@ -149,7 +150,7 @@ class Log:
         self._unsynced = False
         self._backlog = 0
         """Bytes written without a sync since `on_backlog` was called."""
-        self.on_backlog: Callable[[], None] = _nothing
+        self.on_backlog: Callable[[], None] = lambda: None
         self._syncing = threading.Lock()
         """Serializes syncs, because the OS reports a lost write to only one caller."""
         self._active = self._writing = opened.segments[-1]
@@ -464,10 +465,8 @@ class Log:
                     next_step=_NO_SPACE_STEP,
                     kind=ErrorKind.DISK_FULL,
                 ) from failure
-            reason = f"cannot create a segment in {self._directory}: {failure.strerror or failure}"
-            raise error(
-                Code.STORAGE_SERVICE_ERROR, reason, next_step="Check the disk and the directory's permissions"
-            ) from failure
+            step = "Check the disk and the directory's permissions"
+            raise failed(f"cannot create a segment in {self._directory}", failure, next_step=step) from failure
 
     def _find_room(self, taken: int, version: int, reserved: bool) -> None:
         headroom = self._headroom()
@@ -608,11 +607,8 @@ class Log:
             if dropped:
                 self.disk.sync_directory(self._directory)
         except OSError as failure:
-            raise error(
-                Code.STORAGE_SERVICE_ERROR,
-                f"cannot remove a segment in {self._directory}: {failure.strerror or failure}",
-                next_step="Check the disk; it is tried again later",
-            ) from failure
+            step = "Check the disk; it is tried again later"
+            raise failed(f"cannot remove a segment in {self._directory}", failure, next_step=step) from failure
         finally:
             with self._lock:
                 self._list = SegmentList(self._list.all[dropped:])
@@ -899,11 +895,8 @@ class Log:
         try:
             data = self._files.get(segment.path).read_at(position - segment.base_position + SEGMENT_HEADER_BYTES, size)
         except OSError as failure:
-            raise error(
-                Code.STORAGE_SERVICE_ERROR,
-                f"cannot read {segment.path} at position {position}: {failure.strerror or failure}",
-                next_step="Check the disk and the system's log",
-            ) from failure
+            step = "Check the disk and the system's log"
+            raise failed(f"cannot read {segment.path} at position {position}", failure, next_step=step) from failure
         if len(data) < size:
             raise damaged(segment.path, "the file is cut short", position=position + len(data))
         return data
@@ -944,7 +937,3 @@ def staged_pieces(groups: list[Group], position: int, end: int) -> list[bytes]:
             number += 1
         return pieces
     raise AssertionError(f"position {position} is neither written nor staged")
-
-
-def _nothing() -> None:
-    pass

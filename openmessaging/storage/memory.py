@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
+from operator import attrgetter
 
 from openmessaging.model.limits import MAX_ENTRY_BYTES
 from openmessaging.storage.batch import new_entries
@@ -25,6 +26,7 @@ from openmessaging.storage.segment.format import (
 
 _CHUNK_ENTRIES = 4096
 _SEED = 0
+_index_of, _position_of = attrgetter("index"), attrgetter("position")
 
 
 class _Chunk:
@@ -250,11 +252,3 @@ class MemorySnapshots:
 def _encoded(entry: StoredEntry) -> bytes:
     tail = encode_tail(entry.index, entry.term, entry.body)
     return encode_head(_SEED, entry.size, entry.kind, LAG_UNKNOWN, tail) + tail
-
-
-def _index_of(chunk: _Chunk) -> int:
-    return chunk.index
-
-
-def _position_of(chunk: _Chunk) -> int:
-    return chunk.position

@@ -13,8 +13,8 @@ from itertools import pairwise
 import google_crc32c
 import msgspec
 
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
-from openmessaging.storage.files import failed, read_record, replace_whole, write_record
+from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.storage.files import damage_error, failed, read_record, replace_whole, write_record
 from openmessaging.storage.history import HISTORY, History, SavedHistory
 from openmessaging.storage.segment.format import (
     ENTRY_HEADER_BYTES,
@@ -332,12 +332,7 @@ def _history(disk: Disk, opened: Opened, saved: SavedHistory | None) -> History:
         if saved is None or (header is not None and header.term != history.term_at(last)):
             what = "is missing" if saved is None else "does not belong to this log"
             step = "Move this node's directory aside so that its cluster refills it, or restore a backup"
-            raise error(
-                Code.STORAGE_SERVICE_ERROR,
-                f"the store is damaged: {os.path.join(opened.root, HISTORY)} {what}",
-                next_step=step,
-                kind=ErrorKind.DAMAGED,
-            )
+            raise damage_error(f"the store is damaged: {os.path.join(opened.root, HISTORY)} {what}", next_step=step)
     if saved is not None and history != saved.history:
         save_history(disk, opened.root, history)
     return history
@@ -385,16 +380,8 @@ def _recover(
     directory = os.path.join(root, "log")
     if mark is not None:
         check_clean(read, last, mark)
-        opened = Opened(
-            root,
-            directory,
-            segments,
-            mark.last_index + 1,
-            mark.last_position,
-            mark.end_position,
-            file,
-            Recovery(True, 0, None),
-        )
+        end = mark.last_index + 1, mark.last_position, mark.end_position
+        recovery = Recovery(True, 0, None)
     else:
         entries = _scan_sealed(disk, segments, from_index)
         found = scan(read, last)
@@ -402,16 +389,9 @@ def _recover(
         if cut is not None:
             _cut(file, last, cut)
         _write_again(file, last, found)
-        opened = Opened(
-            root,
-            directory,
-            segments,
-            found.next_index,
-            found.last_position,
-            found.position,
-            file,
-            Recovery(False, entries + found.entries, cut),
-        )
+        end = found.next_index, found.last_position, found.position
+        recovery = Recovery(False, entries + found.entries, cut)
+    opened = Opened(root, directory, segments, *end, file, recovery)
     if from_index > opened.next_index:
         raise damaged(
             last.path,

@@ -9,16 +9,9 @@ from contextlib import closing
 import msgspec
 
 from openmessaging.model.driver.backup import USERS_FILE
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, error
-from openmessaging.storage.backup import (
-    MANIFEST,
-    PIECE_BYTES,
-    Manifest,
-    Part,
-    Progress,
-    read_manifest,
-)
-from openmessaging.storage.files import RESTORED, contents, write_whole
+from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument
+from openmessaging.storage.backup import MANIFEST, PIECE_BYTES, Manifest, Part, Progress, read_manifest
+from openmessaging.storage.files import RESTORED, contents, damage_error, write_whole
 from openmessaging.storage.history import History
 from openmessaging.storage.recovery import (
     CleanMark,
@@ -193,31 +186,18 @@ def _restore_state(disk: Disk, backup: str, target: str, manifest: Manifest, ind
         if point.index <= index and point.index >= 0:
             name = snapshot_name(point.index)
             path = os.path.join(backup, "snapshots", name)
-            problem: str | None = "it is missing"
-            data = b""
-            if disk.exists(path):
-                data = contents(disk, path)
-                problem = check_snapshot(data, point.index, path)
+            data = contents(disk, path)
+            problem = check_snapshot(data, point.index, path) if disk.exists(path) else "it is missing"
             if problem is None:
                 write_whole(disk, os.path.join(target, "snapshots", name), [data])
                 return
             problems.append(f"{path}: {problem}")
     if manifest.first_index >= 0:
         step = "Take another copy of the backup, or an older one"
-        raise error(
-            Code.STORAGE_SERVICE_ERROR,
-            f"the backup is damaged: {'; '.join(problems)}",
-            next_step=step,
-            kind=ErrorKind.DAMAGED,
-        )
+        raise damage_error(f"the backup is damaged: {'; '.join(problems)}", next_step=step)
 
 
 def _damaged(path: str, what: str, position: int, index: int | None = None) -> OMSRuntimeException:
     place = f"position {position}" + ("" if index is None else f", index {index}")
     step = "Take another copy of the backup; `--to` an earlier point leaves this out"
-    return error(
-        Code.STORAGE_SERVICE_ERROR,
-        f"the backup is damaged: {path} at {place}: {what}",
-        next_step=step,
-        kind=ErrorKind.DAMAGED,
-    )
+    return damage_error(f"the backup is damaged: {path} at {place}: {what}", next_step=step)

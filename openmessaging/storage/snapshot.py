@@ -15,7 +15,7 @@ import struct
 
 import google_crc32c
 
-from openmessaging.model.errors import Code, error
+from openmessaging.storage.files import failed
 from openmessaging.storage.segment.format import newer_format
 from openmessaging.system.disk import Disk
 
@@ -61,11 +61,8 @@ class SnapshotStore:
         except OSError as failure:
             with contextlib.suppress(OSError):
                 self._clear_temporary()
-            raise error(
-                Code.STORAGE_SERVICE_ERROR,
-                f"cannot save the snapshot {path}: {failure.strerror or failure}",
-                next_step="Check the free space and the disk; the store keeps its earlier snapshot",
-            ) from failure
+            step = "Check the free space and the disk; the store keeps its earlier snapshot"
+            raise failed(f"cannot save the snapshot {path}", failure, next_step=step) from failure
 
     def newest(self) -> tuple[int, bytes] | None:
         """The newest valid snapshot as (index, state), or None.
@@ -113,10 +110,8 @@ class SnapshotStore:
         try:
             self._disk.sync_directory(self._directory)
         except OSError as failure:
-            reason = f"cannot open the snapshots in {self._directory}: {failure.strerror or failure}"
-            raise error(
-                Code.STORAGE_SERVICE_ERROR, reason, next_step="Check the disk and the directory's permissions"
-            ) from failure
+            step = "Check the disk and the directory's permissions"
+            raise failed(f"cannot open the snapshots in {self._directory}", failure, next_step=step) from failure
 
     def _clear_temporary(self) -> None:
         for name in self._disk.list(self._directory):
@@ -124,11 +119,8 @@ class SnapshotStore:
                 self._disk.remove(os.path.join(self._directory, name))
 
     def _read(self, path: str) -> bytes:
-        file = self._disk.open(path, read_only=True)
-        try:
+        with contextlib.closing(self._disk.open(path, read_only=True)) as file:
             return file.read_at(0, file.size())
-        finally:
-            file.close()
 
 
 def snapshot_name(index: int) -> str:

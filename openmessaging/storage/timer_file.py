@@ -24,6 +24,7 @@ from collections.abc import Callable, Sequence
 import google_crc32c
 import msgspec
 
+from openmessaging.storage.files import contents, replace_whole
 from openmessaging.system.disk import Disk, File
 
 MAGIC = b"OMS-TMR\0"
@@ -163,14 +164,8 @@ class RunFile:
         """The batch that holds a message."""
         if message_id not in self._id_range:
             return None
-        low, high = 0, self._ids
-        while low < high:
-            middle = (low + high) // 2
-            if self._id(middle)[0] <= message_id:
-                low = middle + 1
-            else:
-                high = middle
-        return _holder(self._id(low - 1), message_id) if low else None
+        at = bisect_right(range(self._ids), message_id, key=lambda number: self._id(number)[0])
+        return _holder(self._id(at - 1), message_id) if at else None
 
     def _id(self, at: int) -> BatchId:
         high, low, count, partition_id, base = ID.unpack(self._opened().read_at(self._ids_at + at * ID.size, ID.size))
@@ -204,14 +199,7 @@ def in_order(dues: array[int], refs: array[int]) -> tuple[array[int], array[int]
 def save_checkpoint(disk: Disk, directory: str, checkpoint: Checkpoint) -> None:
     """Replace the checkpoint durably. Raises OSError."""
     data = msgspec.msgpack.encode(checkpoint)
-    path = os.path.join(directory, CHECKPOINT)
-    file = disk.open(path + ".tmp", create=True)
-    file.truncate(0)
-    file.write_at(0, [_CRC.pack(google_crc32c.value(data)), data])
-    file.sync()
-    file.close()
-    disk.rename(path + ".tmp", path)
-    disk.sync_directory(directory)
+    replace_whole(disk, os.path.join(directory, CHECKPOINT), [_CRC.pack(google_crc32c.value(data)), data])
 
 
 def load_checkpoint(disk: Disk, directory: str) -> Checkpoint:
@@ -219,11 +207,7 @@ def load_checkpoint(disk: Disk, directory: str) -> Checkpoint:
     path = os.path.join(directory, CHECKPOINT)
     if not disk.exists(path):
         raise Damaged("there is no checkpoint")
-    file = disk.open(path, read_only=True)
-    try:
-        data = file.read_at(0, file.size())
-    finally:
-        file.close()
+    data = contents(disk, path)
     if len(data) < 4 or _CRC.unpack_from(data)[0] != google_crc32c.value(data[4:]):
         raise Damaged("the checkpoint has a wrong checksum")
     try:

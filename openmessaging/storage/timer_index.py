@@ -15,14 +15,14 @@ import contextlib
 import os
 from array import array
 from bisect import insort
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from heapq import heapify, heappop, heappush, heapreplace, nsmallest
 from itertools import count
 from typing import Protocol
 
-from openmessaging.model.errors import Code, error
 from openmessaging.storage.cache import OpenFiles
+from openmessaging.storage.files import failed
 from openmessaging.storage.timer_file import (
     FORMAT,
     OFFSET_BITS,
@@ -246,8 +246,7 @@ class TimerIndex:
             save_checkpoint(disk, self._directory, checkpoint)
         except OSError as failure:
             step = "Check the free space and the disk"
-            text = f"cannot write the timers in {self._directory}: {failure.strerror or failure}"
-            raise error(Code.STORAGE_SERVICE_ERROR, text, next_step=step) from failure
+            raise failed(f"cannot write the timers in {self._directory}", failure, next_step=step) from failure
         self._save_index = checkpoint.index
         self._unsynced = [number for number in self._unsynced if number not in unsynced]
         gone = [number for number in self._gone if number not in kept and number < checkpoint.next_number]
@@ -313,18 +312,9 @@ class TimerIndex:
     def merge(self, runs: Sequence[RunFile]) -> None:
         """Replace several runs with one that holds their pending timers."""
         timers = sorted(timer for run in runs for timer in run.read(run.at, run.count) if self._counts(timer))
-        ids = [
-            each
-            for run in runs
-            for each in run.ids()
-            if self.delayed_partitions.any_waiting(each[2], each[3], each[3] + each[1])
-        ]
-        places = {
-            partition_id: at
-            for at, partition_id in enumerate(
-                sorted({partition_id for _, partition_id, _ in timers} | {i[2] for i in ids})
-            )
-        }
+        ids = self._waiting_ids(each for run in runs for each in run.ids())
+        partition_ids = sorted({partition_id for _, partition_id, _ in timers} | {each[2] for each in ids})
+        places = {partition_id: at for at, partition_id in enumerate(partition_ids)}
         dues = array("q", [due for due, _, _ in timers])
         refs = array("Q", [places[partition_id] << OFFSET_BITS | offset for _, partition_id, offset in timers])
         if self._write(list(places), dues, refs, sorted(ids)):
@@ -387,6 +377,10 @@ class TimerIndex:
             return False
         return not self._deferred or due >= self._deferred.get((partition_id, offset), due)
 
+    def _waiting_ids(self, ids: Iterable[BatchId]) -> list[BatchId]:
+        waiting = self.delayed_partitions.any_waiting
+        return [each for each in ids if waiting(each[2], each[3], each[3] + each[1])]
+
     def _requeue(self) -> None:
         """Requeue timers returned by `due` whose messages are still pending."""
         if self._taken:
@@ -404,8 +398,7 @@ class TimerIndex:
         chunks = [source for _, _, source in self._heap if isinstance(source, Chunk)]
         left = sum(len(chunk.dues) - chunk.at for chunk in chunks)
         if self._disk is None or left < LIMIT // 4:
-            waiting = self.delayed_partitions.any_waiting
-            self._ids = [each for each in self._ids if waiting(each[2], each[3], each[3] + each[1])]
+            self._ids = self._waiting_ids(self._ids)
             self._held = 0
             return
         places: dict[int, int] = {}

@@ -16,9 +16,9 @@ from itertools import accumulate
 
 import msgspec
 
-from openmessaging.model.errors import Code, ErrorKind, bad_argument, error
+from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.storage import snapshot
-from openmessaging.storage.files import contents, failed, read_record, write_record
+from openmessaging.storage.files import contents, damage_error, failed, read_record, write_record
 from openmessaging.storage.history import History
 from openmessaging.storage.log import Log
 from openmessaging.storage.recovery import (
@@ -55,7 +55,7 @@ class FileInfo(msgspec.Struct, frozen=True, array_like=True):
 
 
 class FileList(msgspec.Struct, frozen=True):
-    """A store up to an entry."""
+    """The files and history that make up a store up to an entry."""
 
     end: CleanMark
     history: History
@@ -241,12 +241,7 @@ class Download:
         name = self.files.files[number].name
         path, size = self._path(name), len(piece.data)
         if size > left or piece.crc != self._stream.crc(piece.offset, piece.data):
-            raise error(
-                Code.STORAGE_SERVICE_ERROR,
-                f"the piece at byte {at:,} of {path} arrived damaged",
-                next_step="Send it again",
-                kind=ErrorKind.DAMAGED,
-            )
+            raise damage_error(f"the piece at byte {at:,} of {path} arrived damaged", next_step="Send it again")
         if at == 0:
             self._check = SegmentCheck(f"the sender's {name}") if name.startswith("log/") else None
         try:

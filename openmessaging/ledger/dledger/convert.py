@@ -17,9 +17,9 @@ import msgspec
 from openmessaging.ledger.dledger import writer
 from openmessaging.ledger.dledger.format import Layout
 from openmessaging.ledger.dledger.reader import Reader
-from openmessaging.model.errors import Code, ErrorKind, bad_argument, error
+from openmessaging.model.errors import bad_argument
 from openmessaging.storage import inspect
-from openmessaging.storage.files import read_record, write_record
+from openmessaging.storage.files import damage_error, read_record, write_record
 from openmessaging.storage.inspect import DumpEntry, Finding
 from openmessaging.storage.interface import EntryBatch
 from openmessaging.storage.lock import StoreLock
@@ -36,7 +36,7 @@ Format = Literal["dledger", "openmessaging"]
 
 
 class Summary(msgspec.Struct):
-    """What a pass over a log has seen."""
+    """The entry count, index range and findings of a log that was read."""
 
     format: Format
     entries: int = 0
@@ -110,12 +110,7 @@ def _intact(items: Iterable[DumpEntry | Finding], seen: Summary, advance: Callab
             yield item
         elif item.acknowledged:
             step = "Convert another node's copy; `oms ledger verify` lists the damage, and `dump` reads past it"
-            raise error(
-                Code.STORAGE_SERVICE_ERROR,
-                f"the log is damaged: {item.path}: {item.what}",
-                next_step=step,
-                kind=ErrorKind.DAMAGED,
-            )
+            raise damage_error(f"the log is damaged: {item.path}: {item.what}", next_step=step)
 
 
 def _read_log(disk: Disk, directory: str) -> Iterator[DumpEntry | Finding]:

@@ -33,7 +33,7 @@ class Echo(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """What a check has found."""
+    """The result of a link check."""
 
     address: str
     began: float

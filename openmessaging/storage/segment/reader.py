@@ -8,7 +8,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from functools import reduce
 
-from openmessaging.model.errors import Code, ErrorKind, error
+from openmessaging.storage.files import damage_error
 from openmessaging.storage.segment.format import (
     ENTRY,
     ENTRY_HEADER_BYTES,
@@ -148,11 +148,8 @@ class SegmentCheck:
         self._missing = (occupied(header.size) if header else ENTRY_HEADER_BYTES) - len(rest)
         if self._missing <= 0 or (last and rest):
             self.damaged_index = index
-            raise error(
-                Code.STORAGE_SERVICE_ERROR,
-                f"entry {index} in {self._name} is damaged",
-                next_step="Have another node send its files",
-                kind=ErrorKind.DAMAGED,
+            raise damage_error(
+                f"entry {index} in {self._name} is damaged", next_step="Have another node send its files"
             )
 
 
