@@ -12,7 +12,8 @@ from openmessaging.broker.engine import Engine, Random
 from openmessaging.broker.entry import Compact, DeleteQueue, Entry, Generation, Trim, decode
 from openmessaging.broker.reindex import index_compaction, rebuild_indexes
 from openmessaging.broker.timers import delays
-from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.storage.files import failed
 from openmessaging.storage.index import IndexDamaged, PartitionIndexes
 from openmessaging.storage.interface import Storage, StoredEntry
 from openmessaging.storage.timer_index import TimerIndex
@@ -136,9 +137,7 @@ def _restore_timers(timers: TimerIndex, found: tuple[int, bytes] | None) -> bool
         timers.forget_files()
     except OSError as failure:
         step = "Check the disk and the directory's permissions"
-        raise error(
-            Code.STORAGE_SERVICE_ERROR, f"cannot open the timers: {failure.strerror or failure}", next_step=step
-        ) from failure
+        raise failed("cannot open the timers", failure, next_step=step) from failure
     return True
 
 

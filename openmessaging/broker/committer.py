@@ -103,13 +103,7 @@ class Committer:
     """
 
     def __init__(
-        self,
-        storage: Storage,
-        lock: threading.Lock,
-        on_durable: Callable[[int], None],
-        clock: Clock,
-        *,
-        sync: bool,
+        self, storage: Storage, lock: threading.Lock, on_durable: Callable[[int], None], clock: Clock, *, sync: bool
     ) -> None:
         self._storage = storage
         self._lock = lock

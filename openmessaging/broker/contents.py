@@ -126,7 +126,7 @@ class StoredContents:
         self._large: tuple[int, Parts] | None = None
         self.place_of: Callable[[int], str] = str
         """Names a partition in log messages."""
-        self.report_damage: Callable[[int], bool] = _no_other_copy
+        self.report_damage: Callable[[int], bool] = lambda _: False
         """Takes the position of an unreadable batch. Returns whether a node that has it intact is about to take over;
         the read then raises 1503, so that nothing is left out or put off that the next leader can deliver."""
         self.handing_over = False
@@ -463,10 +463,6 @@ def _join(found: list[tuple[int, int]], start: int, end: int) -> None:
         found[-1] = found[-1][0], end
     else:
         found.append((start, end))
-
-
-def _no_other_copy(_: int) -> bool:
-    return False
 
 
 def _cannot(partition_id: int) -> None:

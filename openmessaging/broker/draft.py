@@ -282,19 +282,11 @@ class Draft:
     def remembered(self, queue: str, unique: Unique) -> Place | None:
         """The location of a duplicate within this draft, if any."""
         for operation in self.operations:
-            if (
-                isinstance(operation, RecordDeduplication)
-                and operation.queue == queue
-                and (
-                    (operation.key is not None and operation.key == unique.key)
-                    or (
-                        unique.producer is not None
-                        and operation.producer == unique.producer
-                        and operation.sequence == unique.sequence
-                    )
-                )
-            ):
-                return Place(operation.partition, operation.offset, self.now_ms, operation.original)
+            if isinstance(operation, RecordDeduplication) and operation.queue == queue:
+                same_key = unique.key is not None and operation.key == unique.key
+                same_producer = unique.producer is not None and operation.producer == unique.producer
+                if same_key or (same_producer and operation.sequence == unique.sequence):
+                    return Place(operation.partition, operation.offset, self.now_ms, operation.original)
         return None
 
     def check_partition(self, name: str, number: int | None) -> None:

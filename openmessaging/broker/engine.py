@@ -314,13 +314,7 @@ class Engine(State):
         return Settle(lease_id, None if offsets is None else held_ranges(lease, offsets))
 
     def decide_nack(
-        self,
-        now_ms: int,
-        group_id: int,
-        lease_id: int,
-        offsets: Sequence[int] | None,
-        delay: float | None,
-        reason: str,
+        self, now_ms: int, group_id: int, lease_id: int, offsets: Sequence[int] | None, delay: float | None, reason: str
     ) -> Entry:
         """Nack messages: retry them after `delay` seconds (None: the group's back-off), or dead-letter them after the
         last attempt. Raises 1418 as `decide_ack`, and for a delay out of range."""
@@ -505,11 +499,8 @@ class Engine(State):
     def decide_create_namespace(self, now_ms: int, name: str) -> Entry:
         """Create a namespace. Raises 1407 if it exists, 1417 at the maximum."""
         if name in self.namespaces:
-            raise error(
-                Code.NAMESPACE_ALREADY_EXISTS,
-                f"the namespace {name} is there already",
-                next_step="Use it, or choose another name",
-            )
+            text = f"the namespace {name} is there already"
+            raise error(Code.NAMESPACE_ALREADY_EXISTS, text, next_step="Use it, or choose another name")
         if len(self.namespaces) >= self.limits.max_namespaces:
             text = f"there are {self.limits.max_namespaces:,} namespaces"
             raise error(Code.MAXIMUM_OF_NAMESPACES_REACHED, text, next_step="Delete one that is not needed")

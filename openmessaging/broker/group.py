@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from heapq import heapify, heappop, heappush
 from typing import TYPE_CHECKING, Any
 
@@ -34,16 +35,14 @@ _EMPTY: list[Any] = []
 """Shared by all cursors in which no message has waited yet, and never changed."""
 
 
+@dataclass(slots=True, eq=False)
 class Span:
     """Messages `start` to `end` (exclusive), all delivered `attempt` times so far and not due before `visible_ms`."""
 
-    __slots__ = ("attempt", "end", "start", "visible_ms")
-
-    def __init__(self, start: int, end: int, attempt: int, visible_ms: int) -> None:
-        self.start = start
-        self.end = end
-        self.attempt = attempt
-        self.visible_ms = visible_ms
+    start: int
+    end: int
+    attempt: int
+    visible_ms: int
 
 
 class Waiting:
@@ -198,30 +197,19 @@ class Cursor:
             self.deliver(max(start, self.next), end)
 
 
+@dataclass(slots=True, eq=False)
 class HeldLease:
     """An active lease: messages of one partition, delivered together and invisible until a deadline. `left` holds the
     offsets still in flight, as bounds (see `ranges`)."""
 
-    __slots__ = ("attempt", "cursor", "deadline_ms", "group", "id", "left", "remote")
-
-    def __init__(
-        self,
-        lease_id: int,
-        group: Group,
-        cursor: Cursor,
-        left: list[int],
-        attempt: int,
-        deadline_ms: int,
-        remote: bool = False,
-    ) -> None:
-        self.id = lease_id
-        self.group = group
-        self.cursor = cursor
-        self.left = left
-        self.attempt = attempt
-        self.deadline_ms = deadline_ms
-        self.remote = remote
-        """Whether the consumer is in another process than the store."""
+    id: int
+    group: Group
+    cursor: Cursor
+    left: list[int]
+    attempt: int
+    deadline_ms: int
+    remote: bool = False
+    """Whether the consumer is in another process than the store."""
 
     def take(self, wanted: list[tuple[int, int]] | None) -> list[tuple[int, int]]:
         """Remove ranges (None: all) from the lease; return those it actually held."""

@@ -58,9 +58,8 @@ class LeaderRunner(Runner):
         try:
             super().flush()
         except OMSRuntimeException as failure:
-            if (
-                failure.code == Code.SERVICE_NOT_AVAILABLE
-            ):  # that would say that nothing happened, but the caller's entry is staged
+            # 1503 would say that nothing happened, but the caller's entry is staged.
+            if failure.code == Code.SERVICE_NOT_AVAILABLE:
                 raise _unknown_outcome() from failure
             raise
 

@@ -31,7 +31,7 @@ from openmessaging.broker.maintenance.maintenance import (
 )
 from openmessaging.broker.rebuild import rebuild_state
 from openmessaging.broker.receiving import in_flight
-from openmessaging.broker.runner import SET_BACK_MS
+from openmessaging.broker.runner import SET_BACK_MS, store_closed
 from openmessaging.broker.store import StoreOptions, check_begin, load_state, open_signer, skip_leases, take_over
 from openmessaging.broker.timers import delays
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException
@@ -138,12 +138,9 @@ class ReplicatedStore:
             try:
                 self.promote(storage, partial(_read_index, replica, storage), replica.status().cluster_id)
             except OMSRuntimeException as failure:
-                if failure.code not in (
-                    Code.SERVICE_NOT_AVAILABLE,
-                    Code.FLUSH_TO_DISK_TIMED_OUT,
-                ):  # otherwise leadership is moving on
+                if failure.code not in (Code.SERVICE_NOT_AVAILABLE, Code.FLUSH_TO_DISK_TIMED_OUT):
                     raise
-                return False
+                return False  # leadership is moving on
         return True
 
     def load(self, log: Storage) -> None:
@@ -172,11 +169,7 @@ class ReplicatedStore:
                 store.runner.stop()
                 store.runner.drop_uncommitted_indexes()
         finally:  # a call that is still on its way must not write to the files of the next state
-            applier.indexes.abandon(
-                OMSRuntimeException(
-                    Code.SERVICE_NOT_AVAILABLE, "the store is closed", next_step="Connect again", kind=ErrorKind.CLOSED
-                )
-            )
+            applier.indexes.abandon(store_closed())
 
     def close(self) -> None:
         """Unload; a follower first writes a snapshot, to start faster. Safe to call twice."""

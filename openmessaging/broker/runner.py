@@ -27,16 +27,7 @@ from openmessaging.broker.committer import Committer
 from openmessaging.broker.committer import Release as Release
 from openmessaging.broker.contents import Damaged, Found
 from openmessaging.broker.engine import Engine
-from openmessaging.broker.entry import (
-    HELD_IN_MEMORY,
-    AnyOperation,
-    Entry,
-    Lease,
-    Retry,
-    Settle,
-    encode,
-    encode_before,
-)
+from openmessaging.broker.entry import HELD_IN_MEMORY, AnyOperation, Entry, Lease, Retry, Settle, encode, encode_before
 from openmessaging.broker.fast_path import Attach, FastPath
 from openmessaging.broker.group import Group
 from openmessaging.broker.maintenance.counters import GroupCounters
@@ -48,7 +39,7 @@ from openmessaging.broker.stored import UNREADABLE_MS
 from openmessaging.broker.timers import schedules
 from openmessaging.broker.wakeups import Place, ReceiverWakeups, Wake, Wakeups, do_nothing
 from openmessaging.model.batch import Batch, BatchContinuation
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, error
 from openmessaging.model.spi import Delivery, Durability, OutgoingBatch, Placement
 from openmessaging.storage.interface import Storage
 from openmessaging.storage.log import Log
@@ -685,11 +676,7 @@ class Runner:
             except OMSRuntimeException as failure:  # disk full: the messages are redelivered, `flush` raises
                 self._lost = failure
                 self._acks.clear()
-            self._close_locked(
-                OMSRuntimeException(
-                    Code.SERVICE_NOT_AVAILABLE, "the store is closed", next_step="Connect again", kind=ErrorKind.CLOSED
-                )
-            )
+            self._close_locked(store_closed())
             return True
 
     def _abort(self, closed: OMSRuntimeException, failure: OMSRuntimeException) -> None:
@@ -757,6 +744,11 @@ class Runner:
             self.readers.fire(engine.grown)
         engine.woken.clear()
         engine.grown.clear()
+
+
+def store_closed() -> OMSRuntimeException:
+    """The error for a call on a closed store."""
+    return error(Code.SERVICE_NOT_AVAILABLE, "the store is closed", next_step="Connect again", kind=ErrorKind.CLOSED)
 
 
 def _no_fast_path(*_: object) -> Placement | None:

@@ -25,6 +25,7 @@ from openmessaging.broker.state import State
 from openmessaging.broker.timers.timetable import Schedule
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException
 from openmessaging.model.spi import GroupConfig
+from openmessaging.storage.files import damage_error
 from openmessaging.storage.readable import Format, Note, log_once
 
 FORMAT = 1
@@ -237,17 +238,14 @@ def _load_kafka(state: State, kafka: _Kafka) -> None:
 
 def _dump_time(state: State, queues: list[Queue]) -> _Time:
     delayed_partitions = [
-        (queue.name, number, delayed)
+        _DelayedPartition(queue.name, number, each.id, each.start, each.end, each.dump())
         for queue in queues
-        for number, delayed in sorted(queue.delayed_partitions.items())
+        for number, each in sorted(queue.delayed_partitions.items())
     ]
     partitions = [partition for queue in queues for partition in queue.partitions]
     groups = [group for queue in queues for group in queue.groups.values()]
     return _Time(
-        [
-            _DelayedPartition(name, number, each.id, each.start, each.end, each.dump())
-            for name, number, each in delayed_partitions
-        ],
+        delayed_partitions,
         sorted((each.id, each.expiring) for each in partitions if each.expiring),
         sorted((each.id, each.expired) for each in groups if each.expired),
         [schedule for _, schedule in sorted(state.timetable.by_name.items())],
@@ -269,14 +267,9 @@ def _load_time(state: State, time: _Time) -> None:
 
 
 def _dump_transactions(state: State) -> _Transactions:
-    prepared, prepared_partition = state.prepared, state.prepared.prepared_partition
-    place = (
-        None
-        if prepared_partition is None
-        else (prepared_partition.id, prepared_partition.start, prepared_partition.end)
-    )
+    prepared, partition = state.prepared, state.prepared.prepared_partition
     return _Transactions(
-        place,
+        None if partition is None else (partition.id, partition.start, partition.end),
         list(prepared.waiting.values()),
         list(prepared.decided.items()),
         list(state.once.producers.items()),
@@ -315,12 +308,7 @@ def load(state: State, data: bytes, note: Note = log_once) -> None:
     try:
         stored = _STATE.decode(memoryview(data)[1:], note)
     except msgspec.DecodeError as cause:
-        raise OMSRuntimeException(
-            Code.STORAGE_SERVICE_ERROR,
-            f"damaged snapshot: {cause}",
-            next_step="Run `oms store verify`",
-            kind=ErrorKind.DAMAGED,
-        ) from cause
+        raise damage_error(f"damaged snapshot: {cause}", next_step="Run `oms store verify`") from cause
     _load(state, stored)
     if stored.transactions is not None:
         state.once.keys.update((queue, OrderedDict(keys)) for queue, keys in stored.transactions.keys)

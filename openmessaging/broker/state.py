@@ -76,7 +76,7 @@ class State:
         self.memberships: dict[str, dict[str, bytes]] = {}
         """The stored member metadata of each active Kafka group, by group id."""
         self.group_settings: dict[str, dict[str, str]] = {}
-        """By Kafka group id; also the notes of `topics/group_expiry.py`."""
+        """By Kafka group id; also the notes of `kafka/group_expiry.py`."""
         self.timetable = Timetable()
         self.routes = route.StoredRoutes()
         self.queues_by_id: dict[int, Queue] = {}
@@ -490,26 +490,17 @@ class State:
             cursor.keys.settled(operation.start, operation.end)
             self.woken.add(group.id)  # the key's next message may be deliverable now
 
-    def _put_schedule(self, operation: ops.PutSchedule, _: int) -> None:
-        self.timetable.put(operation.schedule)
-
     def _occur(self, operation: ops.AdvanceSchedule, _: int) -> None:
         found = self.timetable.by_name.get(operation.name)
         if found is not None:
             next_ms, sent, left_out_ms = operation.next_ms, operation.sent, operation.left_out_ms
             self.timetable.put(msgspec.structs.replace(found, next_ms=next_ms, sent=sent, left_out_ms=left_out_ms))
 
-    def _drop_schedule(self, operation: ops.DropSchedule, _: int) -> None:
-        self.timetable.drop(operation.name)
-
     def _skip_leases(self, operation: ops.SkipLeases, _: int) -> None:
         self.next_lease_id = operation.next_id
 
     def _reclaim(self, operation: ops.Reclaim, _: int) -> None:
         self.reclaimed = max(self.reclaimed, operation.before_index)
-
-    def _generation(self, _: ops.Generation, __: int) -> None:
-        pass
 
     def _compact(self, operation: ops.Compact, _: int) -> None:
         if (partition := self.partitions.get(operation.partition_id)) is not None:
@@ -547,14 +538,14 @@ _APPLY: dict[type[ops.Operation], Any] = {
     ops.RecordDeduplication: lambda state, operation, now_ms: state.once.remember(operation, now_ms),
     ops.Expiring: State._expiring,
     ops.Expire: State._expire,
-    ops.PutSchedule: State._put_schedule,
+    ops.PutSchedule: lambda state, operation, _: state.timetable.put(operation.schedule),
     ops.AdvanceSchedule: State._occur,
-    ops.DropSchedule: State._drop_schedule,
+    ops.DropSchedule: lambda state, operation, _: state.timetable.drop(operation.name),
     ops.CreatePreparedPartition: lambda state, operation, _: state.create_prepared_partition(operation.partition_id),
     ops.Prepare: lambda state, operation, now_ms: state.prepared.prepare(operation, now_ms),
     ops.Checked: lambda state, operation, _: state.prepared.checked(operation.transaction_id, operation.next_ms),
     ops.Decide: lambda state, operation, _: state.prepared.decide(operation.transaction_id, operation.committed),
-    ops.Generation: State._generation,
+    ops.Generation: lambda *_: None,
     ops.Compact: State._compact,
     ops.CreateCopy: copy_state.apply_create,
     ops.AdvanceCopy: copy_state.apply_advance,

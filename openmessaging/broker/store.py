@@ -29,8 +29,8 @@ from openmessaging.broker.rebuild import rebuild_state
 from openmessaging.broker.receiving import in_flight
 from openmessaging.broker.receiving.in_flight import InFlightTracker
 from openmessaging.broker.runner import Runner
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument
-from openmessaging.storage.files import MEMBER, RESTORED, failed
+from openmessaging.model.errors import OMSRuntimeException, bad_argument
+from openmessaging.storage.files import MEMBER, RESTORED, damage_error, failed
 from openmessaging.storage.identity import store_id
 from openmessaging.storage.index import PartitionIndexes
 from openmessaging.storage.interface import Storage
@@ -254,11 +254,9 @@ def check_begin(storage: Storage, found: tuple[int, bytes] | None, problems: lis
     begin = storage.min_index()
     if begin > (-1 if found is None else found[0]) + 1:
         why = "; ".join(problems) or "it is missing"
-        raise OMSRuntimeException(
-            Code.STORAGE_SERVICE_ERROR,
+        raise damage_error(
             f"the log begins at index {begin}, but the snapshot that goes with it cannot be used: {why}",
             next_step="Restore the directory `snapshots` from a backup; `oms store dump` shows what the log holds",
-            kind=ErrorKind.DAMAGED,
         )
 
 

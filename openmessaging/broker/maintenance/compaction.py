@@ -44,7 +44,7 @@ _GAIN = 0.25
 
 @dataclass(slots=True)
 class _Turns:
-    """What is remembered of a partition's passes."""
+    """The history of a partition's compaction passes, which decides when the next is due."""
 
     read_at: float
     """When it was last read, or first seen."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from openmessaging.broker import ranges
 from openmessaging.broker.entry import CommitOffset, CreateQueue, DeleteGroup, DeleteQueue, Entry, Lease, Settle
@@ -11,18 +12,16 @@ from openmessaging.broker.group import Group
 from openmessaging.broker.state import State
 
 
+@dataclass(slots=True, eq=False)
 class Count:
     """One group's message counts since counting began."""
 
-    __slots__ = ("acknowledged", "dead", "received", "redelivered")
-
-    def __init__(self) -> None:
-        self.received = 0
-        """Deliveries, including redeliveries."""
-        self.redelivered = 0
-        self.acknowledged = 0
-        self.dead = 0
-        """Dead-lettered messages."""
+    received: int = 0
+    """Deliveries, including redeliveries."""
+    redelivered: int = 0
+    acknowledged: int = 0
+    dead: int = 0
+    """Dead-lettered messages."""
 
 
 class GroupCounters:

@@ -211,10 +211,8 @@ class Maintenance:
         return True
 
     def _until_deadline(self) -> float:
-        runner = self._runner
-        with runner.lock:
-            times = [time for time in (runner.engine.next_deadline(), runner.alarm.next_ms()) if time is not None]
-        return (min(times) - runner.clock.now_ms()) / 1000 if times else self.round_interval
+        due_ms = self._runner.next_due_ms()
+        return self.round_interval if due_ms is None else (due_ms - self._runner.clock.now_ms()) / 1000
 
     def work(self, *, full_round: bool) -> None:
         """Run due work; a full round includes snapshots and reclaiming. Raises OMSRuntimeException 1501."""

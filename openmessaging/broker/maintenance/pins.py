@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.model.errors import Code, error
 
 
 class BackupPins:
@@ -59,7 +59,8 @@ class Views:
         """Keep a view alive. Raises OMSRuntimeException 1418 if it has expired."""
         ends, deadline = self._views.get(number, ({}, 0.0))
         if deadline <= now:
-            raise view_is_over()
+            text = f"this table view has expired: it was not used for {Views.SECONDS:g} s"
+            raise error(Code.BAD_PARAMETER, text, next_step="Read the table again", field="view")
         self._views[number] = ends, now + self.SECONDS
 
     def close(self, number: int) -> None:
@@ -71,9 +72,3 @@ class Views:
         for number in [number for number, (_, deadline) in self._views.items() if deadline <= now]:
             del self._views[number]
         return min((ends[partition_id] for ends, _ in self._views.values() if partition_id in ends), default=None)
-
-
-def view_is_over() -> OMSRuntimeException:
-    """The error for a reader that was too slow."""
-    text = f"this table view has expired: it was not used for {Views.SECONDS:g} s"
-    return error(Code.BAD_PARAMETER, text, next_step="Read the table again", field="view")

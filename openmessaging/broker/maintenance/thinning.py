@@ -28,7 +28,7 @@ _PAUSE = 60.0
 
 @dataclass(slots=True)
 class _Known:
-    """What is remembered of a partition."""
+    """A partition's cached estimate of settled bytes, and when to measure or thin it again."""
 
     since: tuple[int, int] = 0, 0
     """The generation and the offset from which it was weighed."""

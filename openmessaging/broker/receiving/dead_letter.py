@@ -65,13 +65,7 @@ def add_dead_letters(
                 failure = cause
                 continue
             facts = gained(
-                reason,
-                lease.group.queue.name,
-                lease.group.name,
-                partition.number,
-                lease.attempt,
-                draft.now_ms,
-                offset,
+                reason, lease.group.queue.name, lease.group.name, partition.number, lease.attempt, draft.now_ms, offset
             )
             record.properties = {**(record.properties or {}), **facts}
             records.append(record)

@@ -58,9 +58,4 @@ def provided(
 
 def facts_of(shared: dict[str, Any], partition: Partition, store_ms: int) -> dict[str, Any]:
     """The header fields that are the same for all messages of a stored batch."""
-    return {
-        **shared,
-        "destination": partition.queue.name,
-        "partition": partition.number,
-        "storeTimestamp": store_ms,
-    }
+    return {**shared, "destination": partition.queue.name, "partition": partition.number, "storeTimestamp": store_ms}

@@ -12,7 +12,7 @@ Python threads, so that is only the fallback where shared memory was lost before
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from os.path import join
 from stat import S_IFREG
 from struct import Struct
@@ -138,18 +138,13 @@ def _read(disk: Disk, path: str) -> bytes:
         file = disk.open(path, read_only=True)
     except OSError:
         return b""
-    try:
+    with closing(file):
         return file.read_at(0, min(file.size(), _BYTES))
-    finally:
-        file.close()
 
 
 def _write(disk: Disk, directory: str, data: bytes) -> None:
-    file = disk.open(join(directory, NAME), create=True)
-    try:
+    with closing(disk.open(join(directory, NAME), create=True)) as file:
         file.write_at(0, [data])
-    finally:
-        file.close()
 
 
 def decide_counted(engine: Engine, now_ms: int, left: bytes) -> Entry:

@@ -20,19 +20,13 @@ class ReplayAdmin(Browser):
     ) -> CopyInfo:
         """Start a copy, or resume the one of that name. Raises as `copies.begin`."""
         return self._copying(
-            name,
-            lambda engine, now_ms: copies.begin(
-                Draft(engine, engine.limits, now_ms), engine, name, source, target, bounds, keep
-            ),
+            name, lambda draft, engine: copies.begin(draft, engine, name, source, target, bounds, keep)
         )
 
     def advance_copy(self, name: str, max_messages: int) -> CopyInfo:
         """Copy about `max_messages` more. Raises as `copies.advance`."""
         return self._copying(
-            name,
-            lambda engine, now_ms: copies.advance(
-                Draft(engine, engine.limits, now_ms), engine, engine.contents, name, max_messages
-            ),
+            name, lambda draft, engine: copies.advance(draft, engine, engine.contents, name, max_messages)
         )
 
     def list_copies(self) -> list[CopyInfo]:
@@ -69,14 +63,14 @@ class ReplayAdmin(Browser):
         with self.runner.lock:
             self.runner.views.close(view_id)
 
-    def _copying(self, name: str, decide: Callable[[Engine, int], Entry]) -> CopyInfo:
+    def _copying(self, name: str, decide: Callable[[Draft, Engine], Entry]) -> CopyInfo:
         """Apply one step of a copy and return its progress, even if the step ended it."""
         runner, engine = self.runner, self.runner.engine
 
         def step() -> CopyInfo:
             now_ms = runner.tick_locked()
             copy = engine.copies.get(name)
-            entry = decide(engine, now_ms)
+            entry = decide(Draft(engine, engine.limits, now_ms), engine)
             if entry.operations:
                 runner.stage_locked(entry, reserved=False)
             return (copy or engine.copies[name]).info

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from openmessaging.broker.contents import runs
 from openmessaging.broker.draft import Draft, check_keys, no_partition, queue_named
 from openmessaging.broker.entry import AdvanceCopy, CreateCopy, EndCopy, Entry
 from openmessaging.broker.replay.copy_state import Copy
 from openmessaging.broker.state import Contents, State
-from openmessaging.model.batch import HOLE, SPARSE, Batch, cut, decode, parse_header, thin
+from openmessaging.model.batch import SPARSE, Batch, cut, parse_header, thin
 from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.model.limits import BATCH_BYTES
 
@@ -98,12 +99,4 @@ def _batches(data: bytes, first: int, last: int) -> list[Batch]:
         if (first, last) == (0, header.count):
             return [cut(data, header)]
         return [thin(data, range(first, last))]
-    records = decode(data)[2]
-    found: list[list[int]] = []
-    for place in range(first, last):
-        if records[place] is not HOLE:
-            if found and found[-1][-1] == place - 1:
-                found[-1].append(place)
-            else:
-                found.append([place])
-    return [thin(data, places) for places in found]
+    return [thin(data, range(start, end)) for start, end in runs(data, first, last)]

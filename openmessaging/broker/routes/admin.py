@@ -25,7 +25,7 @@ from openmessaging.model.driver.routing import (
     Verdict,
 )
 from openmessaging.model.message import Record
-from openmessaging.routing.steps import Seen, Subject, near, step_of
+from openmessaging.routing.steps import Subject, near, step_of
 from openmessaging.routing.text import show_operator
 from openmessaging.routing.validation import check_operators
 
@@ -134,7 +134,7 @@ def _verdict(seen: Mapping[bytes, int], operator: Operator, number: int, subject
     if isinstance(operator, Sample) and not subject.text(operator.by):
         return Verdict(text, "unknown", "the id decides, which the message gets when it is sent")
     before = subject.key, dict(subject.properties or {})
-    if not step(subject, _seen(seen, now_ms)):
+    if not step(subject, lambda digest, window: near(seen.get(digest), now_ms, window)):
         return Verdict(text, "drops")
     if isinstance(operator, Assign):
         return _changes(text, operator, before, subject)
@@ -151,13 +151,6 @@ def _changes(text: str, operator: Assign, before: tuple[str | None, dict[str, An
 
 def _shown(value: Any) -> str:
     return "nothing" if value is None else repr(value)
-
-
-def _seen(digests: Mapping[bytes, int], now_ms: int) -> Seen:
-    def seen(digest: bytes, window: float) -> bool:
-        return near(digests.get(digest), now_ms, window)
-
-    return seen
 
 
 def _subject(queue: str, now_ms: int, record: Record) -> Subject:

@@ -82,10 +82,7 @@ def decide_create(engine: Engine, now_ms: int, route: Route, start: str, starts:
     for target in route.targets:
         draft.require_queue(target)
     config = GroupConfig(
-        start,
-        "key" if route.functions else "none",
-        backoff=route.backoff,
-        filter=leading_filter(route.operators),
+        start, "key" if route.functions else "none", backoff=route.backoff, filter=leading_filter(route.operators)
     )
     queue_id = engine.next_queue_id if source is None else source.id
     count = draft.partitions(route.source) if source is None else len(source.partitions)

@@ -126,8 +126,7 @@ class Forwarding:
         for member in members:
             moved = member.subject is not None and member.subject.moved
             key = member.record.message_key
-            by_key = key is not None and (moved or not same)
-            number = partition_of_key(key, count) if by_key and key is not None else by_number
+            number = partition_of_key(key, count) if key is not None and (moved or not same) else by_number
             found.setdefault(number, []).append(member)
         return found
 

@@ -190,10 +190,7 @@ def _batch(schedule: Schedule, times: list[int], now_ms: int) -> Batch:
     return encode(
         [
             Record(
-                record.data,
-                record.message_key,
-                {**given, f"{PREFIX}name": name, f"{PREFIX}time": time},
-                record.headers,
+                record.data, record.message_key, {**given, f"{PREFIX}name": name, f"{PREFIX}time": time}, record.headers
             )
             for time in times
         ],
