@@ -27,7 +27,7 @@ import msgspec
 from openmessaging.model.arguments.other_words import SCHEMES, advice
 from openmessaging.model.arguments.url_options import merged, options_of
 from openmessaging.model.destination import check_namespace
-from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
+from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, bad_url, error
 from openmessaging.model.timing import FOREVER
 
 DEFAULT_PORT = 80
@@ -211,9 +211,7 @@ def _expand(text: str) -> str:
     if address := _ADDRESS.fullmatch(text):
         driver = next((name for name, port in DEFAULT_PORTS.items() if str(port) == address[1]), "oms")
         step = f"Write `{'oms:oms' if driver == 'oms' else driver}://{text}`, or `./{text}` for a directory"
-        raise error(
-            Code.ACCESS_POINT_URL_ILLEGAL, f"[{text}] the address does not say which system it is", next_step=step
-        )
+        raise bad_url(text, "the address does not say which system it is", next_step=step)
     if text.startswith("oms:") and not text.startswith("oms://"):
         hosts = text.partition("://")[2]
         if not hosts or "/" in hosts or text.startswith(("oms:embedded:", "oms:memory:")):
@@ -236,11 +234,7 @@ def _expand(text: str) -> str:
     _refuse_password(text)
     hosts, _, path = rest[2:].partition("/")
     if not hosts:
-        raise error(
-            Code.ACCESS_POINT_URL_ILLEGAL,
-            f"[{text}] a host is missing",
-            next_step=f"A right one is `{driver}://localhost`",
-        )
+        raise bad_url(text, "a host is missing", next_step=f"A right one is `{driver}://localhost`")
     if driver == "oms" and path:
         return text  # a URL of the standard whose driver was forgotten
     return f"oms:{driver}://{hosts}/{path or DEFAULT_REGION}"
@@ -256,7 +250,7 @@ def _refuse_password(url: str) -> None:
     if _PASSWORD.search(url):
         without = _PASSWORD.sub(lambda found: found[1] and f"{found[1]}@", url)
         step = f"Write connect({without!r}, {{'ACCOUNT_KEY': password}}); the command line reads OMS_ACCOUNT_KEY"
-        raise error(Code.ACCESS_POINT_URL_ILLEGAL, f"[{without}] the URL holds a password", next_step=step)
+        raise bad_url(without, "the URL holds a password", next_step=step)
 
 
 def parse(url: str) -> AccessPoint:
@@ -280,7 +274,8 @@ def parse(url: str) -> AccessPoint:
             raise _illegal(url, "a memory store has no path", example=MEMORY_EXAMPLE)
         return AccessPoint(url, driver, path=rest)
     if not rest.startswith("//"):
-        raise _illegal(url, f"no `://` after `{driver}`", example=_example(driver))
+        example = EMBEDDED_EXAMPLE if driver == "embedded" else SERVER_EXAMPLE
+        raise _illegal(url, f"no `://` after `{driver}`", example=example)
     if driver == "embedded":
         return AccessPoint(url, driver, path=_directory(url, rest[2:]))
     return _parse_server(url, driver, rest[2:])
@@ -398,10 +393,6 @@ def _is_plain(text: str) -> bool:
     return text.isprintable() and not any(mark in text for mark in " ?#\\@,")
 
 
-def _example(driver: str) -> str:
-    return EMBEDDED_EXAMPLE if driver == "embedded" else SERVER_EXAMPLE
-
-
 def _version(text: str) -> tuple[int, int]:
     numbers, dash, pre = text.partition("-")
     parts = numbers.split(".")
@@ -437,7 +428,7 @@ def _corrected(url: str) -> str | None:
 
 def _illegal(url: str, what: str, *, step: str = "", example: str = SERVER_EXAMPLE) -> OMSRuntimeException:
     right = f"A right one is `{_corrected(url) or example}`"
-    return error(Code.ACCESS_POINT_URL_ILLEGAL, f"[{url}] {what}", next_step=f"{step}. {right}" if step else right)
+    return bad_url(url, what, next_step=f"{step}. {right}" if step else right)
 
 
 def operation_timeout(attributes: Mapping[str, Any]) -> float:

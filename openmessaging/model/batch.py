@@ -25,7 +25,8 @@ import google_crc32c
 import msgspec
 
 from openmessaging.model.compression import compress, decompress
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, error
+from openmessaging.model.compression import damaged as damaged
+from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 from openmessaging.model.limits import BATCH_BYTES, MAX_BATCH_BYTES
 from openmessaging.model.message import Record
 from openmessaging.model.timing import expires_ms
@@ -395,14 +396,20 @@ def thin(data: bytes, kept: Sequence[int]) -> Batch:
     left: list[Record | None] = [None] * (last - first + 1)
     for place in kept:
         left[place - first] = records[place]
+    attributes = header.attributes & ~SPARSE | (SPARSE if len(kept) < len(left) else 0)
+    return _encode_part(data, header, left, first, attributes)
+
+
+def _encode_part(head: bytes, header: BatchHeader, records: Sequence[Any], first: int, attributes: int) -> Batch:
+    """Encode the records of a batch from the position `first` on, which may be raw, with their ids and times."""
     return encode(
-        left,
-        shared=data[HEADER.size : HEADER.size + header.shared_bytes],
+        records,
+        shared=head[HEADER.size : HEADER.size + header.shared_bytes],
         born_ms=header.born_ms,
         producer_id=header.producer_id,
         producer_epoch=header.producer_epoch,
         first_sequence=header.first_sequence + first,
-        attributes=header.attributes & ~SPARSE | (SPARSE if len(kept) < len(left) else 0),
+        attributes=attributes,
         last_delta_ms=header.last_delta_ms,
     )
 
@@ -425,19 +432,7 @@ class Parts:
             end, size = first + 1, len(memoryview(records[first]))
             while end < last and (size := size + len(memoryview(records[end]))) <= max_bytes:
                 end += 1
-            yield (
-                first,
-                encode(
-                    records[first:end],  # type: ignore[arg-type] # encoded they are the same
-                    shared=self._head[HEADER.size :],
-                    born_ms=header.born_ms,
-                    producer_id=header.producer_id,
-                    producer_epoch=header.producer_epoch,
-                    first_sequence=header.first_sequence + first,
-                    attributes=header.attributes,
-                    last_delta_ms=header.last_delta_ms,
-                ),
-            )
+            yield first, _encode_part(self._head, header, records[first:end], first, header.attributes)
             first = end
 
 
@@ -447,10 +442,3 @@ def divided(batch: Batch) -> list[Batch]:
         return [batch]
     parts = Parts(batch.head + batch.payload).cut(0, batch.count, BATCH_BYTES)
     return [BatchContinuation(each.head, each.payload, each.count) if place else each for place, each in parts]
-
-
-def damaged(what: str) -> OMSRuntimeException:
-    """The error for a corrupt batch."""
-    return OMSRuntimeException(
-        Code.STORAGE_SERVICE_ERROR, f"damaged batch: {what}", next_step="Run `oms store verify`", kind=ErrorKind.DAMAGED
-    )

@@ -60,7 +60,7 @@ def _decompress_zstd(data: bytes, limit: int) -> bytes:
     try:
         claimed = zstandard.frame_content_size(data)
         if claimed < 0:
-            raise _damaged("its zstd frame does not state its size")
+            raise damaged("its zstd frame does not state its size")
         if claimed > limit:
             raise _too_long(limit)
         reader = zstandard.ZstdDecompressor(max_window_size=ZSTD_WINDOW_BYTES).stream_reader(data)
@@ -70,9 +70,9 @@ def _decompress_zstd(data: bytes, limit: int) -> bytes:
             if size > claimed:
                 break
     except zstandard.ZstdError as cause:
-        raise _damaged(str(cause)) from cause
+        raise damaged(str(cause)) from cause
     if size != claimed:
-        raise _damaged("its zstd frame does not have the size it states")
+        raise damaged("its zstd frame does not have the size it states")
     return b"".join(pieces)
 
 
@@ -88,9 +88,9 @@ def _decompress_lz4(data: bytes, limit: int) -> bytes:
             if size > limit:
                 raise _too_long(limit)
             if not piece and not decompressor.eof and decompressor.needs_input:
-                raise _damaged("its lz4 frame ends early")
+                raise damaged("its lz4 frame ends early")
     except (RuntimeError, EOFError) as cause:
-        raise _damaged(str(cause)) from cause
+        raise damaged(str(cause)) from cause
     return b"".join(pieces)
 
 
@@ -140,10 +140,11 @@ def _unknown(kind: int) -> OMSUnsupportException:
 
 
 def _too_long(limit: int) -> OMSRuntimeException:
-    return _damaged(f"it decompresses to more than {limit:,} bytes")
+    return damaged(f"it decompresses to more than {limit:,} bytes")
 
 
-def _damaged(what: str) -> OMSRuntimeException:
+def damaged(what: str) -> OMSRuntimeException:
+    """The error for a corrupt batch."""
     return OMSRuntimeException(
         Code.STORAGE_SERVICE_ERROR, f"damaged batch: {what}", next_step="Run `oms store verify`", kind=ErrorKind.DAMAGED
     )

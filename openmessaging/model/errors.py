@@ -133,6 +133,21 @@ def bad_argument(reason: str, *, next_step: str = "", field: str | None = None) 
     return OMSRuntimeException(Code.BAD_PARAMETER, reason, next_step=next_step, field=field)
 
 
+def bad_receipt(reason: str, *, next_step: str) -> OMSRuntimeException:
+    """The error for a receipt that is misused. Its field alone would imply an expired lease."""
+    return error(Code.BAD_PARAMETER, reason, next_step=next_step, field="receipt", kind=ErrorKind.BAD_ARGUMENT)
+
+
+def bad_url(url: str, reason: str, *, next_step: str) -> OMSRuntimeException:
+    """The error (10001) for a wrong URL."""
+    return error(Code.ACCESS_POINT_URL_ILLEGAL, f"[{url}] {reason}", next_step=next_step)
+
+
+def closed_error(reason: str, *, next_step: str) -> OMSRuntimeException:
+    """The error (1503) for using something that is closed or not started."""
+    return error(Code.SERVICE_NOT_AVAILABLE, reason, next_step=next_step, kind=ErrorKind.CLOSED)
+
+
 def bad_format(field: str, reason: str, *, next_step: str = "") -> OMSMessageFormatException:
     """A format error (1400) that names the field."""
     return OMSMessageFormatException(Code.BAD_REQUEST, f"{field}: {reason}", next_step=next_step, field=field)

@@ -40,10 +40,7 @@ class KeyValue(dict[str, PropertyValue]):
     __slots__ = ()
 
     def __init__(
-        self,
-        entries: Mapping[str, PropertyValue] | Iterable[tuple[str, PropertyValue]] = (),
-        /,
-        **named: PropertyValue,
+        self, entries: Mapping[str, PropertyValue] | Iterable[tuple[str, PropertyValue]] = (), /, **named: PropertyValue
     ) -> None:
         self.update(entries, **named)
 
@@ -51,10 +48,7 @@ class KeyValue(dict[str, PropertyValue]):
         super().__setitem__(check_name(name), check_value(name, value))
 
     def update(  # type: ignore[override]
-        self,
-        entries: Mapping[str, PropertyValue] | Iterable[tuple[str, PropertyValue]] = (),
-        /,
-        **named: PropertyValue,
+        self, entries: Mapping[str, PropertyValue] | Iterable[tuple[str, PropertyValue]] = (), /, **named: PropertyValue
     ) -> None:
         """Add all entries, or none if one is invalid."""
         checked = {check_name(name): check_value(name, value) for name, value in dict(entries, **named).items()}

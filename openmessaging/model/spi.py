@@ -745,9 +745,7 @@ def missing_capability(
     capability: Capability, field: str, enabled_by: Mapping[Capability, str] | None = None
 ) -> OMSUnsupportException:
     """Build the error for a field or call whose capability is neither supported nor emulated."""
-    failure = unsupported(field, next_step=next_step_for(capability, enabled_by))
-    failure.field = field
-    return failure
+    return unsupported(field, next_step=next_step_for(capability, enabled_by))
 
 
 def next_step_for(capability: Capability, enabled_by: Mapping[Capability, str] | None = None) -> str:

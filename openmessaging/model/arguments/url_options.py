@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 from urllib.parse import quote, unquote
 
-from openmessaging.model.errors import Code, error
+from openmessaging.model.errors import bad_url
 
 _NUMBER = re.compile(r"-?(?:0|[1-9]\d{0,17})(\.\d*[1-9])?", re.ASCII)
 """Only numbers that are written as Python would, so that `str` gives the text back."""
@@ -27,19 +27,13 @@ def options_of(query: str, url: str) -> dict[str, Any]:
         name, equals, text = map(unquote, part.partition("="))
         if _SECRET.search(name):  # URLs appear in logs, errors and documents
             step = "Give it in the attributes of `connect`; the command line reads OMS_ACCOUNT_KEY and OMS_ATTRIBUTES"
-            raise error(Code.ACCESS_POINT_URL_ILLEGAL, f"[{url}] the option {name} is a secret", next_step=step)
+            raise bad_url(url, f"the option {name} is a secret", next_step=step)
         if not (name and equals):
-            raise error(
-                Code.ACCESS_POINT_URL_ILLEGAL,
-                f"[{url}] an option has no name or no value",
-                next_step="Write `?NAME=VALUE&NAME=VALUE`",
-            )
+            raise bad_url(url, "an option has no name or no value", next_step="Write `?NAME=VALUE&NAME=VALUE`")
         outer, dot, inner = name.partition(".")
         place, key = (options.setdefault(outer, {}), inner) if dot else (options, name)
         if not isinstance(place, dict) or key in place:
-            raise error(
-                Code.ACCESS_POINT_URL_ILLEGAL, f"[{url}] the option {name} is given twice", next_step="Give it once"
-            )
+            raise bad_url(url, f"the option {name} is given twice", next_step="Give it once")
         place[key] = typed(text)
     return options
 

@@ -20,11 +20,11 @@ from urllib.parse import quote
 import msgspec
 
 from openmessaging.model.errors import OMSMessageFormatException, OMSRuntimeException, bad_format
-from openmessaging.model.formats.json_form import DocumentOrigin, from_value, to_value
+from openmessaging.model.formats.json_form import from_value, message_with, to_value
 from openmessaging.model.formats.value_text import read_long
 from openmessaging.model.headers import FIELDS, check_header, shown
 from openmessaging.model.key_value import KeyValue, PropertyValue
-from openmessaging.model.message import Message, Record
+from openmessaging.model.message import Message
 
 Attribute = str | bool | int | bytes
 """The types of attribute values; an int has 32 bits."""
@@ -109,9 +109,7 @@ def from_cloudevent(event: CloudEvent, destination: str | None = None) -> Messag
             headers[_FIELD_OF[name]] = _header(name, value)
         elif name == PROPERTIES:
             properties = _read_properties(value)
-        elif name == RECEIPT:
-            continue
-        else:
+        elif name != RECEIPT:
             kept[name] = value
     for name in _TRACING:
         if name in properties and kept.get(name) == properties[name]:
@@ -126,10 +124,8 @@ def from_cloudevent(event: CloudEvent, destination: str | None = None) -> Messag
     target = headers.pop("destination", None)
     if target is None:
         raise bad_format("omsdestination", "it is required", next_step="Name the queue the event is sent to")
-    record = Record(event.data, headers.pop("messageKey", None), properties or None)
-    provided = {name: headers.pop(name) for name in list(headers) if FIELDS[name].provider}
-    record.headers = {name: value for name, value in headers.items() if value is not None} or None
-    return Message(record, target, DocumentOrigin(provided) if provided else None)
+    fields = {name: value for name, value in headers.items() if value is not None}
+    return message_with(fields, target, event.data, properties or None)
 
 
 def check_attributes(attributes: Mapping[str, Attribute]) -> Mapping[str, Attribute]:

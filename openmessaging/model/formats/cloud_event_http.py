@@ -15,7 +15,7 @@ import msgspec
 from openmessaging.model.errors import OMSMessageFormatException, bad_format
 from openmessaging.model.formats.cloud_event import Attribute, CloudEvent, check_attributes
 from openmessaging.model.formats.http_headers import Fields, decode, encode_value
-from openmessaging.model.formats.value_text import read_binary, write_binary
+from openmessaging.model.formats.value_text import read_binary, to_text, write_binary
 from openmessaging.model.headers import shown
 
 STRUCTURED_TYPE = "application/cloudevents+json"
@@ -84,7 +84,7 @@ def write_binary_mode(event: CloudEvent) -> list[tuple[str, str]]:
         if name == "datacontenttype":
             fields.append(("content-type", str(value)))
         else:
-            fields.append((PREFIX + name, encode_value(_text(value))))
+            fields.append((PREFIX + name, encode_value(to_text(value)[1])))
     return fields
 
 
@@ -135,15 +135,6 @@ def _unescaped(attribute: str, value: str) -> str:
     if quoted := _QUOTED.fullmatch(value):
         value = _ESCAPED.sub(r"\1", quoted[1])
     return decode(attribute, value)
-
-
-def _text(value: Attribute) -> str:
-    """The canonical text of a value (CloudEvents, "type system")."""
-    if isinstance(value, str):
-        return value
-    if isinstance(value, bool):
-        return "true" if value else "false"
-    return str(value) if isinstance(value, int) else write_binary(value)
 
 
 def _document(event: CloudEvent) -> dict[str, Any]:

@@ -19,11 +19,11 @@ from collections.abc import Collection, Iterable
 from typing import Any
 
 from openmessaging.model.errors import OMSMessageFormatException, bad_format
-from openmessaging.model.formats.json_form import DocumentOrigin, check_version
+from openmessaging.model.formats.json_form import check_version, message_with
 from openmessaging.model.formats.value_text import KINDS, read_long, to_text
 from openmessaging.model.headers import FIELDS, read_field, shown
 from openmessaging.model.key_value import KeyValue
-from openmessaging.model.message import VERSION, Message, Record
+from openmessaging.model.message import VERSION, Message
 
 Fields = Iterable[tuple[str, str]]
 """HTTP headers as (name, value) pairs, decoded as Latin-1."""
@@ -80,10 +80,7 @@ def from_headers(fields: Fields, body: bytes, ignored: Collection[str] = ()) -> 
     destination = headers.pop("destination", None)
     if destination is None:
         raise bad_format(f"{HEADER}destination", "it is required", next_step="Name the queue the message is sent to")
-    record = Record(body, headers.pop("messageKey", None), _read_properties(texts, kinds))
-    provided = {name: headers.pop(name) for name in list(headers) if FIELDS[name].provider}
-    record.headers = headers or None
-    return Message(record, destination, DocumentOrigin(provided) if provided else None)
+    return message_with(headers, destination, body, _read_properties(texts, kinds))
 
 
 def is_message_field(name: str) -> bool:

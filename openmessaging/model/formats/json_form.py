@@ -77,7 +77,12 @@ def from_json(document: dict[str, Any] | str | bytes) -> Message:
     destination = fields.pop("destination", None)
     if destination is None:
         raise bad_format("header.destination", "it is required", next_step="Name the queue the message is sent to")
-    record = Record(_body(parts.get("data", "")), fields.pop("messageKey", None), _read_properties(parts))
+    return message_with(fields, destination, _body(parts.get("data", "")), _read_properties(parts))
+
+
+def message_with(fields: dict[str, Any], destination: str, body: bytes, properties: KeyValue | None) -> Message:
+    """Build a message that takes over checked header `fields`. Those that a provider sets become its origin."""
+    record = Record(body, fields.pop("messageKey", None), properties)
     provided = {name: fields.pop(name) for name in list(fields) if FIELDS[name].provider}
     record.headers = fields or None
     return Message(record, destination, DocumentOrigin(provided) if provided else None)
@@ -159,9 +164,7 @@ def to_value(value: PropertyValue) -> Any:
         return value
     if isinstance(value, int):
         return value if -SAFE_INTEGER <= value <= SAFE_INTEGER else {"long": str(value)}
-    if isfinite(value):
-        return {"double": write_double(value)} if value.is_integer() else value
-    return {"double": write_double(value)}
+    return value if isfinite(value) and not value.is_integer() else {"double": write_double(value)}
 
 
 def from_value(name: str, raw: Any) -> Any:
