@@ -91,7 +91,7 @@ class EmbeddedDriver(DriverDefaults):
 
     async def commit(self, batches: Sequence[OutgoingBatch], settlements: Sequence[Settlement]) -> list[Placement]:
         """Store batches and acknowledge messages atomically."""
-        return await self._sender().commit(batches, self._blocking.settled(settlements))
+        return await self._sender().send(batches, self._blocking.settled(settlements))
 
     def submit(self, batch: OutgoingBatch, done: Done) -> None:
         """Queue a batch; `done` is called when it is durable."""

@@ -27,7 +27,7 @@ from openmessaging.drivers.embedded.ownership import Keeper, keeper_of, may_own
 from openmessaging.drivers.embedded.sharing_server import SharingServer
 from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.model.access_point import AccessPoint, operation_timeout
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, error
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, closed_error, error
 from openmessaging.model.spi import Driver, FactoryDefaults
 from openmessaging.storage.lock import StoreLock
 from openmessaging.system.fork import at_fork
@@ -124,7 +124,8 @@ class EmbeddedFactory(FactoryDefaults):
 
     async def hold(self, access_point: AccessPoint, attributes: dict[str, Any]) -> EmbeddedDriver:
         """Open an asyncio driver as the store's owner. Raises as `open`, and 1503 if another process owns it."""
-        return EmbeddedDriver(await _in_thread(partial(self._open_as_owner, access_point, attributes), _close))
+        opening = partial(self._open_as_owner, access_point, attributes)
+        return EmbeddedDriver(await _in_thread(opening, BlockingEmbeddedDriver.close))
 
     def open_blocking(self, access_point: AccessPoint, attributes: dict[str, Any]) -> BlockingEmbeddedDriver | None:
         """Open a blocking driver. Returns None if another process owns the store: use `open`. Raises as `open`."""
@@ -271,12 +272,7 @@ def _options_conflict(who: str, what: str) -> OMSRuntimeException:
 
 def _forked(directory: str) -> OMSRuntimeException:
     step = "Create producers and consumers in the child: they use the store through the parent"
-    return error(
-        Code.SERVICE_NOT_AVAILABLE,
-        f"{directory} was opened by the parent of this process, before the fork",
-        next_step=step,
-        kind=ErrorKind.CLOSED,
-    )
+    return closed_error(f"{directory} was opened by the parent of this process, before the fork", next_step=step)
 
 
 async def _in_thread(work: Callable[[], T], undo: Callable[[T], object] = lambda _: None) -> T:
@@ -296,7 +292,3 @@ async def _in_thread(work: Callable[[], T], undo: Callable[[T], object] = lambda
     except asyncio.CancelledError:
         result.add_done_callback(lambda done: undo(done.result()) if done.exception() is None else None)
         raise
-
-
-def _close(opened: BlockingEmbeddedDriver) -> None:
-    opened.close()

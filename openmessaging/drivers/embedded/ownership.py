@@ -1,4 +1,4 @@
-"""Which directories this process leaves to others.
+"""The record of the store directories that this process may use only as a client.
 
 Whatever stalls or kills a store's owner stops every process that uses the store. So a process that runs users' code
 for another one, which has the store open, stays a client.

@@ -49,17 +49,10 @@ class Sender:
         self._sent_now = False
         """Whether `send_now` was used in this iteration."""
 
-    def send(self, batches: Sequence[OutgoingBatch]) -> asyncio.Future[list[Placement]]:
-        """Queue batches until the end of this iteration."""
-        return self._queue(batches, None)
-
-    def commit(self, batches: Sequence[OutgoingBatch], settled: Sequence[Settled]) -> asyncio.Future[list[Placement]]:
-        """Queue batches together with acknowledgements."""
-        return self._queue(batches, settled)
-
-    def _queue(
-        self, batches: Sequence[OutgoingBatch], settled: Sequence[Settled] | None
+    def send(
+        self, batches: Sequence[OutgoingBatch], settled: Sequence[Settled] | None = None
     ) -> asyncio.Future[list[Placement]]:
+        """Queue batches until the end of this iteration; with `settled`, for one commit with those acknowledgements."""
         future: asyncio.Future[list[Placement]] = self._loop.create_future()
         self._queued.append((batches, future, None, settled))
         self._schedule()

@@ -97,7 +97,7 @@ class SharingServer:
             self._store.maintenance.snapshot_entries = FAILOVER_SNAPSHOT_ENTRIES
             # A command that only reads has switched this off for itself, and not for the programs that join it.
             self._store.runner.set_auto_create(self._endpoint.address.options.get("auto_create", True))
-            driver = EmbeddedDriver(BlockingEmbeddedDriver(self._store, _keep_open))
+            driver = EmbeddedDriver(BlockingEmbeddedDriver(self._store, lambda: None))  # the factory closes the store
             limits = Limits(busy_poll=0)  # polling would take the GIL from the program that owns the store
             connection = partial(SharingConnection, self._store.runner)
             self._server = Server(
@@ -114,7 +114,3 @@ class SharingServer:
         self._endpoint.close()
         if self._server is not None:
             await self._server.close(GRACE)
-
-
-def _keep_open() -> None:
-    """Leave the store open: the factory closes it."""

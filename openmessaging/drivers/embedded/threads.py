@@ -22,7 +22,7 @@ from openmessaging.model.driver.replay import Page, Refused
 from openmessaging.model.driver.rpc import RequestSink, ServiceInfo, no_responders
 from openmessaging.model.driver.timed_call import TimedCall
 from openmessaging.model.driver.transaction import InDoubt, Preparation, Settlement
-from openmessaging.model.errors import Code, ErrorKind, OMSDestinationException, OMSRuntimeException, error
+from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, bad_receipt
 from openmessaging.model.limits import MAX_BODY_BYTES
 from openmessaging.model.spi import (
     Capability,
@@ -106,13 +106,7 @@ class BlockingEmbeddedDriver(Admin, BackupAdmin, DriverDefaults):
             subscription = settlement.subscription
             if getattr(subscription, "runner", None) is not self.runner:
                 step = "Acknowledge it with its consumer, after the transaction"
-                raise error(
-                    Code.BAD_PARAMETER,
-                    "a message that was received elsewhere",
-                    next_step=step,
-                    field="receipt",
-                    kind=ErrorKind.BAD_ARGUMENT,
-                )
+                raise bad_receipt("a message that was received elsewhere", next_step=step)
             group: Group = subscription.group  # type: ignore[attr-defined] # both embedded subscriptions have it
             found.append(Settled(group.id, settlement.lease_id, settlement.offsets, settlement.passage))
         return found
@@ -245,10 +239,7 @@ class BlockingSubscription(SubscriptionDefaults):
         )
 
     def _fail(
-        self,
-        lease_id: int,
-        offsets: Sequence[int] | None,
-        decide: Callable[[Engine, int, Sequence[int] | None], Entry],
+        self, lease_id: int, offsets: Sequence[int] | None, decide: Callable[[Engine, int, Sequence[int] | None], Entry]
     ) -> None:
         """Fail messages, using several log entries if the dead letters do not fit into one."""
         runner = self.runner

@@ -106,9 +106,9 @@ class LongPolling:
                 ):
                     if response.status in (200, 204):
                         return await response.read()
-                    if response.status in (401, 404):
-                        if response.status == 401:
-                            raise unknown_account()
+                    if response.status == 401:
+                        raise unknown_account()
+                    if response.status == 404:
                         return None
                     problem = f"status {response.status}: {(await response.text())[:200]}"
             except (aiohttp.ClientError, TimeoutError) as cause:

@@ -20,7 +20,7 @@ import msgspec
 from openmessaging.drivers.oms.connection import Connection, too_long
 from openmessaging.drivers.partial import closed
 from openmessaging.model.driver.rpc import RequestSink, RpcMessage
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMSSecurityException, error
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMSSecurityException, closed_error, error
 from openmessaging.model.spi import Done, OutgoingBatch, Placement
 from openmessaging.system.attempts import Attempts
 from openmessaging.system.loops import call_all, settle
@@ -119,10 +119,7 @@ class Channel:
     # ---- connecting --------------------------------------------------------------------------------------------------
 
     async def open(self) -> None:
-        """Connect for the first time. Raises what the last attempt raised, an OSError or an OMSRuntimeException."""
-        await self._connected()
-
-    async def _connected(self) -> None:
+        """Connect once. Raises what the last attempt raised, an OSError or an OMSRuntimeException."""
         link = await self._connect(lambda: Connection(self._lost, self._on_rpc, self._leave, secondary=self._secondary))
         self._opening = link
         try:
@@ -174,7 +171,7 @@ class Channel:
         try:
             while not self._closed:
                 try:
-                    await self._connected()
+                    await self.open()
                 except OMSSecurityException as cause:
                     logger.warning("the server rejected this client: %s", cause)
                     self._deny(cause)
@@ -223,11 +220,9 @@ class Channel:
     def _unconnected(self, timeout: float, *, in_doubt: bool = False) -> OMSRuntimeException:
         text = f"no connection for {timeout:g} s: {str(self._problem or '') or 'the server does not answer'}"
         step = "Check that the server is running; the client keeps reconnecting"
-        return (
-            error(Code.REQUEST_TIMEOUT, f"{text}; it may have been stored", next_step=step)
-            if in_doubt
-            else error(Code.SERVICE_NOT_AVAILABLE, text, next_step=step)
-        )
+        if in_doubt:
+            return error(Code.REQUEST_TIMEOUT, f"{text}; it may have been stored", next_step=step)
+        return error(Code.SERVICE_NOT_AVAILABLE, text, next_step=step)
 
     async def ready(self, timeout: float | None = None) -> Connection:
         """Wait for a connection. Raises OMSRuntimeException 1503 after `timeout` seconds."""
@@ -387,15 +382,10 @@ class Channel:
 
     async def _call_on(self, link: Connection, name: str, arguments: Sequence[Any]) -> msgspec.Raw:
         """Send a CALL on one link and return the encoded result. Raises ConnectionError if the link breaks."""
-        result: Result = await self._request(link, Kind.CALL, _encode((name, arguments)))
-        return result.value
-
-    async def _request(self, link: Connection, kind: int, body: bytes) -> Any:
-        """Send any request on one link and return the response. Raises ConnectionError if the link breaks."""
-        future: asyncio.Future[Any] = self._loop.create_future()
-        number = link.ask(kind, partial(settle, future), body)
+        future: asyncio.Future[Result] = self._loop.create_future()
+        number = link.ask(Kind.CALL, partial(settle, future), _encode((name, arguments)))
         try:
-            return await future
+            return (await future).value
         except asyncio.CancelledError:
             link.send_frame(Kind.CANCEL, number)
             raise
@@ -432,15 +422,7 @@ class Channel:
                 link.close()
         sending, self._sending = self._sending, {}
         for each in sending.values():
-            each.done(
-                None,
-                error(
-                    Code.SERVICE_NOT_AVAILABLE,
-                    "the access point was closed",
-                    next_step="Connect again",
-                    kind=ErrorKind.CLOSED,
-                ),
-            )
+            each.done(None, closed_error("the access point was closed", next_step="Connect again"))
         self._ready.set()
 
 

@@ -149,8 +149,8 @@ class OmsDriver(DriverDefaults):
         sink: RequestSink | None = None,
     ) -> str:
         """Open a mailbox, which keeps its address across reconnects."""
-        mailbox = OmsMailbox(self._channel, secrets.token_hex(16), take, serves, sink)
-        await mailbox.open()
+        mailbox = OmsMailbox(self._channel, serves, sink)
+        await mailbox.open(take)
         self._mailboxes[mailbox.address] = mailbox
         return mailbox.address
 
@@ -179,23 +179,15 @@ class OmsDriver(DriverDefaults):
 class OmsMailbox:
     """A remote mailbox. The client picks its address, so it survives reconnects. `take` runs in the driver's loop."""
 
-    def __init__(
-        self,
-        channel: Channel,
-        address: str,
-        take: Callable[[RpcMessage], object],
-        serves: tuple[str, str] | None,
-        sink: RequestSink | None,
-    ) -> None:
+    def __init__(self, channel: Channel, serves: tuple[str, str] | None, sink: RequestSink | None) -> None:
         self._channel = channel
-        self.address = address
-        self._take = take
+        self.address = secrets.token_hex(16)
         self._sink = sink
-        self._arguments = address, serves, 0 if sink is None else sink.capacity
+        self._arguments = self.address, serves, 0 if sink is None else sink.capacity
 
-    async def open(self) -> None:
+    async def open(self, take: Callable[[RpcMessage], object]) -> None:
         """Register the mailbox with the server."""
-        self._channel.add_mailbox(self.address, self._take, self._sink)
+        self._channel.add_mailbox(self.address, take, self._sink)
         await self._channel.call_session_retrying("open_mailbox", *self._arguments)
         self._channel.resume(self)
 

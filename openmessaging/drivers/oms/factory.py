@@ -57,9 +57,7 @@ def tcp_dial(access_point: AccessPoint, attributes: dict[str, Any]) -> Dial:
 def hosts_of(access_point: AccessPoint, attributes: dict[str, Any], dial: Dial) -> Hosts:
     """Return the hosts of an access point, with its credentials."""
     first = hello(
-        f"{socket.gethostname()}:{os.getpid()}",
-        access_point.account_id or "",
-        region=access_point.region or "",
+        f"{socket.gethostname()}:{os.getpid()}", access_point.account_id or "", region=access_point.region or ""
     )
     secure = access_point.driver == "https" or (access_point.driver == "oms" and wants_tls(attributes))
     context = attributes.get("TLS")

@@ -92,12 +92,7 @@ class Hosts:
             return await self._connect_unless_slow(make, leader)
         except (ConnectionError, TimeoutError) as cause:
             step = "Try again when another node has been elected"
-            raise error(
-                Code.SERVICE_NOT_AVAILABLE,
-                f"the leader at {leader[0]}:{leader[1]} no longer answers",
-                next_step=step,
-                field=NOT_LEADER,
-            ) from cause
+            raise _no_leader(f"the leader at {leader[0]}:{leader[1]} no longer answers", step) from cause
 
     async def open(self, make: Callable[[], Connection], address: Address, *, admin: bool = False) -> Connection:
         """Connect and sign in to one host, without checking its cluster. Raises OSError or its error."""
@@ -128,13 +123,7 @@ class Hosts:
         """Find the serving leader. Raises OMSRuntimeException 1503 if none does in time."""
         found = await self._find()
         if found is None:
-            step = "Try again; if it lasts, see `oms cluster status`"
-            raise error(
-                Code.SERVICE_NOT_AVAILABLE,
-                "no host of the URL answers as a node any more",
-                next_step=step,
-                field=NOT_LEADER,
-            )
+            raise _no_leader("no host of the URL answers as a node any more")
         return found
 
     async def _find(self) -> Address | None:
@@ -156,7 +145,7 @@ class Hosts:
         step = "A majority of the nodes must run and reach each other; see `oms cluster status`"
         if self._strangers:
             step += ". A cluster that was restored or recovered has a new id: connect again, or restart the program"
-        raise error(Code.SERVICE_NOT_AVAILABLE, f"no leader was found ({found})", next_step=step, field=NOT_LEADER)
+        raise _no_leader(f"no leader was found ({found})", step)
 
     async def _first_that_answers(self, make: Callable[[], Connection]) -> Connection:
         failure: OSError | OMSRuntimeException = ConnectionError("no host was given")
@@ -200,13 +189,7 @@ class Hosts:
         link = await self.open(make, address)
         if objection := self._objection(address):  # since the probe, or behind a load balancer
             link.abort()
-            step = "Try again; if it lasts, see `oms cluster status`"
-            raise error(
-                Code.SERVICE_NOT_AVAILABLE,
-                f"{address[0]}:{address[1]} is {objection}",
-                next_step=step,
-                field=NOT_LEADER,
-            )
+            raise _no_leader(f"{address[0]}:{address[1]} is {objection}")
         self.binding.bind(address)
         self._single_server = link.welcome.cluster is None
         if link.welcome.cluster is not None:
@@ -304,3 +287,7 @@ class Hosts:
             return None
         link.abort()
         return link.welcome.cluster
+
+
+def _no_leader(reason: str, step: str = "Try again; if it lasts, see `oms cluster status`") -> OMSRuntimeException:
+    return error(Code.SERVICE_NOT_AVAILABLE, reason, next_step=step, field=NOT_LEADER)

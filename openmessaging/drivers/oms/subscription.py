@@ -230,8 +230,8 @@ class OmsSubscription(SubscriptionDefaults):
             if self._extender is None:
                 self._extender = LeaseExtender(self._channel, self._spec)
             self._extender.extend(lease_id, invisible_time)
-            return self._server_ms() + int(invisible_time * 1000)
-        self._step(Step(Verb.EXTEND, lease_id, None, invisible_time))
+        else:
+            self._step(Step(Verb.EXTEND, lease_id, None, invisible_time))
         return self._server_ms() + int(invisible_time * 1000)
 
     def _step(self, step: Step) -> None:
@@ -246,9 +246,7 @@ class OmsSubscription(SubscriptionDefaults):
         last = self._steps[-1]
         if id(last) in self._resent:  # a resent step may already have been applied; this one has not
             return False
-        if step.verb != Verb.ACK or last.verb != Verb.ACK or last.lease_id != step.lease_id:
-            return False
-        if last.offsets is None:
+        if step.verb != Verb.ACK or last.verb != Verb.ACK or last.lease_id != step.lease_id or last.offsets is None:
             return False
         if step.offsets is None:  # the rest of the lease, so no offset needs to be sent
             last.offsets = None
