@@ -16,7 +16,7 @@ from openmessaging.drivers.interface import complete_factory
 from openmessaging.model import access_point as standard
 from openmessaging.model.access_point import DEFAULT_PORTS, AccessPoint, PathLike
 from openmessaging.model.arguments.other_words import SCHEMES, advice
-from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, bad_url, error
 from openmessaging.model.spi import DriverFactory
 from openmessaging.runtime.interceptor import logger
 
@@ -163,11 +163,7 @@ class Options(dict[str, Any]):
         known = ", ".join(sorted(self.seen - _COMMON)) or "none of its own"
         if mistyped := sorted(unknown & access_point.options.keys()):
             step = f"Names are case-sensitive. It knows {known}; TLS=true turns on TLS"
-            raise error(
-                Code.ACCESS_POINT_URL_ILLEGAL,
-                f"[{access_point.url}] there is no option {', '.join(mistyped)}",
-                next_step=step,
-            )
+            raise bad_url(access_point.url, f"there is no option {', '.join(mistyped)}", next_step=step)
         if unknown:
             text = "%s does not know the option(s) %s, and ignores them; it knows %s"
             logger.warning(text, access_point.url, ", ".join(sorted(unknown)), known)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import traceback
 from collections.abc import Hashable
+from dataclasses import dataclass
 from typing import Any
 
 from openmessaging.model.arguments.conversion import as_given
@@ -93,26 +94,20 @@ class LogLimiter:
             if len(self._kinds) >= _MAX_KINDS:
                 kind = None
             found = self._kinds.setdefault(kind, _Kind(now))
-        found.shown += 1
-        if found.shown <= SHOWN:
-            return True
-        found.suppressed += 1
-        return False
+        found.count += 1
+        return found.count <= SHOWN
 
     def suppressed(self, now: float) -> list[tuple[Any, int]]:
         """Return and reset the suppressed counts of finished intervals. The kind None collects any overflow."""
         over = [(kind, found) for kind, found in list(self._kinds.items()) if now - found.since >= self.interval]
         for kind, _ in over:
             self._kinds.pop(kind, None)
-        return [(kind, found.suppressed) for kind, found in over if found.suppressed]
+        return [(kind, found.count - SHOWN) for kind, found in over if found.count > SHOWN]
 
 
+@dataclass(slots=True)
 class _Kind:
-    """Counters for one kind in the current interval."""
+    """The failures of one kind in the current interval."""
 
-    __slots__ = ("shown", "since", "suppressed")
-
-    def __init__(self, since: float) -> None:
-        self.since = since
-        self.shown = 0
-        self.suppressed = 0
+    since: float
+    count: int = 0

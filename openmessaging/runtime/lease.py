@@ -18,7 +18,7 @@ import msgspec
 
 from openmessaging.model.batch import AT_MOST_ONCE, OWN_IDS, SINGLE_BYTES, BatchHeader, damaged, decode_one, opened
 from openmessaging.model.driver.replay import DecodedDelivery, VerifiedDelivery, contents
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, bad_receipt
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Delivery, SubscriptionDefaults
 from openmessaging.runtime.failures import storable
@@ -311,16 +311,14 @@ def leased(settler: Settler, deliveries: Sequence[Delivery]) -> list[tuple[Lease
     """Pair the deliveries of one fetch with their leases; several may share one."""
     leases: dict[int, Lease] = {}
     found: list[tuple[Lease, Delivery]] = []
-    in_flight_tracker = settler.in_flight_tracker
+    tracker = settler.in_flight_tracker
     for delivery in deliveries:
         lease = leases.get(delivery.lease_id)
         if lease is None:
-            report_in_flight = None if in_flight_tracker is None else in_flight_tracker.fetched(delivery.lease_id)
+            report_in_flight = None if tracker is None else tracker.fetched(delivery.lease_id)
             first = delivery.base_offset + delivery.first
             per_message = (
-                report_in_flight is not None
-                and in_flight_tracker is not None
-                and (in_flight_tracker.reports_each or delivery.attempt > 1)
+                report_in_flight is not None and tracker is not None and (tracker.reports_each or delivery.attempt > 1)
             )
             lease = leases[delivery.lease_id] = Lease(
                 settler, delivery.lease_id, report_in_flight, first, per_message=per_message
@@ -354,13 +352,7 @@ def offsets_of(delivery: Delivery) -> range:
 
 
 def _settled(how: str) -> OMSRuntimeException:
-    return error(
-        Code.BAD_PARAMETER,
-        f"the message was {how} before",
-        next_step="Settle each delivery once",
-        field="receipt",
-        kind=ErrorKind.BAD_ARGUMENT,
-    )
+    return bad_receipt(f"the message was {how} before", next_step="Settle each delivery once")
 
 
 _split: Any = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
@@ -431,10 +423,4 @@ class MessageReceipt(msgspec.Struct, frozen=True, array_like=True):
             return msgspec.msgpack.decode(data, type=cls)
         except (TypeError, ValueError, binascii.Error, msgspec.MsgspecError) as cause:
             step = "Use the text of `str(message.receipt)`"
-            raise error(
-                Code.BAD_PARAMETER,
-                f"{text!r} is no receipt",
-                next_step=step,
-                field="receipt",
-                kind=ErrorKind.BAD_ARGUMENT,
-            ) from cause
+            raise bad_receipt(f"{text!r} is no receipt", next_step=step) from cause

@@ -12,7 +12,7 @@ from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, Protocol
 
 from openmessaging.model.arguments.other_words import explains_keywords
-from openmessaging.model.errors import Code, ErrorKind, error
+from openmessaging.model.errors import bad_argument, bad_receipt
 from openmessaging.model.timing import Seconds, seconds
 from openmessaging.runtime.lease import Lease, MessageReceipt
 
@@ -82,13 +82,7 @@ class ListenerContext:
             if message.receipt == receipt:
                 return message
         step = "Acknowledge messages of this call only"
-        raise error(
-            Code.BAD_PARAMETER,
-            "the receipt belongs to another call",
-            next_step=step,
-            field="receipt",
-            kind=ErrorKind.BAD_ARGUMENT,
-        )
+        raise bad_receipt("the receipt belongs to another call", next_step=step)
 
 
 class Reject(Exception):
@@ -148,7 +142,7 @@ def check_listener(listener: Callable[..., Any], *, awaits: bool) -> None:
         step = "Write it with `def`, or `import openmessaging as oms` for asyncio"
     else:
         return
-    raise error(Code.BAD_PARAMETER, text, next_step=step, field="listener", kind=ErrorKind.BAD_ARGUMENT)
+    raise bad_argument(text, next_step=step, field="listener")
 
 
 def not_run(result: Any) -> TypeError:

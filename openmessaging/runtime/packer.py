@@ -30,13 +30,7 @@ from openmessaging.model.batch import (
 )
 from openmessaging.model.compression import kind_of
 from openmessaging.model.destination import full_name
-from openmessaging.model.errors import (
-    OMSRuntimeException,
-    OMSUnsupportException,
-    bad_argument,
-    bad_format,
-    unsupported,
-)
+from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, bad_argument, bad_format, unsupported
 from openmessaging.model.headers import DEFAULT_PRIORITY, FIELDS, NAMES, PROVIDER_FIELDS, check_header, plain_header
 from openmessaging.model.key_value import KeyValue, check_size
 from openmessaging.model.message import Message, Record, as_body, body_too_large, partition_of_key
@@ -56,8 +50,6 @@ from openmessaging.runtime.timing import is_delayed, is_timed, set_times, timing
 
 logger = logging.getLogger("openmessaging")
 
-UNSUPPORTED_HEADERS = ("transactionId",)
-"""Header fields that no driver provides; a message that sets one is refused, naming it."""
 TIMES = frozenset(("delay", "deliver_at", "ttl"))
 """Arguments of `create_message` that are not header fields."""
 _NOT_STORED = PROVIDER_FIELDS | {"partition", "qos"}
@@ -155,9 +147,8 @@ def checked_record(message: Message, max_body_bytes: int, once: bool = False) ->
     headers = record.headers
     if not headers:
         return record
-    for name in UNSUPPORTED_HEADERS:
-        if headers.get(name) is not None:
-            raise _not_provided(name)
+    if headers.get("transactionId") is not None:  # no driver lets a sender set it
+        raise unsupported("transactionId", next_step="Leave the field unset")
     if headers.get("delayTime"):
         _check_forwarded(message)
     kept = {name: value for name, value in headers.items() if name not in _NOT_STORED}
@@ -322,11 +313,6 @@ class NamedPacker(Packer):
         return outgoing, origin
 
 
-def new_transaction_id() -> str:
-    """An id for a transaction: 32 hexadecimal digits, unique."""
-    return secrets.token_hex(16)
-
-
 class Checked(NamedTuple):
     """The validated records of a list of messages."""
 
@@ -417,12 +403,6 @@ def spread(messages: Sequence[Message], count: int) -> dict[Route, list[int]]:
 def _no_qos_2() -> OMSUnsupportException:
     error = unsupported("qos 2", next_step="Give the producer a name, or use send_once")
     error.field = "qos"
-    return error
-
-
-def _not_provided(name: str) -> OMSUnsupportException:
-    error = unsupported(name, next_step="Leave the field unset")
-    error.field = name
     return error
 
 

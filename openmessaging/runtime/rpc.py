@@ -176,12 +176,8 @@ def reply_message(rpc_message: RpcMessage, address: str) -> Message:
     record = rpc_message.record
     if rpc_message.kind == RpcKind.ERROR or record is None:
         raise remote_error(record)
-    headers = record.headers
-    record.headers = (
-        {**headers, "correlationId": rpc_message.correlation_id}
-        if headers
-        else {"correlationId": rpc_message.correlation_id}
-    )
+    own = {"correlationId": rpc_message.correlation_id}
+    record.headers = {**record.headers, **own} if record.headers else own
     return Message(record, address)
 
 

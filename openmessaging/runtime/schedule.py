@@ -38,11 +38,7 @@ class Rule(msgspec.Struct, frozen=True):
 
 
 def scheduled_message(
-    queue: str,
-    body: object,
-    message_key: str | None,
-    properties: Properties | None,
-    headers: Mapping[str, Any],
+    queue: str, body: object, message_key: str | None, properties: Properties | None, headers: Mapping[str, Any]
 ) -> Message:
     """Create the message. Raises as `create_message`, and OMSRuntimeException 1418 for a field it cannot have."""
     for name in headers:

@@ -1,4 +1,4 @@
-"""One limit for the calls of several queues, in one event loop.
+"""A concurrency limit that the listeners of several queues share, in one event loop.
 
 A dispatcher takes a slot before it begins a call. Until then the message is only fetched: it is not timed, its delivery
 does not count, and it can be handed back.

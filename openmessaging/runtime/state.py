@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
+from openmessaging.model.errors import OMSRuntimeException, closed_error
 
 
 class ServiceState(StrEnum):
@@ -29,9 +29,4 @@ class TransactionState(StrEnum):
 
 def not_started(what: str, state: ServiceState) -> OMSRuntimeException:
     """The error (1503) for using something that is not started."""
-    return error(
-        Code.SERVICE_NOT_AVAILABLE,
-        f"the {what} is {state}, not started",
-        next_step="Use `with`, or call start() first",
-        kind=ErrorKind.CLOSED,
-    )
+    return closed_error(f"the {what} is {state}, not started", next_step="Use `with`, or call start() first")

@@ -47,14 +47,11 @@ def delay_ms_of(delay: Seconds, field: str) -> int:
 
 def due_from_now(delay: Seconds | None, deliver_at: datetime | float | None) -> int:
     """The due time for `delay` or `deliver_at`, in ms since the epoch. Raises OMSRuntimeException 1418."""
-    if (delay is None) == (deliver_at is None):
-        raise bad_argument(
-            "exactly one of delay and deliver_at is required", next_step="Give one of them", field="delay"
-        )
-    if deliver_at is not None:
+    if delay is None and deliver_at is not None:
         return ms_of(deliver_at, "deliver_at")
-    assert delay is not None
-    return clock.time_ns() // 1_000_000 + delay_ms_of(delay, "delay")
+    if delay is not None and deliver_at is None:
+        return clock.time_ns() // 1_000_000 + delay_ms_of(delay, "delay")
+    raise bad_argument("exactly one of delay and deliver_at is required", next_step="Give one of them", field="delay")
 
 
 def set_times(message: Message, wanted: dict[str, Any]) -> None:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from types import TracebackType
 from typing import Annotated, Any, Literal, Self, Unpack
 
 from openmessaging.model.access_point import PathLike, operation_timeout
@@ -525,9 +524,7 @@ class AccessPoint(Openable):
         await self.startup()
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.shutdown()
 
     async def get_driver(self) -> Driver:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from time import monotonic
-from types import TracebackType
 from typing import Self
 from weakref import WeakSet
 
@@ -86,9 +85,7 @@ class Service(Entered):
         await self.start()
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.stop()
 
     def _enter(self, state: ServiceState) -> None:

@@ -12,7 +12,7 @@ from functools import partial
 from math import inf
 from typing import Any, NoReturn, TypeVar, cast
 
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMSTimeOutException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, OMSTimeOutException, closed_error, error
 from openmessaging.model.spi import Delivery
 from openmessaging.model.spi import Driver as Driver
 from openmessaging.model.spi import Subscription as Subscription
@@ -400,15 +400,7 @@ def report(
     def ended(task: asyncio.Task[T]) -> None:
         _reporting.discard(task)
         if task.cancelled():
-            done(
-                None,
-                error(
-                    Code.SERVICE_NOT_AVAILABLE,
-                    "the driver was closed",
-                    next_step="Open the access point again",
-                    kind=ErrorKind.CLOSED,
-                ),
-            )
+            done(None, closed_error("the driver was closed", next_step="Open the access point again"))
         elif (failure := task.exception()) is not None:
             done(None, failure)
         else:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from types import TracebackType
 from typing import Annotated, Any, Literal, Self, Unpack
 
 from openmessaging.model.access_point import PathLike, operation_timeout
@@ -523,9 +522,7 @@ class AccessPoint(Openable):
         self.startup()
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.shutdown()
 
     def get_driver(self) -> Driver:

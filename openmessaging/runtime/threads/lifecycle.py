@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from time import monotonic
-from types import TracebackType
 from typing import Self
 from weakref import WeakSet
 
@@ -87,9 +86,7 @@ class Service(Entered):
         self.start()
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.stop()
 
     def _enter(self, state: ServiceState) -> None:

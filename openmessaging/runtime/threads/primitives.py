@@ -13,10 +13,9 @@ from contextlib import suppress
 from contextvars import copy_context
 from math import inf
 from types import MethodType
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn, TypeAlias, TypeVar
 
-from openmessaging.model.blocking_spi import BlockingDriver as Driver
-from openmessaging.model.blocking_spi import BlockingSubscription as Subscription
+from openmessaging.model.blocking_spi import BlockingDriver, BlockingSubscription
 from openmessaging.model.driver.timed_call import TimedCall
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSTimeOutException
 from openmessaging.model.spi import Delivery
@@ -26,32 +25,8 @@ from openmessaging.runtime.failures import is_interrupt
 from openmessaging.system.clock import waitable
 from openmessaging.system.fork import at_fork
 
-__all__ = [
-    "AWAITS",
-    "Alarm",
-    "Driver",
-    "Entered",
-    "Event",
-    "Fetcher",
-    "Future",
-    "Heartbeat",
-    "Lock",
-    "Periodic",
-    "Subscription",
-    "Task",
-    "Timer",
-    "call",
-    "call_by",
-    "call_within",
-    "current_scope",
-    "has_ended",
-    "is_failure",
-    "isolated",
-    "report",
-    "settled",
-    "sleep",
-]
-
+Driver: TypeAlias = BlockingDriver
+Subscription: TypeAlias = BlockingSubscription
 T = TypeVar("T")
 logger = logging.getLogger("openmessaging")
 

@@ -59,28 +59,14 @@ async def resolve(driver: Driver, info: QueueInfo, position: Position) -> list[i
 async def find_key(driver: Driver, info: QueueInfo, key: str, last: bool) -> list[int | None]:
     """Find the first or last message with a key. Raises OMSRuntimeException 1418 if there is none."""
     for partition in partitions_of(key, info):
-        find = _last_of_key if last else _first_of_key
-        offset = await find(driver, info, partition, key)
-        if offset is not None:
-            return placed_by_key(offset, partition, info)
+        first, end = info.offsets[partition]
+        reader = Reader(driver, info.name, partition)
+        async for messages in before(driver, info.name, partition, end) if last else between(reader, first, end):
+            found = next((message for message in messages if message.message_key == key), None)
+            if found is not None and found.offset is not None:
+                return placed_by_key(found.offset, partition, info)
     text = f"no message of {info.name} has the key {key!r}"
     raise bad_argument(text, next_step="Give another key, or a time", field="position")
-
-
-async def _first_of_key(driver: Driver, info: QueueInfo, partition: int, key: str) -> int | None:
-    async for messages in between(Reader(driver, info.name, partition), *info.offsets[partition]):
-        for message in messages:
-            if message.message_key == key:
-                return message.offset
-    return None
-
-
-async def _last_of_key(driver: Driver, info: QueueInfo, partition: int, key: str) -> int | None:
-    async for messages in before(driver, info.name, partition, info.offsets[partition][1]):
-        for message in messages:
-            if message.message_key == key:
-                return message.offset
-    return None
 
 
 async def between(reader: Reader, offset: int, end: int) -> AsyncIterator[list[Message]]:

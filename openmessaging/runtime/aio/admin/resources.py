@@ -266,16 +266,12 @@ class ResourceManager:
         """
         driver = await self._access_point.get_driver()
         name = self._access_point.full(queue)
-        if isinstance(to, str | datetime):
-            text = as_text(to)
-            key = split_key(text)
-            if key is None:
-                await driver.seek_group(name, group, text)
-                return
-            info = await driver.describe_queue(name)
-            await driver.seek_group(name, group, await find_key(driver, info, *key))
-            return
-        await driver.seek_group(name, group, per_partition(to, await driver.describe_queue(name)))
+        if not isinstance(to, str | datetime):
+            await driver.seek_group(name, group, per_partition(to, await driver.describe_queue(name)))
+        elif key := split_key(as_text(to)):
+            await driver.seek_group(name, group, await find_key(driver, await driver.describe_queue(name), *key))
+        else:
+            await driver.seek_group(name, group, as_text(to))
 
     async def peek(self, queue: str, group: str, max_messages: Limit = 10) -> list[Message]:
         """Return the messages that the group would receive next, without consuming them; fewer if they are large.

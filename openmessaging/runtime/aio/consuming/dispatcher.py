@@ -29,6 +29,7 @@ from openmessaging.runtime.aio.consuming.message import (
     begin,
     by_lease,
     flush_and_close,
+    release,
     settle_first,
 )
 from openmessaging.runtime.aio.consuming.reception import Reception
@@ -719,13 +720,6 @@ class Dispatcher:
     def _busy(self) -> Task | None:
         with self._mutex:
             return next((task for task in self._tasks if not task.is_done() and not task.is_current()), None)
-
-
-def release(messages: Sequence[ReceivedMessage]) -> None:
-    """Release messages to the group without counting the delivery."""
-    if messages:
-        for lease, offsets in by_lease(messages):
-            lease.release(offsets)
 
 
 def halves(indices: Sequence[int]) -> tuple[Sequence[int], Sequence[int]]:

@@ -1,4 +1,4 @@
-"""What happens to the messages that a listener or a route failed on."""
+"""The settling and logging of messages that a listener or a route failed on."""
 
 from __future__ import annotations
 
@@ -108,16 +108,8 @@ class FailureHandler:
             what = "exceptions of other kinds" if kind is None else kind[0]
             then = f"dead letters are in {self._dead_letters}" if kind and kind[1] else "they come again"
             text = "%s of %s (group %s) failed %d more times within %g s with %s; %s"
-            logger.error(
-                text,
-                kind[2] if kind else _LISTENER,
-                self._queue,
-                self._group,
-                count,
-                self._limiter.interval,
-                what,
-                then,
-            )
+            who = kind[2] if kind else _LISTENER
+            logger.error(text, who, self._queue, self._group, count, self._limiter.interval, what, then)
 
     async def _log(
         self,
@@ -133,11 +125,8 @@ class FailureHandler:
         dead = returned and (count >= most or isinstance(verdict, Reject))
         if call is not None and call.retry is not None:
             most = call.retry.max_delivery
-        what = (
-            messages[0].message_id
-            if len(messages) == 1
-            else f"{len(messages)} messages, the first {messages[0].message_id}"
-        )
+        first = messages[0].message_id
+        what = first if len(messages) == 1 else f"{len(messages)} messages, the first {first}"
         who, what = (call and call.subject) or (_LISTENER, what)
         by = "its listener" if who == _LISTENER else who
         if who != _LISTENER and isinstance(failure, Reject) and not isinstance(failure, Refusal):
@@ -168,7 +157,7 @@ class FailureHandler:
 
 
 def _verdict(failure: BaseException, retry: Backoff, count: int) -> Reject | Retry:
-    """What retries of its own mean for a message whose delivery number `count` has failed."""
+    """Decide by a message's own back-off whether to retry or reject it after delivery number `count` has failed."""
     if isinstance(failure, Reject):
         return failure
     asked = failure if isinstance(failure, Retry) else Retry(None, text_of(failure))

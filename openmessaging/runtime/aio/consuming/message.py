@@ -101,6 +101,13 @@ def by_lease(messages: Sequence[ReceivedMessage]) -> Iterable[tuple[Lease, list[
     return groups.items()
 
 
+def release(messages: Sequence[ReceivedMessage]) -> None:
+    """Release messages to the group without counting the delivery."""
+    if messages:
+        for lease, offsets in by_lease(messages):
+            lease.release(offsets)
+
+
 async def settle_first(messages: Sequence[ReceivedMessage]) -> list[ReceivedMessage]:
     """Durably acknowledge the qos 1 messages and return the messages that may be delivered.
 
@@ -124,8 +131,7 @@ async def settle_first(messages: Sequence[ReceivedMessage]) -> list[ReceivedMess
         for settler in settlers:
             await cast("Subscription", settler).flush()
     except BaseException:
-        for lease, offsets in by_lease(messages):
-            lease.release(offsets)
+        release(messages)
         raise
     return [message for message in messages if message.lease not in lost or not is_at_most_once(message.record)]
 
@@ -142,8 +148,7 @@ async def begin(messages: Sequence[ReceivedMessage]) -> None:
             if settler.reported is not None:
                 await settler.reported()
     except BaseException:
-        for lease, offsets in by_lease(messages):
-            lease.release(offsets)
+        release(messages)
         raise
 
 

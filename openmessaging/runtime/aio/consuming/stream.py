@@ -14,7 +14,7 @@ from openmessaging.model.spi import Delivery
 from openmessaging.runtime.aio.consuming.reader import Reader
 from openmessaging.runtime.aio.lifecycle import Service
 from openmessaging.runtime.aio.primitives import Driver
-from openmessaging.runtime.positions import READ_MESSAGES, messages_of, split_position, split_stream, stream_name
+from openmessaging.runtime.positions import READ_MESSAGES, messages_of, split_position, split_stream
 
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
@@ -35,9 +35,7 @@ class StreamingConsumer(Service):
     async def list_streams(self, queue: str) -> list[str]:
         """List a queue's streams, one per partition or priority partition. Raises OMSDestinationException 1404."""
         self._require_started()
-        driver = await self._access_point.get_driver()
-        info = await driver.describe_queue(self._access_point.full(queue))
-        return [stream_name(info.name, partition) for partition in range(len(info.offsets))]
+        return await self._access_point.resource_manager().list_streams(queue)
 
     async def seek(self, stream: str, position: str) -> StreamingIterator:
         """Return an iterator at `offset:<n>` or `ts:<ms>`, clamped to the ends of the stream.

@@ -11,13 +11,7 @@ from weakref import WeakKeyDictionary
 from openmessaging.model.arguments.conversion import Key, converting, shown
 from openmessaging.model.arguments.keywords import Properties
 from openmessaging.model.driver.replay import TableView, is_stale
-from openmessaging.model.errors import (
-    Code,
-    OMSDestinationException,
-    OMSRuntimeException,
-    bad_argument,
-    unless_exists,
-)
+from openmessaging.model.errors import Code, OMSDestinationException, OMSRuntimeException, bad_argument, unless_exists
 from openmessaging.model.message import Message, Record, as_body
 from openmessaging.model.offset_table import NewestByKey
 from openmessaging.model.spi import Capability
@@ -153,12 +147,8 @@ class Table:
                 async for messages in between(reader, *view.offsets[reader.partition]):
                     await driver.renew_view(view.id)
                     for message in messages:
-                        key = message.message_key
-                        if (
-                            _is_row(message)
-                            and key is not None
-                            and newest.is_at(key, reader.partition, message.offset or 0)
-                        ):
+                        key, offset = message.message_key, message.offset or 0
+                        if _is_row(message) and key is not None and newest.is_at(key, reader.partition, offset):
                             yield message
         finally:
             await driver.close_view(view.id)

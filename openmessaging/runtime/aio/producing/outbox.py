@@ -37,6 +37,7 @@ from openmessaging.runtime.packer import (
 )
 from openmessaging.runtime.result import SendResult, SendResults, SentOrigin
 from openmessaging.runtime.timing import is_timed
+from openmessaging.system.loops import settle
 
 _Future = asyncio.Future
 _Batch = OpenBatch | SingleBatch
@@ -157,13 +158,9 @@ class Outbox:
 
     async def _put_for(self, messages: Sequence[Message], future: Future[SendResults]) -> None:
         try:
-            results = await self.put_many(messages)
+            settle(future, await self.put_many(messages), None)
         except Exception as failure:
-            if not future.done():
-                future.set_exception(failure)
-        else:
-            if not future.done():
-                future.set_result(results)
+            settle(future, None, failure)
 
     def _append(self, message: Message, future: asyncio.Future[SendResult]) -> asyncio.Future[SendResult]:
         record = message.record

@@ -76,11 +76,8 @@ class Producer(Service):
         """The task that opens the requester, and its error."""
         self._access_point = access_point
         self._settings = (linger, batch_bytes, buffer_bytes, timeout)
-        self._packer = (
-            Packer(access_point.namespace, compression)
-            if name is None
-            else NamedPacker(access_point.namespace, compression, name)
-        )
+        namespace = access_point.namespace
+        self._packer = Packer(namespace, compression) if name is None else NamedPacker(namespace, compression, name)
         self._sequences: dict[str, int] = {}
         self._max_body = access_point.max_body_bytes
         self._producer_id = producer_id
@@ -370,12 +367,7 @@ class Producer(Service):
         return await driver.reschedule_delayed(self._access_point.full(queue), message_id, due_ms)
 
     async def request(
-        self,
-        message: Message,
-        timeout: Seconds | None = None,
-        *,
-        idempotent: bool = False,
-        call_id: Key | None = None,
+        self, message: Message, timeout: Seconds | None = None, *, idempotent: bool = False, call_id: Key | None = None
     ) -> Message:
         """Send a request to a service and return its reply.
 
@@ -548,12 +540,6 @@ class Producer(Service):
                 self._requester = await requester.open()
         return self._requester
 
-    async def _close_requester(self) -> None:
-        async with self._opening:  # wait for a requester that is still opening
-            requester, self._requester = self._requester, None
-        if requester is not None:
-            await requester.close()
-
     def _enter(self, state: ServiceState) -> None:
         super()._enter(state)
         self._plain = state is ServiceState.STARTED and not self._interceptors
@@ -580,7 +566,10 @@ class Producer(Service):
 
     async def _close(self) -> None:
         self._access_point.detach(self)
-        await self._close_requester()
+        async with self._opening:  # wait for a requester that is still opening
+            requester, self._requester = self._requester, None
+        if requester is not None:
+            await requester.close()
         if self._checker is not None:
             await self._checker.stop()
             self._checker = None

@@ -8,8 +8,9 @@ Source: runtime interface 1.0.0, "prepare" and "transaction state check listener
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from types import TracebackType
+import secrets
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Self, Unpack, overload
 
 from openmessaging.model.arguments.conversion import shown
@@ -33,19 +34,11 @@ from openmessaging.runtime.arguments import NO_BODY, messages_of, queue_of
 from openmessaging.runtime.failures import text_of
 from openmessaging.runtime.interceptor import ProducerInterceptor, SendHooks, logger
 from openmessaging.runtime.lease import DeliveryOrigin
-from openmessaging.runtime.packer import (
-    ANYWHERE,
-    Packer,
-    checked_record,
-    is_directed,
-    new_message,
-    new_transaction_id,
-    route_of,
-)
+from openmessaging.runtime.packer import ANYWHERE, Packer, checked_record, is_directed, new_message, route_of
 from openmessaging.runtime.result import SendResult
 from openmessaging.runtime.state import TransactionState
 from openmessaging.runtime.timing import is_timed
-from openmessaging.runtime.transaction_check import TransactionStateCheckContext
+from openmessaging.runtime.transaction_check import CheckFunction, TransactionStateCheckContext
 
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.producing.outbox import Outbox
@@ -180,9 +173,7 @@ class Transaction:
         self._require_open()
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, kind: object, value: BaseException | None, trace: object) -> None:
         if self.state is not TransactionState.OPEN:
             return
         if value is None:
@@ -191,35 +182,33 @@ class Transaction:
             self._roll_back(value)
 
 
+@dataclass(eq=False)
 class Preparer:
     """Stores the prepared messages of one producer, with the id and times for their checks."""
 
-    def __init__(
-        self, driver: Driver, packer: Packer, producer_id: str, times: TransactionCheck, timeout: float
-    ) -> None:
-        self._driver = driver
-        self._packer = packer
-        self._producer_id = producer_id
-        self._times = times
-        self._timeout = timeout
+    driver: Driver
+    packer: Packer
+    producer_id: str
+    times: TransactionCheck
+    timeout: float
 
     async def prepare(self, message: Message) -> TransactionalResult:
         """Store a message that stays invisible until it is committed; see `Producer.prepare`."""
-        name = self._packer.full(message.destination)
-        record = checked_record(message, self._driver.max_body_bytes)
+        name = self.packer.full(message.destination)
+        record = checked_record(message, self.driver.max_body_bytes)
         partition, _, priority = ANYWHERE
         if is_directed(message.record):
-            partition, _, priority = route_of(message, await call(self._driver.partition_count, name))
-        transaction_id = new_transaction_id()
+            partition, _, priority = route_of(message, await call(self.driver.partition_count, name))
+        transaction_id = secrets.token_hex(16)
         headers = {**(record.headers or {}), "transactionId": transaction_id}
         marked = Record(record.data, record.message_key, record.properties, headers)
         timed = is_timed(message.record.headers)
-        batch, origin = self._packer.pack(name, partition, (marked,), attributes_of((marked,)), timed, priority)
-        preparation = Preparation(batch, transaction_id, self._producer_id, self._times)
-        await call_within(self._timeout, self._driver.prepare, preparation)
+        batch, origin = self.packer.pack(name, partition, (marked,), attributes_of((marked,)), timed, priority)
+        preparation = Preparation(batch, transaction_id, self.producer_id, self.times)
+        await call_within(self.timeout, self.driver.prepare, preparation)
         message.origin = origin
         message.position = 0
-        return TransactionalResult(self._driver, origin.header("messageId", 0), transaction_id)
+        return TransactionalResult(self.driver, origin.header("messageId", 0), transaction_id)
 
 
 class TransactionalResult:
@@ -260,13 +249,7 @@ class TransactionalResult:
 class Checker:
     """Polls for in-doubt messages of a producer id and passes them to the check listener."""
 
-    def __init__(
-        self,
-        driver: Driver,
-        producer_id: str,
-        check: Callable[[Message, TransactionStateCheckContext], Any],
-        times: TransactionCheck,
-    ) -> None:
+    def __init__(self, driver: Driver, producer_id: str, check: CheckFunction, times: TransactionCheck) -> None:
         self._driver = driver
         self._producer_id = producer_id
         self._check = check

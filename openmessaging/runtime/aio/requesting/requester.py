@@ -13,16 +13,15 @@ from functools import partial
 from itertools import count
 from math import inf
 from time import monotonic
-from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 from openmessaging.model.batch import PRODUCER_BITS, attributes_of, is_at_most_once
 from openmessaging.model.driver.rpc import WORKER, DirectRequest, RpcKind, RpcMessage, ServiceInfo, no_responders
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, error
+from openmessaging.model.errors import OMSRuntimeException, bad_argument, closed_error
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability, Placement, Timing
 from openmessaging.runtime import clock
-from openmessaging.runtime.aio.primitives import Event, Task, call, call_by, settled
+from openmessaging.runtime.aio.primitives import Driver, Event, Task, call, call_by, settled
 from openmessaging.runtime.aio.requesting.durable_calls import ask
 from openmessaging.runtime.aio.requesting.mailboxes import mailboxes_of
 from openmessaging.runtime.aio.waits import Slot, Slots, in_scope
@@ -33,7 +32,6 @@ from openmessaging.runtime.rpc import (
     Call,
     Calls,
     ItemsInOrder,
-    OMSRemoteException,
     Replies,
     ReplyCollector,
     broker_timeout,
@@ -43,9 +41,6 @@ from openmessaging.runtime.rpc import (
     request_timeout,
     stored_request,
 )
-
-if TYPE_CHECKING:
-    from openmessaging.runtime.aio.primitives import Driver
 
 CANCEL_TIMEOUT = 10.0
 """Seconds for which the cancellation of a request is tried."""
@@ -89,12 +84,7 @@ class Requester:
     async def close(self) -> None:
         """Fail pending calls (1503) and close the mailbox."""
         self.calls.fail_all(
-            error(
-                Code.SERVICE_NOT_AVAILABLE,
-                "the producer was stopped",
-                next_step="Send the request again with a started producer",
-                kind=ErrorKind.CLOSED,
-            )
+            closed_error("the producer was stopped", next_step="Send the request again with a started producer")
         )
         deadline = monotonic() + CANCEL_WAIT
         for task in list(self._cancelling):
@@ -165,13 +155,9 @@ class Requester:
             await self._cancel(name, call_id, 0.0)
         if collector.failure is not None:
             raise collector.failure
-        messages: list[Message] = []
-        errors: list[OMSRemoteException] = []
-        for rpc_message in list(collector.replies):
-            if rpc_message.kind == RpcKind.ERROR:
-                errors.append(remote_error(rpc_message.record))
-            else:
-                messages.append(reply_message(rpc_message, self.address))
+        replies = list(collector.replies)
+        messages = [reply_message(each, self.address) for each in replies if each.kind != RpcKind.ERROR]
+        errors = [remote_error(each.record) for each in replies if each.kind == RpcKind.ERROR]
         return Replies(messages, errors, collector.complete)
 
     async def begin_stream(self, stream: ReplyStream, deadline: float) -> str:
@@ -364,16 +350,13 @@ class ReplyStream:
             self._queue = await self._requester.begin_stream(self, deadline)
         elif self._owes_credit:
             self._owes_credit = not await self._requester.credit(self, deadline)
-        while True:
-            rpc_message = self.items.pop()
-            if rpc_message is not None:
-                return rpc_message
+        while (rpc_message := self.items.pop()) is None:
             self._changed.clear()
-            rpc_message = self.items.pop()  # it may have come before the flag was cleared
-            if rpc_message is not None:
+            if (rpc_message := self.items.pop()) is not None:  # it came before the flag was cleared
                 return rpc_message
             if not await self._changed.wait_within(_left(deadline)):
                 raise request_timeout(self._queue, self.timeout)
+        return rpc_message
 
     async def close(self) -> None:
         """Close the stream and cancel the remaining items. Closing twice is allowed."""
@@ -388,7 +371,5 @@ class ReplyStream:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.close()

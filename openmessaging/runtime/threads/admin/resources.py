@@ -267,16 +267,12 @@ class ResourceManager:
         """
         driver = self._access_point.get_driver()
         name = self._access_point.full(queue)
-        if isinstance(to, str | datetime):
-            text = as_text(to)
-            key = split_key(text)
-            if key is None:
-                driver.seek_group(name, group, text)
-                return
-            info = driver.describe_queue(name)
-            driver.seek_group(name, group, find_key(driver, info, *key))
-            return
-        driver.seek_group(name, group, per_partition(to, driver.describe_queue(name)))
+        if not isinstance(to, str | datetime):
+            driver.seek_group(name, group, per_partition(to, driver.describe_queue(name)))
+        elif key := split_key(as_text(to)):
+            driver.seek_group(name, group, find_key(driver, driver.describe_queue(name), *key))
+        else:
+            driver.seek_group(name, group, as_text(to))
 
     def peek(self, queue: str, group: str, max_messages: Limit = 10) -> list[Message]:
         """Return the messages that the group would receive next, without consuming them; fewer if they are large.

@@ -102,6 +102,13 @@ def by_lease(messages: Sequence[ReceivedMessage]) -> Iterable[tuple[Lease, list[
     return groups.items()
 
 
+def release(messages: Sequence[ReceivedMessage]) -> None:
+    """Release messages to the group without counting the delivery."""
+    if messages:
+        for lease, offsets in by_lease(messages):
+            lease.release(offsets)
+
+
 def settle_first(messages: Sequence[ReceivedMessage]) -> list[ReceivedMessage]:
     """Durably acknowledge the qos 1 messages and return the messages that may be delivered.
 
@@ -125,8 +132,7 @@ def settle_first(messages: Sequence[ReceivedMessage]) -> list[ReceivedMessage]:
         for settler in settlers:
             cast("Subscription", settler).flush()
     except BaseException:
-        for lease, offsets in by_lease(messages):
-            lease.release(offsets)
+        release(messages)
         raise
     return [message for message in messages if message.lease not in lost or not is_at_most_once(message.record)]
 
@@ -143,8 +149,7 @@ def begin(messages: Sequence[ReceivedMessage]) -> None:
             if settler.reported is not None:
                 settler.reported()
     except BaseException:
-        for lease, offsets in by_lease(messages):
-            lease.release(offsets)
+        release(messages)
         raise
 
 

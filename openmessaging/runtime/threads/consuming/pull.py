@@ -18,7 +18,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Self, cast
 
 from openmessaging.model.arguments.conversion import Limit, converting, shown
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, error
+from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, bad_receipt
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Delivery
 from openmessaging.model.timing import FOREVER, Seconds, wait_seconds
@@ -37,6 +37,7 @@ from openmessaging.runtime.threads.consuming.message import (
     begin,
     by_lease,
     flush_and_close,
+    release,
     settle_first,
 )
 from openmessaging.runtime.threads.primitives import IDLE_WAIT, Event, Fetcher, Heartbeat, Lock, Subscription, finalize
@@ -56,11 +57,7 @@ class PullConsumer(Consumer):
     _kind = "consumer"
 
     def __init__(
-        self,
-        access_point: AccessPoint,
-        membership: Membership,
-        queues: str | Iterable[str] | None,
-        prefetch: int,
+        self, access_point: AccessPoint, membership: Membership, queues: str | Iterable[str] | None, prefetch: int
     ) -> None:
         super().__init__(access_point, membership)
         self._prefetch = prefetch
@@ -271,13 +268,7 @@ class PullConsumer(Consumer):
         subscription = self._buffer.subscription(receipt.queue)
         if subscription is None:
             step = "Bind the queue it came from first"
-            raise error(
-                Code.BAD_PARAMETER,
-                f"the receipt is from {receipt.queue}, which is not bound",
-                next_step=step,
-                field="receipt",
-                kind=ErrorKind.BAD_ARGUMENT,
-            )
+            raise bad_receipt(f"the receipt is from {receipt.queue}, which is not bound", next_step=step)
         return subscription
 
     def _open(self) -> None:
@@ -413,9 +404,7 @@ class PrefetchBuffer:
             self.ready = [message for message in self.ready if not goes(message.lease, message.arrival.delivery)]
             fetched = [pair for pair in self._fetched if goes(*pair)]
             self._fetched = deque(pair for pair in self._fetched if not goes(*pair))
-        if messages:
-            for lease, offsets in by_lease(messages):
-                lease.release(offsets)
+        release(messages)
         for lease, delivery in fetched:
             lease.release(offsets_of(delivery))
 

@@ -12,7 +12,7 @@ from openmessaging.model.arguments.conversion import converting
 from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Delivery
-from openmessaging.runtime.positions import READ_MESSAGES, messages_of, split_position, split_stream, stream_name
+from openmessaging.runtime.positions import READ_MESSAGES, messages_of, split_position, split_stream
 from openmessaging.runtime.threads.consuming.reader import Reader
 from openmessaging.runtime.threads.lifecycle import Service
 from openmessaging.runtime.threads.primitives import Driver
@@ -36,9 +36,7 @@ class StreamingConsumer(Service):
     def list_streams(self, queue: str) -> list[str]:
         """List a queue's streams, one per partition or priority partition. Raises OMSDestinationException 1404."""
         self._require_started()
-        driver = self._access_point.get_driver()
-        info = driver.describe_queue(self._access_point.full(queue))
-        return [stream_name(info.name, partition) for partition in range(len(info.offsets))]
+        return self._access_point.resource_manager().list_streams(queue)
 
     def seek(self, stream: str, position: str) -> StreamingIterator:
         """Return an iterator at `offset:<n>` or `ts:<ms>`, clamped to the ends of the stream.

@@ -176,13 +176,7 @@ class Outbox:
     """The thread-safe send buffer of one producer. `timeout` limits the wait for space."""
 
     def __init__(
-        self,
-        driver: BlockingDriver,
-        packer: Packer,
-        linger: float,
-        batch_bytes: int,
-        buffer_bytes: int,
-        timeout: float,
+        self, driver: BlockingDriver, packer: Packer, linger: float, batch_bytes: int, buffer_bytes: int, timeout: float
     ) -> None:
         self._driver = driver
         self._packer = packer

@@ -77,11 +77,8 @@ class Producer(Service):
         """The task that opens the requester, and its error."""
         self._access_point = access_point
         self._settings = (linger, batch_bytes, buffer_bytes, timeout)
-        self._packer = (
-            Packer(access_point.namespace, compression)
-            if name is None
-            else NamedPacker(access_point.namespace, compression, name)
-        )
+        namespace = access_point.namespace
+        self._packer = Packer(namespace, compression) if name is None else NamedPacker(namespace, compression, name)
         self._sequences: dict[str, int] = {}
         self._max_body = access_point.max_body_bytes
         self._producer_id = producer_id
@@ -371,12 +368,7 @@ class Producer(Service):
         return driver.reschedule_delayed(self._access_point.full(queue), message_id, due_ms)
 
     def request(
-        self,
-        message: Message,
-        timeout: Seconds | None = None,
-        *,
-        idempotent: bool = False,
-        call_id: Key | None = None,
+        self, message: Message, timeout: Seconds | None = None, *, idempotent: bool = False, call_id: Key | None = None
     ) -> Message:
         """Send a request to a service and return its reply.
 
@@ -549,12 +541,6 @@ class Producer(Service):
                 self._requester = requester.open()
         return self._requester
 
-    def _close_requester(self) -> None:
-        with self._opening:  # wait for a requester that is still opening
-            requester, self._requester = self._requester, None
-        if requester is not None:
-            requester.close()
-
     def _enter(self, state: ServiceState) -> None:
         super()._enter(state)
         self._plain = state is ServiceState.STARTED and not self._interceptors
@@ -581,7 +567,10 @@ class Producer(Service):
 
     def _close(self) -> None:
         self._access_point.detach(self)
-        self._close_requester()
+        with self._opening:  # wait for a requester that is still opening
+            requester, self._requester = self._requester, None
+        if requester is not None:
+            requester.close()
         if self._checker is not None:
             self._checker.stop()
             self._checker = None

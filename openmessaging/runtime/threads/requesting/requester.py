@@ -14,12 +14,11 @@ from functools import partial
 from itertools import count
 from math import inf
 from time import monotonic
-from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 from openmessaging.model.batch import PRODUCER_BITS, attributes_of, is_at_most_once
 from openmessaging.model.driver.rpc import WORKER, DirectRequest, RpcKind, RpcMessage, ServiceInfo, no_responders
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, error
+from openmessaging.model.errors import OMSRuntimeException, bad_argument, closed_error
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability, Placement, Timing
 from openmessaging.runtime import clock
@@ -30,7 +29,6 @@ from openmessaging.runtime.rpc import (
     Call,
     Calls,
     ItemsInOrder,
-    OMSRemoteException,
     Replies,
     ReplyCollector,
     broker_timeout,
@@ -40,13 +38,10 @@ from openmessaging.runtime.rpc import (
     request_timeout,
     stored_request,
 )
-from openmessaging.runtime.threads.primitives import Event, Task, call, call_by, settled
+from openmessaging.runtime.threads.primitives import Driver, Event, Task, call, call_by, settled
 from openmessaging.runtime.threads.requesting.durable_calls import ask
 from openmessaging.runtime.threads.requesting.mailboxes import mailboxes_of
 from openmessaging.runtime.threads.waits import Slot, Slots, in_scope
-
-if TYPE_CHECKING:
-    from openmessaging.runtime.threads.primitives import Driver
 
 CANCEL_TIMEOUT = 10.0
 """Seconds for which the cancellation of a request is tried."""
@@ -90,12 +85,7 @@ class Requester:
     def close(self) -> None:
         """Fail pending calls (1503) and close the mailbox."""
         self.calls.fail_all(
-            error(
-                Code.SERVICE_NOT_AVAILABLE,
-                "the producer was stopped",
-                next_step="Send the request again with a started producer",
-                kind=ErrorKind.CLOSED,
-            )
+            closed_error("the producer was stopped", next_step="Send the request again with a started producer")
         )
         deadline = monotonic() + CANCEL_WAIT
         for task in list(self._cancelling):
@@ -166,13 +156,9 @@ class Requester:
             self._cancel(name, call_id, 0.0)
         if collector.failure is not None:
             raise collector.failure
-        messages: list[Message] = []
-        errors: list[OMSRemoteException] = []
-        for rpc_message in list(collector.replies):
-            if rpc_message.kind == RpcKind.ERROR:
-                errors.append(remote_error(rpc_message.record))
-            else:
-                messages.append(reply_message(rpc_message, self.address))
+        replies = list(collector.replies)
+        messages = [reply_message(each, self.address) for each in replies if each.kind != RpcKind.ERROR]
+        errors = [remote_error(each.record) for each in replies if each.kind == RpcKind.ERROR]
         return Replies(messages, errors, collector.complete)
 
     def begin_stream(self, stream: ReplyStream, deadline: float) -> str:
@@ -363,16 +349,13 @@ class ReplyStream:
             self._queue = self._requester.begin_stream(self, deadline)
         elif self._owes_credit:
             self._owes_credit = not self._requester.credit(self, deadline)
-        while True:
-            rpc_message = self.items.pop()
-            if rpc_message is not None:
-                return rpc_message
+        while (rpc_message := self.items.pop()) is None:
             self._changed.clear()
-            rpc_message = self.items.pop()  # it may have come before the flag was cleared
-            if rpc_message is not None:
+            if (rpc_message := self.items.pop()) is not None:  # it came before the flag was cleared
                 return rpc_message
             if not self._changed.wait_within(_left(deadline)):
                 raise request_timeout(self._queue, self.timeout)
+        return rpc_message
 
     def close(self) -> None:
         """Close the stream and cancel the remaining items. Closing twice is allowed."""
@@ -387,7 +370,5 @@ class ReplyStream:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
