@@ -30,7 +30,7 @@ class History:
         self._queue = queue
         self._each = messages // KEYS
         self._sending = True
-        self._acknowledged: set[tuple[str, int]] = set()
+        self._acknowledged = 0
         self._stored = asyncio.Event()
 
     async def run(
@@ -64,20 +64,14 @@ class History:
     async def _note_repeated_sends(self) -> None:
         """Tell second copies from redeliveries. A client without deduplication repeats a send whose answer was lost."""
         stored = [Got(each) for each in await self._kit.do("browse", queue=self._queue)]
-        for (key, number), copies in Counter(
-            (str(each.header("messageKey")), int(each.text)) for each in stored
-        ).items():
+        counts = Counter((str(each.header("messageKey")), int(each.text)) for each in stored)
+        for (key, number), copies in counts.items():
             if copies > 1:
                 self._history.sent(key, number, "unknown")
 
-    @property
-    def sent(self) -> int:
-        """Messages acknowledged so far."""
-        return len(self._acknowledged)
-
     async def until(self, count: int) -> None:
         """Wait until a number of messages are sent; it must not exceed the total."""
-        while self.sent < count and self._sending:
+        while self._acknowledged < count and self._sending:
             self._stored.clear()
             await self._stored.wait()
 
@@ -95,7 +89,7 @@ class History:
                     self._history.sent(key, number, "unknown")
                     await attempts.pause()
             self._history.sent(key, number)
-            self._acknowledged.add((key, number))
+            self._acknowledged += 1
             self._stored.set()
 
     async def _receive(self, consumer: Pull, settled: bool) -> None:
@@ -119,7 +113,7 @@ class History:
                 if settled:
                     for place in places:
                         self._history.acknowledged(*place)
-            except (Refusal, Gone) as failure:
-                if isinstance(failure, Gone):
-                    return
+            except Gone:
+                return
+            except Refusal:
                 await attempts.pause()

@@ -228,7 +228,7 @@ class Kit:
         self.facts = point
         self.point: str = point["point"]
         self._prefix = prefix
-        self._handles: list[tuple[Implementation, str]] = []
+        self._handles: list[str] = []
         self._proxies: list[Proxy] = []
         self._created: set[str] = set()
         self._consumers: dict[str, dict[str, Any]] = {}
@@ -297,7 +297,7 @@ class Kit:
         """Perform an operation that returns a handle, which is released when the case ends."""
         made = await self.call(operation, **arguments)
         handle: str = made["point"] if isinstance(made, dict) else made
-        self._handles.append((self.implementation, handle))
+        self._handles.append(handle)
         if arguments.get("group") and not arguments.get("broadcast"):
             self._consumers[handle] = arguments
         return handle
@@ -341,6 +341,14 @@ class Kit:
         handle = await self.handle("createPushConsumer", point=where, group=group or self.group(), **options)
         bound = await self.call("bindListener", consumer=handle, queues=[queue], listener=listener or {}, batch=batch)
         return Push(self, handle, bound)
+
+    async def set_up_pull(self, **options: Any) -> tuple[str, Producer, Pull]:
+        """The case's queue, a producer, and a pull consumer of the queue with these options."""
+        return self.queue(), await self.producer(), await self.pull(self.queue(), **options)
+
+    async def set_up_push(self, listener: dict[str, Any] | None = None, **options: Any) -> tuple[str, Producer, Push]:
+        """The case's queue, a producer, and a push consumer of the queue with this listener and these options."""
+        return self.queue(), await self.producer(), await self.push(self.queue(), listener, **options)
 
     async def service(self, queue: str, behaviour: str, **options: Any) -> str:
         """A started service."""
@@ -396,9 +404,23 @@ class Kit:
             proxy.accept()
             proxy.flow()
         try:
-            for implementation, handle in reversed(self._handles):
+            for handle in reversed(self._handles):
                 with suppress(Refusal, Gone):
-                    await implementation.perform("release", {"handle": handle})
+                    await self.implementation.perform("release", {"handle": handle})
         finally:  # the next case may need the same port
             for proxy in self._proxies:
                 await proxy.close()
+
+
+async def round_trip(kit: Kit, **parts: Any) -> Got:
+    """Send a message and receive it."""
+    queue, producer, consumer = await kit.set_up_pull()
+    await producer.send(queue, **parts)
+    return await consumer.one()
+
+
+async def refused_send(kit: Kit, code: int, what: str, **parts: Any) -> None:
+    """A send of a message with these parts must be refused as a format error with this code."""
+    producer = await kit.producer()
+    async with kit.refused(code, "OMSMessageFormatException", what):
+        await producer.send(kit.queue(), **parts)

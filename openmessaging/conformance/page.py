@@ -124,10 +124,9 @@ def _section(section: str, reports: Sequence[Report], cases: Mapping[str, Case])
     rows = "".join(_row(case, [each.get(case.id) for each in found]) for case in members)
     ids = [case.id for case in members]
     worst = "".join(
-        f'<b class="{status}">{escape(report.system)}: {number} {status}</b> '
+        f'<b class="{Status.FAIL}">{escape(report.system)}: {number} {Status.FAIL}</b> '
         for report in reports
-        for status, number in report.counts(ids).items()
-        if status is Status.FAIL
+        if (number := report.counts(ids)[Status.FAIL])
     )
     return (
         f"<details><summary>{section}<span>{len(members)} cases {worst}</span></summary>"

@@ -138,6 +138,7 @@ class _Run:
         missing_capability = f"{', '.join(missing)} not declared"
         if CLIENT_RULES in missing:
             return Status.UNSUPPORTED, missing_capability
+        not_refused = f"{missing_capability}, and not refused as unsupported: " if missing else ""
         promised = PROMISES.isdisjoint(missing)
         try:
             await self._system.provide_special(kit.queue(), case.needs)
@@ -149,15 +150,11 @@ class _Run:
                 return Status.UNSUPPORTED, f"keep not declared: {refusal}"
             if (refusal.unsupported and missing) or not promised:
                 return Status.UNSUPPORTED, f"{missing_capability}: {refusal.reason}"
-            return Status.FAIL, f"{missing_capability}, and not refused as unsupported: {refusal}" if missing else str(
-                refusal
-            )
+            return Status.FAIL, f"{not_refused}{refusal}"
         except (Broken, Gone) as broken:
             if not promised:
                 return Status.UNSUPPORTED, f"{missing_capability}: {broken}"
-            return Status.FAIL, f"{missing_capability}, and not refused as unsupported: {broken}" if missing else str(
-                broken
-            )
+            return Status.FAIL, f"{not_refused}{broken}"
         except TimeoutError:
             late = f"it was not over after {case.seconds:g} s"
             return (Status.FAIL, late) if promised else (Status.UNSUPPORTED, f"{missing_capability}: {late}")

@@ -69,7 +69,6 @@ class System:
         self._url = url
         self._attributes = attributes or {}
         self._adapter = adapter
-        self._proxy: Proxy | None = None
 
     @property
     def url(self) -> str:
@@ -142,13 +141,6 @@ PREFIX = "k"
 """The beginning of the names of all queues and groups that cases use."""
 MINE = "mine"
 """The queue prefix that the user of a secured node may use."""
-
-
-class Memory(System):
-    """A store in the memory of this process."""
-
-    def __init__(self, adapter: Sequence[str] | None = None) -> None:
-        super().__init__(f"oms:memory:conformance-{secrets.token_hex(4)}", "memory", adapter=adapter)
 
 
 class Embedded(System):
@@ -386,7 +378,7 @@ def find(
     if name == "embedded":
         return Embedded(adapter)
     if name == "memory":
-        return Memory(adapter)
+        return System(f"oms:memory:conformance-{secrets.token_hex(4)}", name, adapter=adapter)
     if name == "oms-cluster":
         return ServedCluster(adapter)
     if name in OURS:

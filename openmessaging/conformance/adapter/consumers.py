@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from openmessaging.conformance.adapter.core import Core, as_document
+from openmessaging.conformance.adapter.core import Core, wait_until
 from openmessaging.conformance.adapter.interceptors import ConsumerWatch
 from openmessaging.model.driver.settings import Backoff
+from openmessaging.model.formats.json_form import to_json
 from openmessaging.runtime.listener import ListenerContext
 
 
@@ -22,7 +23,6 @@ class Listener:
         self.calls: list[list[dict[str, Any]]] = []
         self.active = 0
         self.most = 0
-        self.cancelled = 0
         self._settings = settings
         self._came = asyncio.Event()
         self.go = asyncio.Event()
@@ -35,15 +35,12 @@ class Listener:
 
     async def many(self, messages: list[Any], context: ListenerContext) -> None:
         """A listener of batches."""
-        self.calls.append([{"message": as_document(each), "receipt": str(each.receipt)} for each in messages])
+        self.calls.append([{"message": to_json(each), "receipt": str(each.receipt)} for each in messages])
         self.active += 1
         self.most = max(self.most, self.active)
         self._came.set()
         try:
             await self.go.wait()
-        except asyncio.CancelledError:
-            self.cancelled += 1
-            raise
         finally:
             self.active -= 1
         if any((each.delivery_count or 1) <= self._settings.get("fail", 0) for each in messages):
@@ -55,13 +52,7 @@ class Listener:
 
     async def wait(self, count: int, timeout: float) -> dict[str, Any]:
         """Wait for a number of messages or the timeout, and return the calls so far."""
-        deadline = asyncio.get_running_loop().time() + timeout
-        while sum(map(len, self.calls)) < count and (left := deadline - asyncio.get_running_loop().time()) > 0:
-            self._came.clear()
-            try:
-                await asyncio.wait_for(self._came.wait(), left)
-            except TimeoutError:
-                break
+        await wait_until(lambda: sum(map(len, self.calls)) >= count, self._came, timeout)
         return {"calls": list(self.calls), "most": self.most, "active": self.active}
 
 
@@ -113,7 +104,7 @@ class Consuming(Core):
             messages = await found.batch_receive(max_messages, timeout)
         held = self._handles.get(f"{consumer}/held", {})
         held.update({str(each.receipt): each for each in messages})
-        return [{"message": as_document(each), "receipt": str(each.receipt)} for each in messages]
+        return [{"message": to_json(each), "receipt": str(each.receipt)} for each in messages]
 
     async def do_receive_from(
         self, consumer: str, queue: str, partition: int, offset: int, max_messages: int = 100, timeout: float = 0.0
@@ -121,7 +112,7 @@ class Consuming(Core):
         """Receive from a position."""
         found = self.get(consumer)
         messages = await found.receive_from(queue, partition, offset, max_messages=max_messages, timeout=timeout)
-        return [as_document(each) for each in messages]
+        return [to_json(each) for each in messages]
 
     def _which(self, consumer: str, receipt: str, as_text: bool) -> Any:
         held = self._handles.get(f"{consumer}/held", {})
@@ -215,9 +206,9 @@ class Consuming(Core):
         found = self.get(iterator)
         match step:
             case "next":
-                return as_document(await found.next())
+                return to_json(await found.next())
             case "previous":
-                return as_document(await found.previous())
+                return to_json(await found.previous())
             case "hasNext":
                 return await found.has_next()
             case "hasPrevious":

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import logging
 import re
@@ -14,9 +15,6 @@ import msgspec
 from openmessaging.conformance.case import CLIENT_RULES
 from openmessaging.conformance.protocol import camel
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, unsupported
-from openmessaging.model.formats.json_form import from_json, to_json
-from openmessaging.model.formats.value_text import read_binary
-from openmessaging.model.message import Message
 from openmessaging.runtime.aio.access_point import connect
 
 API_FEATURES = (
@@ -188,16 +186,11 @@ async def _answers(call: Awaitable[Any], code: int) -> bool:
     return True
 
 
-def as_message(document: dict[str, Any]) -> Message:
-    """The message of a document. Raises as `from_json`."""
-    return from_json(document)
-
-
-def as_document(message: Message) -> dict[str, Any]:
-    """The document of a message."""
-    return to_json(message)
-
-
-def as_bytes(data: str) -> bytes:
-    """The bytes of base64 text."""
-    return read_binary(data)
+async def wait_until(condition: Callable[[], bool], changed: asyncio.Event, timeout: float) -> None:
+    """Wait until a condition holds or the time is over. `changed` is set whenever it may have become true."""
+    now = asyncio.get_running_loop().time
+    deadline = now() + timeout
+    with suppress(TimeoutError):
+        while not condition() and (left := deadline - now()) > 0:
+            changed.clear()
+            await asyncio.wait_for(changed.wait(), left)

@@ -14,7 +14,7 @@ _order = count()
 class Watch:
     """A recording interceptor.
 
-    Settings: `name`; `refuse`, raise in `pre`; `fail`, raise in `post`; `property`, a name and value to add.
+    Settings: `name`; `refuse`, raise in `pre`; `fail`, raise in `post`; `properties`, names and values to add.
     """
 
     def __init__(self, settings: dict[str, Any]) -> None:
@@ -35,6 +35,10 @@ class Watch:
         if self._settings.get("fail") and hook == "post":
             raise ValueError("failed after the fact")
 
+    def on_error(self, message: Message, context: InterceptContext, error: BaseException) -> None:  # noqa: ARG002
+        """Record a failure."""
+        self.note("error", message, context)
+
 
 class ProducerWatch(Watch, ProducerInterceptor):
     """Records sends."""
@@ -44,12 +48,8 @@ class ProducerWatch(Watch, ProducerInterceptor):
         self.note("pre", message, context)
 
     def post_send(self, message: Message, context: InterceptContext) -> None:
-        """After a success."""
+        """Record a success."""
         self.note("post", message, context)
-
-    def on_error(self, message: Message, context: InterceptContext, error: BaseException) -> None:  # noqa: ARG002
-        """After a failure."""
-        self.note("error", message, context)
 
 
 class ConsumerWatch(Watch, ConsumerInterceptor):
@@ -60,9 +60,5 @@ class ConsumerWatch(Watch, ConsumerInterceptor):
         self.note("pre", message, context)
 
     def post_receive(self, message: Message, context: InterceptContext) -> None:
-        """After a success."""
+        """Record a success."""
         self.note("post", message, context)
-
-    def on_error(self, message: Message, context: InterceptContext, error: BaseException) -> None:  # noqa: ARG002
-        """After a failure."""
-        self.note("error", message, context)

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from openmessaging.conformance.adapter.core import Core, as_bytes, as_document, as_message
+from openmessaging.conformance.adapter.core import Core, wait_until
 from openmessaging.conformance.adapter.interceptors import ConsumerWatch, ProducerWatch
 from openmessaging.model.driver.transaction import TransactionCheck
 from openmessaging.model.errors import Code, error
-from openmessaging.model.formats.json_form import from_value
+from openmessaging.model.formats.json_form import from_json, from_value, to_json
+from openmessaging.model.formats.value_text import read_binary
 from openmessaging.model.message import Message
 from openmessaging.runtime.result import SendResult
 from openmessaging.runtime.transaction_check import TransactionStateCheckContext
@@ -46,13 +47,7 @@ class Checks:
 
     async def wait(self, count: int, timeout: float) -> list[str]:
         """Wait for a number of checks or the timeout, and return their transaction ids."""
-        deadline = asyncio.get_running_loop().time() + timeout
-        while len(self.asked) < count and (left := deadline - asyncio.get_running_loop().time()) > 0:
-            self._came.clear()
-            try:
-                await asyncio.wait_for(self._came.wait(), left)
-            except TimeoutError:
-                break
+        await wait_until(lambda: len(self.asked) >= count, self._came, timeout)
         return list(self.asked)
 
 
@@ -94,7 +89,7 @@ class Producing(Core):
         """A message of the producer's factory."""
         values = {name: from_value(name, value) for name, value in (properties or {}).items()}
         factory = self.get(producer)
-        return as_document(factory.create_message(queue, as_bytes(data), properties=values, **(header or {})))
+        return to_json(factory.create_message(queue, read_binary(data), properties=values, **(header or {})))
 
     async def do_send(
         self, producer: str, message: dict[str, Any] | None = None, messages: list[dict[str, Any]] | None = None
@@ -102,16 +97,16 @@ class Producing(Core):
         """Send a message or a batch; also returns the messages as the send left them."""
         sender = self.get(producer)
         if message is not None:
-            one = as_message(message)
+            one = from_json(message)
             results = [await sender.send(one)]
-            return {"results": [as_result(each) for each in results], "messages": [as_document(one)]}
-        many = [as_message(each) for each in messages or []]
+            return {"results": [as_result(each) for each in results], "messages": [to_json(one)]}
+        many = [from_json(each) for each in messages or []]
         results = list(await sender.send(many))
-        return {"results": [as_result(each) for each in results], "messages": [as_document(each) for each in many]}
+        return {"results": [as_result(each) for each in results], "messages": [to_json(each) for each in many]}
 
     async def do_send_to(self, point: str, queue: str, data: str, deliver_at: int | None = None) -> None:
         """Send in one call."""
-        await self.get(point).send(queue, as_bytes(data), deliver_at=deliver_at and deliver_at / 1000)
+        await self.get(point).send(queue, read_binary(data), deliver_at=deliver_at and deliver_at / 1000)
 
     async def do_forward(self, producer: str, consumer: str, receipt: str, queue: str) -> None:
         """Send a received message on."""
@@ -121,7 +116,7 @@ class Producing(Core):
 
     async def do_send_async(self, producer: str, message: dict[str, Any]) -> str:
         """Send asynchronously; returns a future."""
-        return self.keep("future", self.get(producer).send_async(as_message(message)))
+        return self.keep("future", self.get(producer).send_async(from_json(message)))
 
     async def do_future(self, future: str, timeout: float = 10.0) -> dict[str, Any]:
         """Wait for a future's result."""
@@ -136,7 +131,7 @@ class Producing(Core):
         """Send without a result or an error."""
         sender = self.get(producer)
         for each in messages:
-            sender.send_oneway(as_message(each))
+            sender.send_oneway(from_json(each))
 
     async def do_flush(self, service: str) -> None:
         """Wait until earlier sends or settlements are durable."""
@@ -146,7 +141,7 @@ class Producing(Core):
         self, producer: str, message: dict[str, Any], key: str | None = None, sequence: int | None = None
     ) -> dict[str, Any]:
         """Send unless it was sent before."""
-        return as_result(await self.get(producer).send_once(as_message(message), key=key, sequence=sequence))
+        return as_result(await self.get(producer).send_once(from_json(message), key=key, sequence=sequence))
 
     async def do_last_sequence(self, producer: str, queue: str) -> int:
         """The last number of a named producer."""
@@ -154,7 +149,7 @@ class Producing(Core):
 
     async def do_prepare(self, producer: str, message: dict[str, Any]) -> dict[str, Any]:
         """Store a message that nobody receives before it is committed."""
-        result = await self.get(producer).prepare(as_message(message))
+        result = await self.get(producer).prepare(from_json(message))
         return {
             "transaction": self.keep("transaction", result),
             "messageId": result.message_id,
@@ -167,7 +162,7 @@ class Producing(Core):
 
     async def do_transaction_send(self, transaction: str, message: dict[str, Any]) -> None:
         """Send within a transaction."""
-        await self.get(transaction).send(as_message(message))
+        await self.get(transaction).send(from_json(message))
 
     async def do_transaction_ack(self, transaction: str, consumer: str, receipts: list[str]) -> None:
         """Acknowledge within a transaction."""

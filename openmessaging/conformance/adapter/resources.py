@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from openmessaging.conformance.adapter.core import Core, as_bytes, as_document, as_json, as_message
+from openmessaging.conformance.adapter.core import Core, as_json
+from openmessaging.model.formats.json_form import to_json
+from openmessaging.model.formats.value_text import read_binary
 
 
 class Resources(Core):
@@ -118,11 +120,11 @@ class Resources(Core):
 
     async def do_peek(self, point: str, queue: str, group: str, max_messages: int = 10) -> list[dict[str, Any]]:
         """The next messages of a group."""
-        return [as_document(each) for each in await self._manager(point).peek(queue, group, max_messages)]
+        return [to_json(each) for each in await self._manager(point).peek(queue, group, max_messages)]
 
     async def do_browse(self, point: str, queue: str, start: str = "earliest") -> list[dict[str, Any]]:
         """The stored messages of a queue."""
-        return [as_document(each) async for each in self._manager(point).browse(queue, start=start)]
+        return [to_json(each) async for each in self._manager(point).browse(queue, start=start)]
 
     async def do_copy_queue(self, point: str, queue: str, target: str) -> None:
         """Copy a queue's messages."""
@@ -130,7 +132,7 @@ class Resources(Core):
 
     async def do_dead_letters(self, point: str, queue: str, group: str) -> list[dict[str, Any]]:
         """The dead letters of a group."""
-        return [as_document(each) for each in await self._manager(point).dead_letters(queue, group)]
+        return [to_json(each) for each in await self._manager(point).dead_letters(queue, group)]
 
     async def do_redrive(self, point: str, queue: str, group: str) -> int:
         """Send dead letters back; returns how many."""
@@ -147,7 +149,7 @@ class Resources(Core):
         count: int | None = None,
     ) -> None:
         """Create a recurring schedule."""
-        await self._manager(point).create_schedule(name, queue, as_bytes(data), every=every, cron=cron, count=count)
+        await self._manager(point).create_schedule(name, queue, read_binary(data), every=every, cron=cron, count=count)
 
     async def do_list_schedules(self, point: str) -> list[str]:
         """Names of the schedules."""
@@ -164,8 +166,3 @@ class Resources(Core):
     async def do_table(self, point: str, queue: str) -> dict[str, str | None]:
         """Body, as text, of the newest message of each key."""
         return {each.message_key: each.data.decode() async for each in self.get(point).table(queue)}
-
-    async def do_explain(self, point: str, queue: str, message: dict[str, Any]) -> list[str]:
-        """Names of the routes that would process a message."""
-        found = await self._manager(point).explain_routing(queue, as_message(message))
-        return [each.route for each in found]

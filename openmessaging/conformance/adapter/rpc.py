@@ -6,8 +6,9 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import Any
 
-from openmessaging.conformance.adapter.core import Core, as_document, as_message
+from openmessaging.conformance.adapter.core import Core, wait_until
 from openmessaging.model.errors import bad_argument
+from openmessaging.model.formats.json_form import from_json, to_json
 from openmessaging.runtime.rpc import Request
 
 
@@ -47,16 +48,7 @@ class Handler:
 
     async def wait(self, count: int, cancelled: int, timeout: float) -> dict[str, Any]:
         """Wait for a number of events, and return those recorded."""
-        deadline = asyncio.get_running_loop().time() + timeout
-        while len(self.seen) < count or self.cancelled < cancelled:
-            left = deadline - asyncio.get_running_loop().time()
-            if left <= 0:
-                break
-            self._event.clear()
-            try:
-                await asyncio.wait_for(self._event.wait(), left)
-            except TimeoutError:
-                break
+        await wait_until(lambda: len(self.seen) >= count and self.cancelled >= cancelled, self._event, timeout)
         return {"seen": list(self.seen), "cancelled": self.cancelled}
 
 
@@ -80,13 +72,13 @@ class Calling(Core):
 
     async def do_request(self, producer: str, message: dict[str, Any], timeout: float = 10.0) -> dict[str, Any]:
         """Send a request and return the reply."""
-        return as_document(await self.get(producer).request(as_message(message), timeout))
+        return to_json(await self.get(producer).request(from_json(message), timeout))
 
     async def do_request_all(self, producer: str, message: dict[str, Any], timeout: float = 5.0) -> dict[str, Any]:
         """Send a request to all groups."""
-        replies = await self.get(producer).request_all(as_message(message), timeout)
+        replies = await self.get(producer).request_all(from_json(message), timeout)
         return {
-            "messages": [as_document(each) for each in replies.messages],
+            "messages": [to_json(each) for each in replies.messages],
             "errors": [each.code for each in replies.errors],
             "complete": replies.complete,
         }
@@ -95,9 +87,5 @@ class Calling(Core):
         self, producer: str, message: dict[str, Any], timeout: float = 5.0
     ) -> list[dict[str, Any]]:
         """Send a request and return all streamed replies."""
-        async with self.get(producer).request_stream(as_message(message), timeout) as stream:
-            return [as_document(each) async for each in stream]
-
-    async def do_services(self, producer: str, queue: str) -> int:
-        """How many services a queue has."""
-        return len(await self.get(producer).services(queue))
+        async with self.get(producer).request_stream(from_json(message), timeout) as stream:
+            return [to_json(each) async for each in stream]

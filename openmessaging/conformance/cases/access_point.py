@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from openmessaging.conformance.case import Skip, case, equal, that
 from openmessaging.conformance.kit import Kit
+from openmessaging.runtime.drivers import resolve
 from openmessaging.testing.servers import free_port
 
 URL = "specification 1.0.0, access point"
@@ -43,9 +44,6 @@ async def unknown_driver(kit: Kit) -> None:
 @case("access-point.not-reachable", "runtime, entry", "access-points", seconds=60)
 async def not_reachable(kit: Kit) -> None:
     """Connecting to a closed port fails with a standard error code, and does not hang."""
-    from openmessaging.runtime.drivers import resolve
-    from openmessaging.testing.servers.server import free_port
-
     point = resolve(kit.system.url, kit.system.attributes)
     if not point.hosts:
         await _illegal(kit, "oms:oms://127.0.0.1/")

@@ -11,8 +11,7 @@ RULE = "runtime, producer: send(list)"
 @case("batch.results", RULE)
 async def results(kit: Kit) -> None:
     """A batch returns a result per message, in its order, each with an id of its own."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     found = await producer.send_many([message(queue, str(number)) for number in range(50)])
     equal(len({each["messageId"] for each in found}), 50, "different ids")
     by_id = {each.id: each.text for each in await consumer.take(50)}
@@ -22,8 +21,7 @@ async def results(kit: Kit) -> None:
 @case("batch.order", RULE)
 async def order(kit: Kit) -> None:
     """A batch to a queue of one partition arrives in its order."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await producer.send_many([message(queue, str(number)) for number in range(100)])
     equal([int(each.text) for each in await consumer.take(100)], list(range(100)), "order")
 
@@ -37,8 +35,7 @@ async def empty(kit: Kit) -> None:
 @case("batch.mixed", RULE)
 async def mixed(kit: Kit) -> None:
     """Each message of a batch keeps its own key, properties and body."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     sent = [message(queue, str(n), key=f"k{n % 3}", properties={"number": n}) for n in range(12)]
     await producer.send_many(sent)
     got = await consumer.take(12)
@@ -52,8 +49,7 @@ async def mixed(kit: Kit) -> None:
 @case("batch.bad-member", RULE)
 async def bad_member(kit: Kit) -> None:
     """A batch with a message that cannot be accepted is refused, and nothing of it is stored."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     bad = message(queue, b"b", properties={"long": "x" * 100_000})
     async with kit.refused(1411, "OMSMessageFormatException", "a message with too large properties"):
         await producer.send_many([message(queue, b"a"), bad, message(queue, b"c")])
@@ -90,8 +86,7 @@ async def atomic(kit: Kit) -> None:
 @case("batch.large", RULE)
 async def large(kit: Kit) -> None:
     """A batch of 2,000 messages arrives whole."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await producer.send_many([message(queue, str(number)) for number in range(2000)])
     got = await consumer.take(2000, 20.0)
     equal(len({each.text for each in got}), 2000, "different bodies")

@@ -16,8 +16,7 @@ BACK = "recall"
 @case("delay.later", RULE, CAN)
 async def later(kit: Kit) -> None:
     """A delayed message is delivered after its delay, not before, and not much later."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     began = time.time()
     await producer.send(queue, b"later", delay_time=1500)
     got = await consumer.one()
@@ -29,8 +28,7 @@ async def later(kit: Kit) -> None:
 @case("delay.others-first", RULE, CAN)
 async def others_first(kit: Kit) -> None:
     """A delayed message does not hold up those behind it."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await producer.send(queue, b"later", delay_time=4000)
     await producer.send(queue, b"now")
     equal([(await consumer.one()).text for _ in range(2)], ["now", "later"], "order")
@@ -39,8 +37,7 @@ async def others_first(kit: Kit) -> None:
 @case("delay.by-time", RULE, CAN)
 async def by_time(kit: Kit) -> None:
     """Delayed messages are delivered by due time, not in send order."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     delays = {"third": 3000, "first": 1000, "second": 2000}
     for name, delay in delays.items():
         await producer.send(queue, name, delay_time=delay)
@@ -52,8 +49,7 @@ async def by_time(kit: Kit) -> None:
 @case("delay.zero", RULE)
 async def zero(kit: Kit) -> None:
     """A delay of 0 means no delay."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await producer.send(queue, b"now", delay_time=0)
     equal((await consumer.one(5.0)).text, "now", "body")
 
@@ -61,8 +57,7 @@ async def zero(kit: Kit) -> None:
 @case("delay.once", RULE, CAN)
 async def once(kit: Kit) -> None:
     """A delayed message is delivered once."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await producer.send(queue, delay_time=500)
     await consumer.ack(await consumer.one())
     await consumer.nothing(1.0)
@@ -71,8 +66,7 @@ async def once(kit: Kit) -> None:
 @case("delay.batch", RULE, CAN, "atomic-batch")
 async def batch(kit: Kit) -> None:
     """In a batch each message has its own delay."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await producer.send_many([message(queue, b"later", delay_time=3000), message(queue, b"now")])
     equal([(await consumer.one()).text for _ in range(2)], ["now", "later"], "order")
 
@@ -80,8 +74,7 @@ async def batch(kit: Kit) -> None:
 @case("delay.parts-kept", RULE, CAN)
 async def parts_kept(kit: Kit) -> None:
     """A delayed message keeps its id, key and properties."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     sent = await producer.send(queue, key="k", properties={"n": 7}, delay_time=300)
     got = await consumer.one()
     equal(
@@ -94,8 +87,7 @@ async def parts_kept(kit: Kit) -> None:
 @case("delay.cancel", "features: cancel delayed", CAN, BACK)
 async def cancel(kit: Kit) -> None:
     """A cancelled delayed message is never delivered; cancelling again reports that it is too late."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     sent = await producer.send(queue, delay_time=3000)
     equal(await producer.do("cancelDelayed", queue=queue, message_id=sent["messageId"]), True, "cancelled")
     equal(await producer.do("cancelDelayed", queue=queue, message_id=sent["messageId"]), False, "cancelled again")
@@ -105,8 +97,7 @@ async def cancel(kit: Kit) -> None:
 @case("delay.cancel-too-late", "features: cancel delayed", CAN, BACK)
 async def cancel_too_late(kit: Kit) -> None:
     """Cancelling a delivered message reports that it is too late."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     sent = await producer.send(queue, delay_time=200)
     await consumer.one()
     equal(await producer.do("cancelDelayed", queue=queue, message_id=sent["messageId"]), False, "cancelled")
@@ -115,8 +106,7 @@ async def cancel_too_late(kit: Kit) -> None:
 @case("delay.reschedule", "features: delay", CAN, BACK)
 async def reschedule(kit: Kit) -> None:
     """A rescheduled message is delivered at its new time."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     sent = await producer.send(queue, delay_time=3_600_000)
     done = await producer.do("reschedule", queue=queue, message_id=sent["messageId"], delay=0.3)
     equal(done, True, "rescheduled")

@@ -2,20 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from openmessaging.conformance.case import Broken, Skip, case, equal, that
-from openmessaging.conformance.kit import Kit, message
+from openmessaging.conformance.kit import Kit, message, refused_send
 from openmessaging.conformance.protocol import Refusal
 
 CODES = "code table"
 FORMAT = "runtime, exceptions: OMSMessageFormatException"
-
-
-async def _bad(kit: Kit, code: int, what: str, **parts: Any) -> None:
-    producer = await kit.producer()
-    async with kit.refused(code, "OMSMessageFormatException", what):
-        await producer.send(kit.queue(), **parts)
 
 
 @case("errors.header-type", FORMAT)
@@ -34,19 +26,19 @@ async def header_type(kit: Kit) -> None:
 @case("errors.header-range", FORMAT)
 async def header_range(kit: Kit) -> None:
     """A header field out of its range is a format error."""
-    await _bad(kit, 1400, "qos 7", qos=7)
+    await refused_send(kit, 1400, "qos 7", qos=7)
 
 
 @case("errors.negative-delay", FORMAT)
 async def negative_delay(kit: Kit) -> None:
     """A negative delay is a format error."""
-    await _bad(kit, 1400, "a delay of -1", delay_time=-1)
+    await refused_send(kit, 1400, "a delay of -1", delay_time=-1)
 
 
 @case("errors.header-unknown", FORMAT)
 async def header_unknown(kit: Kit) -> None:
     """A header field that the standard does not know is a format error."""
-    await _bad(kit, 1400, "the field colour", colour="red")
+    await refused_send(kit, 1400, "the field colour", colour="red")
 
 
 @case("errors.version", f"{CODES}: 1101")
@@ -114,13 +106,13 @@ async def next_step(kit: Kit) -> None:
 @case("errors.text-header-empty", FORMAT)
 async def empty_text(kit: Kit) -> None:
     """An empty text in a header field is a format error."""
-    await _bad(kit, 1400, "an empty correlationId", correlation_id="")
+    await refused_send(kit, 1400, "an empty correlationId", correlation_id="")
 
 
 @case("errors.property-empty-name", FORMAT)
 async def property_empty_name(kit: Kit) -> None:
     """A property without a name is a format error."""
-    await _bad(kit, 1400, "a property without a name", properties={"": "x"})
+    await refused_send(kit, 1400, "a property without a name", properties={"": "x"})
 
 
 @case("errors.partitions", f"{CODES}: 1418", "admin")

@@ -6,7 +6,7 @@ import asyncio
 import time
 
 from openmessaging.conformance.case import case, equal
-from openmessaging.conformance.kit import Kit
+from openmessaging.conformance.kit import Kit, round_trip
 
 RULE = "specification 1.0.0, message extension header: expireTime"
 CAN = "expiry"
@@ -19,9 +19,7 @@ def _in(seconds: float) -> int:
 @case("expiry.expires", RULE, CAN)
 async def expires(kit: Kit) -> None:
     """A message that was not received by its expire time is never delivered."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    consumer = await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await consumer.close()
     await producer.send(queue, b"late", expire_time=_in(0.7))
     await producer.send(queue, b"good")
@@ -36,8 +34,7 @@ async def expires(kit: Kit) -> None:
 @case("expiry.in-time", RULE, CAN)
 async def in_time(kit: Kit) -> None:
     """A message is delivered before its expire time, with that time."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     when = _in(60)
     await producer.send(queue, expire_time=when)
     equal((await consumer.one()).header("expireTime"), when, "expireTime")
@@ -46,26 +43,19 @@ async def in_time(kit: Kit) -> None:
 @case("expiry.zero", RULE)
 async def zero(kit: Kit) -> None:
     """An expire time of 0 means no expiry."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
-    await producer.send(queue, b"for ever", expire_time=0)
-    equal((await consumer.one()).text, "for ever", "body")
+    equal((await round_trip(kit, body=b"for ever", expire_time=0)).text, "for ever", "body")
 
 
 @case("expiry.before-birth", RULE)
 async def before_birth(kit: Kit) -> None:
     """An expire time before the born timestamp is ignored: it is never compared with the clock on arrival."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
-    await producer.send(queue, b"for ever", expire_time=1_533_780_830_000)
-    equal((await consumer.one()).text, "for ever", "body")
+    equal((await round_trip(kit, body=b"for ever", expire_time=1_533_780_830_000)).text, "for ever", "body")
 
 
 @case("expiry.before-delay", f"{RULE}; the specification's own example", "delay")
 async def before_delay(kit: Kit) -> None:
     """A message that would expire before its delivery time is delivered and never expires."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await producer.send(queue, b"for ever", delay_time=800, expire_time=_in(0.3))
     equal((await consumer.one()).text, "for ever", "body")
 
@@ -73,8 +63,7 @@ async def before_delay(kit: Kit) -> None:
 @case("expiry.retries", RULE, CAN)
 async def retries(kit: Kit) -> None:
     """A message that failed and expires before its next delivery is not redelivered."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await producer.send(queue)  # the first message waits for the queue and the group to be set up
     await consumer.ack(await consumer.one())
     await producer.send(queue, expire_time=_in(3.0))

@@ -203,9 +203,7 @@ async def slow_consumer(kit: Kit) -> None:
 @case("faults.slow-listener", "features: rebalance, lease renewal", "push", seconds=60)
 async def slow_listener(kit: Kit) -> None:
     """A stalled listener does not block another group."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    push = await kit.push(queue, {"hold": True}, group=kit.group("slow"))
+    queue, producer, push = await kit.set_up_push({"hold": True}, group=kit.group("slow"))
     quick = await kit.pull(queue, kit.group("quick"))
     await producer.send_many([message(queue, str(n)) for n in range(50)])
     await push.messages(1)

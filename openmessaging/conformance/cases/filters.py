@@ -13,8 +13,7 @@ CAN = "filter"
 
 async def _passing(kit: Kit, sql: str, properties: list[Any]) -> list[int]:
     """Send messages with these properties, and return those that a filtered group receives."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue, filter=sql)
+    queue, producer, consumer = await kit.set_up_pull(filter=sql)
     await producer.send_many([message(queue, str(n), properties=each) for n, each in enumerate(properties)])
     await producer.send(queue, b"end", properties={"end": True})
     got: list[int] = []
@@ -96,11 +95,7 @@ async def boolean(kit: Kit) -> None:
 @case("filters.chain", "specification 1.0.0, use case 6", CAN)
 async def chain(kit: Kit) -> None:
     """Conditions combine: students aged 18 to 23."""
-    values: list[Any] = [
-        {"tag": "Student", "age": 17},
-        {"tag": "Student", "age": 20},
-        {"tag": "Teacher", "age": 20},
-    ]
+    values: list[Any] = [{"tag": "Student", "age": 17}, {"tag": "Student", "age": 20}, {"tag": "Teacher", "age": 20}]
     await _check(kit, "tag = 'Student' AND age BETWEEN 18 AND 23", [1], values)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 
 from openmessaging.conformance.case import Skip, case, equal, that
@@ -56,9 +57,7 @@ async def start_latest(kit: Kit) -> None:
 @case("groups.start-once", RULE, "keep")
 async def start_once(kit: Kit) -> None:
     """The start position applies only to a new group; an existing one continues from its position."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    consumer = await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await producer.send(queue, b"1")
     await consumer.ack(await consumer.one())
     await consumer.close()
@@ -150,8 +149,7 @@ async def list_groups(kit: Kit) -> None:
 @case("groups.seek-earliest", SEEK, "seek")
 async def seek_earliest(kit: Kit) -> None:
     """A group that is moved to the earliest gets everything again."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     other = await kit.pull(queue, kit.group("holder"))
     await other.receive(0.05)
     await producer.send_many([message(queue, str(n)) for n in range(5)])
@@ -164,8 +162,7 @@ async def seek_earliest(kit: Kit) -> None:
 @case("groups.seek-latest", SEEK, "seek")
 async def seek_latest(kit: Kit) -> None:
     """A group that is moved to `latest` skips its backlog."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await consumer.receive(0.05)
     await consumer.close()
     await producer.send_many([message(queue, str(n)) for n in range(5)])
@@ -177,10 +174,7 @@ async def seek_latest(kit: Kit) -> None:
 @case("groups.seek-time", SEEK, "seek")
 async def seek_time(kit: Kit) -> None:
     """A group that is moved to a time begins with the first message stored then or later."""
-    import asyncio
-
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     other = await kit.pull(queue, kit.group("holder"))  # messages that every group has settled may be deleted
     await other.receive(0.05)
     await producer.send(queue, b"before")
@@ -197,8 +191,7 @@ async def seek_time(kit: Kit) -> None:
 @case("groups.peek", "features: look inside", "peek")
 async def peek(kit: Kit) -> None:
     """Peeking shows a group's next messages without consuming them."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await consumer.receive(0.05)
     await consumer.close()
     await producer.send_many([message(queue, str(n)) for n in range(3)])
@@ -210,8 +203,7 @@ async def peek(kit: Kit) -> None:
 @case("groups.pause", "features: pause a group", "pause")
 async def pause(kit: Kit) -> None:
     """A paused group gets nothing until it is resumed, whoever joins it; other groups go on."""
-    queue = kit.queue()
-    producer, first = await kit.producer(), await kit.pull(queue)
+    queue, producer, first = await kit.set_up_pull()
     await first.receive(0.05)
     await first.close()
     await kit.do("pauseGroup", queue=queue, group=kit.group())
@@ -226,8 +218,7 @@ async def pause(kit: Kit) -> None:
 @case("groups.rate-limit", "features: limit a group's rate", "rate-limit")
 async def rate_limit(kit: Kit) -> None:
     """The consumers of a group share its rate limit: at one an hour they get one message between them."""
-    queue = kit.queue()
-    producer, first = await kit.producer(), await kit.pull(queue)
+    queue, producer, first = await kit.set_up_pull()
     await first.receive(0.05)
     await first.close()
     await kit.do("limitGroup", queue=queue, group=kit.group(), per_second=1 / 3_600)

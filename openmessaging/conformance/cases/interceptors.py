@@ -93,19 +93,14 @@ async def one_way(kit: Kit) -> None:
         if len(found) == 4:
             break
         await asyncio.sleep(0.02)
-    equal(sorted((each[0], each[2]) for each in found), sorted(_both()), "hooks")
-
-
-def _both() -> list[tuple[str, str]]:
-    return [(hook, body) for hook in ("pre", "post") for body in ("one-way", "async")]
+    expected = [(hook, body) for hook in ("pre", "post") for body in ("one-way", "async")]
+    equal(sorted((each[0], each[2]) for each in found), sorted(expected), "hooks")
 
 
 @case("interceptors.push", f"{RULE}: preReceive, postReceive", CAN, "push")
 async def push(kit: Kit) -> None:
     """Hooks run around a listener."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    consumer = await kit.push(queue, interceptors=_two())
+    queue, producer, consumer = await kit.set_up_push(interceptors=_two())
     await producer.send(queue)
     await consumer.messages(1)
     for _ in range(500):
@@ -119,9 +114,7 @@ async def push(kit: Kit) -> None:
 @case("interceptors.pull", f"{RULE}: pull receives are intercepted too", CAN)
 async def pull(kit: Kit) -> None:
     """Hooks run around a pull receive."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    consumer = await kit.pull(queue, interceptors=[{"name": "a"}])
+    queue, producer, consumer = await kit.set_up_pull(interceptors=[{"name": "a"}])
     await producer.send(queue)
     await consumer.one()
     equal(await _events(kit, consumer.handle), [["pre", "a"], ["post", "a"]], "hooks")

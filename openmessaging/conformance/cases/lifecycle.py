@@ -3,22 +3,25 @@
 from __future__ import annotations
 
 from openmessaging.conformance.case import CLIENT_RULES, case, equal
-from openmessaging.conformance.kit import Kit, Producer, Pull
+from openmessaging.conformance.kit import Kit, message
 
 RULE = "runtime, lifecycle"
 LIFE = "lifecycle"
+
+
+async def _check_states(kit: Kit, handle: str) -> None:
+    seen = [await kit.call("state", service=handle)]
+    for step in ("start", "stop"):
+        await kit.call(step, service=handle)
+        seen.append(await kit.call("state", service=handle))
+    equal(seen, ["INITIALIZED", "STARTED", "STOPPED"], "states")
 
 
 @case("lifecycle.states", RULE, LIFE)
 async def states(kit: Kit) -> None:
     """A producer is INITIALIZED, then STARTED, then STOPPED."""
     handle = await kit.handle("createProducer", point=kit.point, start=False)
-    seen = [await kit.call("state", service=handle)]
-    await kit.call("start", service=handle)
-    seen.append(await kit.call("state", service=handle))
-    await kit.call("stop", service=handle)
-    seen.append(await kit.call("state", service=handle))
-    equal(seen, ["INITIALIZED", "STARTED", "STOPPED"], "states")
+    await _check_states(kit, handle)
 
 
 @case("lifecycle.consumer-states", RULE, LIFE)
@@ -27,11 +30,7 @@ async def consumer_states(kit: Kit) -> None:
     handle = await kit.handle(
         "createPullConsumer", point=kit.point, queues=[kit.queue()], group=kit.group(), started=False
     )
-    seen = [await kit.call("state", service=handle)]
-    for step in ("start", "stop"):
-        await kit.call(step, service=handle)
-        seen.append(await kit.call("state", service=handle))
-    equal(seen, ["INITIALIZED", "STARTED", "STOPPED"], "states")
+    await _check_states(kit, handle)
 
 
 @case("lifecycle.send-before-start", RULE, LIFE)
@@ -81,7 +80,7 @@ async def repeated_start(kit: Kit) -> None:
 async def producer_restarts(kit: Kit) -> None:
     """A producer that was stopped may be started again, several times, and sends."""
     queue = kit.queue()
-    producer: Producer = await kit.producer()
+    producer = await kit.producer()
     for number in range(3):
         await producer.send(queue, str(number))
         await kit.call("stop", service=producer.handle)
@@ -93,9 +92,7 @@ async def producer_restarts(kit: Kit) -> None:
 @case("lifecycle.consumer-restarts", RULE, LIFE)
 async def consumer_restarts(kit: Kit) -> None:
     """A stopped consumer can be restarted, and continues from its group's position."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    consumer: Pull = await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await producer.send(queue, b"first")
     await consumer.take(1)
     await kit.call("stop", service=consumer.handle)
@@ -109,7 +106,7 @@ async def stop_gives_back(kit: Kit) -> None:
     """Messages that a stopped consumer had prefetched are available to the next one."""
     queue = kit.queue()
     producer = await kit.producer()
-    await producer.send_many([_numbered(queue, number) for number in range(10)])
+    await producer.send_many([message(queue, str(number)) for number in range(10)])
     one = await kit.pull(queue, invisible_time=30.0)
     taken = [await one.one() for _ in range(1 + (CLIENT_RULES in kit.declared))]  # its first fetch has nothing ahead
     await one.ack(*taken)
@@ -117,9 +114,3 @@ async def stop_gives_back(kit: Kit) -> None:
     two = await kit.pull(queue, invisible_time=30.0)
     got = await two.take(10 - len(taken))
     equal(len({each.text for each in taken + got}), 10, "different messages")
-
-
-def _numbered(queue: str, number: int) -> dict[str, object]:
-    from openmessaging.conformance.kit import message
-
-    return message(queue, str(number))

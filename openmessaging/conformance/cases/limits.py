@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 
 from openmessaging.conformance.case import Skip, case, equal, that
-from openmessaging.conformance.kit import Kit
+from openmessaging.conformance.kit import Kit, refused_send, round_trip
 from openmessaging.conformance.protocol import Refusal
 
 CODES = "code table"
@@ -59,8 +60,6 @@ async def body_over_alone(kit: Kit) -> None:
 async def create_message(kit: Kit) -> None:
     """Creating a message with a body that is too large is refused, too."""
     producer = await kit.producer()
-    import base64
-
     data = base64.b64encode(b"x" * (_limit(kit) + 1)).decode()
     async with kit.refused(1413, "OMSMessageFormatException", "a body that is too large"):
         await producer.do("createMessage", queue=kit.queue(), data=data)
@@ -69,53 +68,38 @@ async def create_message(kit: Kit) -> None:
 @case("limits.header", f"{CODES}: 1412")
 async def header(kit: Kit) -> None:
     """A header text over 1,024 bytes is refused (1412)."""
-    producer = await kit.producer()
-    async with kit.refused(1412, "OMSMessageFormatException", "a correlation id of 1,025 bytes"):
-        await producer.send(kit.queue(), correlation_id="x" * 1025)
+    await refused_send(kit, 1412, "a correlation id of 1,025 bytes", correlation_id="x" * 1025)
 
 
 @case("limits.header-largest", f"{CODES}: 1412")
 async def header_largest(kit: Kit) -> None:
     """A header text of 1,024 bytes is preserved."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
-    await producer.send(queue, correlation_id="x" * 1024)
-    equal((await consumer.one()).header("correlationId"), "x" * 1024, "correlationId")
+    equal((await round_trip(kit, correlation_id="x" * 1024)).header("correlationId"), "x" * 1024, "correlationId")
 
 
 @case("limits.key-largest", f"{CODES}: 1412")
 async def key_largest(kit: Kit) -> None:
     """A message key of 1,024 bytes is preserved."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
-    await producer.send(queue, key="k" * 1024)
-    equal((await consumer.one()).header("messageKey"), "k" * 1024, "messageKey")
+    equal((await round_trip(kit, key="k" * 1024)).header("messageKey"), "k" * 1024, "messageKey")
 
 
 @case("limits.properties", f"{CODES}: 1411")
 async def properties(kit: Kit) -> None:
     """Properties over 64 KiB together are refused (1411)."""
-    producer = await kit.producer()
-    async with kit.refused(1411, "OMSMessageFormatException", "properties of 70 KB"):
-        await producer.send(kit.queue(), properties={f"p{n}": "x" * 7_000 for n in range(10)})
+    await refused_send(kit, 1411, "properties of 70 KB", properties={f"p{n}": "x" * 7_000 for n in range(10)})
 
 
 @case("limits.properties-largest", f"{CODES}: 1411")
 async def properties_largest(kit: Kit) -> None:
     """Properties of 60 KB are preserved."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
     sent = {f"p{n}": "x" * 6_000 for n in range(10)}
-    await producer.send(queue, properties=sent)
-    that((await consumer.one()).properties == sent, "the properties came back changed")
+    that((await round_trip(kit, properties=sent)).properties == sent, "the properties came back changed")
 
 
 @case("limits.property-name", f"{CODES}: 1411")
 async def property_name(kit: Kit) -> None:
     """A property name over 255 bytes is refused (1411)."""
-    producer = await kit.producer()
-    async with kit.refused(1411, "OMSMessageFormatException", "a name of 256 bytes"):
-        await producer.send(kit.queue(), properties={"n" * 256: "x"})
+    await refused_send(kit, 1411, "a name of 256 bytes", properties={"n" * 256: "x"})
 
 
 @case("limits.queue-name", "specification 1.0.0, resources")

@@ -2,24 +2,17 @@
 
 from __future__ import annotations
 
+import time
 from typing import Any
 
 from openmessaging.conformance.case import Skip, case, equal, that
-from openmessaging.conformance.kit import Got, Kit, message
+from openmessaging.conformance.kit import Got, Kit, message, refused_send, round_trip
 from openmessaging.conformance.protocol import Refusal
 
 PROPERTIES = "specification 1.0.0, types"
 HEADER = "specification 1.0.0, message header"
 EXTENSION = "specification 1.0.0, message extension header"
 BODY = "specification 1.0.0, message data"
-
-
-async def round_trip(kit: Kit, **parts: Any) -> Got:
-    """Send a message and receive it."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
-    await producer.send(queue, **parts)
-    return await consumer.one()
 
 
 async def _property(kit: Kit, value: Any, name: str = "value") -> None:
@@ -144,16 +137,13 @@ async def properties_many(kit: Kit) -> None:
 @case("model.property-too-big", PROPERTIES)
 async def property_too_big(kit: Kit) -> None:
     """A number beyond 64 bits is a format error."""
-    producer = await kit.producer()
-    async with kit.refused(1400, "OMSMessageFormatException", "2^63"):
-        await producer.send(kit.queue(), properties={"big": {"long": str(1 << 63)}})
+    await refused_send(kit, 1400, "2^63", properties={"big": {"long": str(1 << 63)}})
 
 
 @case("model.message-id", HEADER)
 async def message_id(kit: Kit) -> None:
     """The message id is the same in the send result, on the sent message and on delivery; a sender's own is ignored."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     answer = await producer.do("send", message=message(queue, b"x", message_id="mine"))
     given = answer["results"][0]["messageId"]
     that(given and given != "mine", f"the result's message id is {given!r}")
@@ -179,8 +169,6 @@ async def destination(kit: Kit) -> None:
 @case("model.born-timestamp", HEADER)
 async def born_timestamp(kit: Kit) -> None:
     """The born timestamp is a time during the send; a sender's own is ignored."""
-    import time
-
     before = time.time_ns() // 1_000_000
     got = await round_trip(kit, born_timestamp=12345)
     born = got.header("bornTimestamp")
@@ -202,8 +190,7 @@ async def qos_default(kit: Kit) -> None:
 @case("model.qos-at-most-once", HEADER)
 async def qos_at_most_once(kit: Kit) -> None:
     """A message of qos 1 arrives with its qos, and is not delivered again."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue, invisible_time=1.0)
+    queue, producer, consumer = await kit.set_up_pull(invisible_time=1.0)
     await producer.send(queue, qos=1)
     equal((await consumer.one()).header("qos"), 1, "qos")
     await consumer.nothing(1.6)

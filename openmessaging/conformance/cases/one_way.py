@@ -11,8 +11,7 @@ RULE = "runtime, producer: sendOneway"
 @case("one-way.arrives", RULE, "one-way", "keep")
 async def arrives(kit: Kit) -> None:
     """One-way messages arrive."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await producer.do("sendOneway", messages=[message(queue, str(n)) for n in range(5)])
     equal(sorted(each.text for each in await consumer.take(5)), ["0", "1", "2", "3", "4"], "bodies")
 

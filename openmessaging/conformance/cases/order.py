@@ -14,8 +14,7 @@ KEY = "key-order"
 @case("order.key", RULE)
 async def key(kit: Kit) -> None:
     """Messages of one key arrive in send order, whatever other keys do."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     for number in range(30):
         await producer.send(queue, str(number), key=f"k{number % 3}")
     by_key: dict[str, list[int]] = {}
@@ -27,9 +26,7 @@ async def key(kit: Kit) -> None:
 @case("order.one-in-flight", f"{RULE}; one message of a key in flight", KEY)
 async def one_in_flight(kit: Kit) -> None:
     """With key order, the next message of a key arrives after the one before is settled."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    consumer = await kit.pull(queue, order="key", prefetch=1)
+    queue, producer, consumer = await kit.set_up_pull(order="key", prefetch=1)
     await producer.send_many([message(queue, str(n), key="a") for n in range(3)])
     first = await consumer.one()
     await consumer.nothing()
@@ -41,9 +38,7 @@ async def one_in_flight(kit: Kit) -> None:
 @case("order.other-keys", f"{RULE}; other keys in parallel", KEY)
 async def other_keys(kit: Kit) -> None:
     """With key order, other keys are delivered while one is in flight."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    consumer = await kit.pull(queue, order="key")
+    queue, producer, consumer = await kit.set_up_pull(order="key")
     await producer.send_many([message(queue, f"{k}{n}", key=k) for n in range(2) for k in "abc"])
     got = [await consumer.one() for _ in range(3)]
     equal(sorted(each.text for each in got), ["a0", "b0", "c0"], "what is in flight")
@@ -52,9 +47,7 @@ async def other_keys(kit: Kit) -> None:
 @case("order.redelivery", f"{RULE}; a failed message keeps its place", KEY)
 async def redelivery(kit: Kit) -> None:
     """With key order, a message that failed arrives before the later ones of its key."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    consumer = await kit.pull(queue, order="key")
+    queue, producer, consumer = await kit.set_up_pull(order="key")
     await producer.send_many([message(queue, str(n), key="a") for n in range(3)])
     await consumer.nack(await consumer.one(), 0.2)
     seen = []
@@ -97,9 +90,7 @@ async def push_parallel(kit: Kit) -> None:
 @case("order.without-key", f"{RULE}; messages without a key", KEY)
 async def without_key(kit: Kit) -> None:
     """With key order, messages without a key do not wait for each other."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    consumer = await kit.pull(queue, order="key")
+    queue, producer, consumer = await kit.set_up_pull(order="key")
     await producer.send_many([message(queue, str(n)) for n in range(3)])
     got = [await consumer.one() for _ in range(3)]
     equal(sorted(each.text for each in got), ["0", "1", "2"], "what is in flight")

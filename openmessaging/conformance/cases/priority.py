@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from openmessaging.conformance.case import case, equal, that
-from openmessaging.conformance.kit import Kit
+from openmessaging.conformance.kit import Kit, message
 
 RULE = "specification 1.0.0, message extension header: priority"
 CAN = "priority"
@@ -24,8 +24,7 @@ async def first(kit: Kit) -> None:
 @case("priority.kept", RULE, CAN)
 async def kept(kit: Kit) -> None:
     """A message keeps its priority."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     for number in (1, 10, 7):
         await producer.send(queue, str(number), priority=number)
     for each in await consumer.take(3):
@@ -49,8 +48,6 @@ async def no_starving(kit: Kit) -> None:
     queue = kit.queue()
     producer = await kit.producer()
     await producer.send(queue, b"low", priority=1)
-    from openmessaging.conformance.kit import message
-
     await producer.send_many([message(queue, b"high", priority=10) for _ in range(300)])
     consumer = await kit.pull(queue, prefetch=1)
     for _ in range(300):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from openmessaging.conformance.case import case, equal, that
+from openmessaging.conformance.case import Skip, case, equal, that
 from openmessaging.conformance.kit import Kit, message
 
 SEND = "runtime, producer: send"
@@ -45,8 +45,7 @@ async def many_senders(kit: Kit) -> None:
 @case("produce.sequence", SEND)
 async def sequence(kit: Kit) -> None:
     """Messages that one producer sends one after the other to a queue of one partition arrive in that order."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     for number in range(20):
         await producer.send(queue, str(number))
     equal([int(each.text) for each in await consumer.take(20)], list(range(20)), "order")
@@ -88,8 +87,7 @@ async def key_partition(kit: Kit) -> None:
 @case("produce.async", ASYNC, "async")
 async def asynchronous(kit: Kit) -> None:
     """An asynchronous send gives a future of the result."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     future = await producer.do("sendAsync", message=message(queue, b"later"))
     found = await kit.call("future", future=future)
     that(found["isDone"] and not found["isCancelled"], "the future is not done")
@@ -102,8 +100,6 @@ async def asynchronous_error(kit: Kit) -> None:
     producer = await kit.producer()
     body = b"x" * (kit.facts["maxBodyBytes"] + 1) if kit.facts["maxBodyBytes"] <= 32 << 20 else b""
     if not body:
-        from openmessaging.conformance.case import Skip
-
         raise Skip("the largest body is too large to be tried")
     future = await producer.do("sendAsync", message=message(kit.queue(), body))
     async with kit.refused(1413, "OMSMessageFormatException", "a body that is too large"):
@@ -113,8 +109,7 @@ async def asynchronous_error(kit: Kit) -> None:
 @case("produce.async-order", ASYNC, "async")
 async def asynchronous_order(kit: Kit) -> None:
     """Asynchronous sends of one producer keep their order in a partition."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     futures = [await producer.do("sendAsync", message=message(queue, str(n))) for n in range(100)]
     for each in futures:
         await kit.call("future", future=each)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 
 from openmessaging.conformance.case import case, equal, that
@@ -29,10 +30,7 @@ async def batch_timeout(kit: Kit) -> None:
 @case("pull.wakes", f"{RULE}: receive", alone=True)
 async def wakes(kit: Kit) -> None:
     """A receive that waits returns when a message is sent, not at its timeout."""
-    import asyncio
-
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     waiting = asyncio.ensure_future(consumer.receive(20.0))
     await asyncio.sleep(0.2)
     began = time.monotonic()
@@ -45,8 +43,7 @@ async def wakes(kit: Kit) -> None:
 @case("pull.batch-at-once", f"{RULE}: batchReceive", alone=True)
 async def batch_at_once(kit: Kit) -> None:
     """A batch receive returns as soon as there is one message."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await producer.send(queue)
     began = time.monotonic()
     equal(len(await consumer.batch(100, 20.0)), 1, "messages")
@@ -56,8 +53,7 @@ async def batch_at_once(kit: Kit) -> None:
 @case("pull.batch-maximum", f"{RULE}: batchReceive")
 async def batch_maximum(kit: Kit) -> None:
     """A batch receive never gives more than was asked for."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await producer.send_many([message(queue, str(n)) for n in range(20)])
     that(len(await consumer.batch(7)) <= 7, "more than 7 messages came")
 
@@ -115,8 +111,7 @@ async def several_queues(kit: Kit) -> None:
 @case("pull.from-place", f"{RULE}: receive(queue, metadata, receipt)", "browse")
 async def from_place(kit: Kit) -> None:
     """Receiving from a position does not move the group."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     sent = [await producer.send(queue, str(n)) for n in range(5)]
     stored = [Got(each) for each in await kit.do("browse", queue=queue)]  # not every system reports it to the producer
     offset = next(each.header("offset") for each in stored if each.text == "3")

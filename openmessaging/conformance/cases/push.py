@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from typing import Any
 
 from openmessaging.conformance.case import case, equal, that
@@ -16,9 +17,7 @@ FAST = {"initial": 0.05, "jitter": 0.0, "maxDelivery": 5}
 @case("push.calls", RULE, PUSH)
 async def calls(kit: Kit) -> None:
     """The listener is called with each message, and handled messages are not redelivered."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    push = await kit.push(queue)
+    queue, producer, push = await kit.set_up_push()
     await producer.send_many([message(queue, str(n)) for n in range(10)])
     got = await push.messages(10)
     equal(sorted(int(each.text) for each in got), list(range(10)), "bodies")
@@ -29,9 +28,7 @@ async def calls(kit: Kit) -> None:
 @case("push.order", f"{RULE}: one partition's messages one at a time and in order", PUSH)
 async def order(kit: Kit) -> None:
     """Messages of one partition reach the listener one at a time and in order."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    push = await kit.push(queue)
+    queue, producer, push = await kit.set_up_push()
     for number in range(20):
         await producer.send(queue, str(number))
     got = await push.messages(20)
@@ -42,9 +39,7 @@ async def order(kit: Kit) -> None:
 @case("push.raise-redelivers", f"{RULE}: a raise means redelivery", PUSH)
 async def raise_redelivers(kit: Kit) -> None:
     """When a listener raises, the message is redelivered with a higher delivery count."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    push = await kit.push(queue, {"fail": 2}, backoff=FAST)
+    queue, producer, push = await kit.set_up_push({"fail": 2}, backoff=FAST)
     await producer.send(queue, b"thrice")
     got = await push.messages(3)
     equal([each.count for each in got], [1, 2, 3], "delivery counts")
@@ -72,9 +67,7 @@ async def batch_success(kit: Kit) -> None:
     options: dict[str, Any] = {"ack": "manual", "invisible_time": 3.0, "max_processing": 3.0, "backoff": FAST}
     push = await kit.push(queue, {"first": True}, batch=True, batch_size=3, **options)
     got = await push.messages(4)
-    counts: dict[str, int] = {}
-    for each in got:
-        counts[each.text] = counts.get(each.text, 0) + 1
+    counts = Counter(each.text for each in got)
     equal(counts.get("0"), 1, "deliveries of what was a success")
     that(max(counts.values()) > 1, "nothing of the rest came again")
 
@@ -82,9 +75,7 @@ async def batch_success(kit: Kit) -> None:
 @case("push.manual", f"{RULE}: context.ack", PUSH)
 async def manual(kit: Kit) -> None:
     """In manual mode, a message acknowledged through the context is not redelivered."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    push = await kit.push(queue, {"ack": True}, ack="manual", invisible_time=3.0)
+    queue, producer, push = await kit.set_up_push({"ack": True}, ack="manual", invisible_time=3.0)
     await producer.send(queue, b"once")
     await push.messages(1)
     await asyncio.sleep(3.5)
@@ -94,9 +85,7 @@ async def manual(kit: Kit) -> None:
 @case("push.suspend", f"{RULE}: suspend, resume", PUSH)
 async def suspend(kit: Kit) -> None:
     """Nothing new is received while the consumer is suspended, and all of it after it is resumed."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    push = await kit.push(queue)
+    queue, producer, push = await kit.set_up_push()
     await producer.send(queue, b"1")
     await push.messages(1)
     await push.do("suspend")
@@ -112,9 +101,7 @@ async def suspend(kit: Kit) -> None:
 @case("push.suspend-timeout", f"{RULE}: suspend(timeout)", PUSH)
 async def suspend_timeout(kit: Kit) -> None:
     """A consumer that is suspended for a time resumes by itself."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    push = await kit.push(queue)
+    queue, producer, push = await kit.set_up_push()
     await push.do("suspend", timeout=0.3)
     await producer.send(queue, b"after")
     equal([each.text for each in await push.messages(1)], ["after"], "messages")
@@ -139,9 +126,7 @@ async def suspend_not_running(kit: Kit) -> None:
 @case("push.rebind", f"{RULE}: binding again replaces the listener", PUSH)
 async def rebind(kit: Kit) -> None:
     """Binding a queue again replaces its listener."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    push = await kit.push(queue)
+    queue, producer, push = await kit.set_up_push()
     await producer.send(queue, b"1")
     await push.messages(1)
     other = await push.do("bindListener", queues=[queue], listener={})
@@ -154,9 +139,7 @@ async def rebind(kit: Kit) -> None:
 @case("push.unbind", f"{RULE}: unbindQueue", PUSH)
 async def unbind(kit: Kit) -> None:
     """No listener is called with anything new from a queue that was unbound."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    push = await kit.push(queue)
+    queue, producer, push = await kit.set_up_push()
     await producer.send(queue, b"1")
     await push.messages(1)
     await push.do("unbindQueues", queues=[queue])
@@ -183,9 +166,7 @@ async def concurrency(kit: Kit) -> None:
 @case("push.lease-renewed", f"{RULE}: within the consume timeout", PUSH, "lease", "extend-lease")
 async def lease_renewed(kit: Kit) -> None:
     """A listener that takes longer than the invisible time keeps its message, within the consume timeout."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    push = await kit.push(queue, {"hold": True}, invisible_time=3.0)
+    queue, producer, push = await kit.set_up_push({"hold": True}, invisible_time=3.0)
     other = await kit.pull(queue, invisible_time=3.0)
     await other.close()
     await producer.send(queue, b"slow")
@@ -199,9 +180,9 @@ async def lease_renewed(kit: Kit) -> None:
 @case("push.dead-letter", f"{RULE}; dead letters", PUSH, "dead-letter")
 async def dead_letter(kit: Kit) -> None:
     """A message that always fails is dead-lettered after its last delivery, and others are still delivered."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    push = await kit.push(queue, {"fail": 99}, backoff={"initial": 0.05, "jitter": 0.0, "maxDelivery": 2})
+    queue, producer, push = await kit.set_up_push(
+        {"fail": 99}, backoff={"initial": 0.05, "jitter": 0.0, "maxDelivery": 2}
+    )
     await producer.send(queue, b"poison")
     await push.messages(2)
     dead = await kit.pull(f"{queue}.{kit.group()}.dead-letter", group=kit.group("dead"))

@@ -7,19 +7,23 @@ import time
 from contextlib import suppress
 
 from openmessaging.conformance.case import case, equal, that
-from openmessaging.conformance.kit import SOON, Got, Kit, message
+from openmessaging.conformance.kit import SOON, Got, Kit, Producer, message
 from openmessaging.conformance.protocol import Refusal
 
 RULE = "specification 1.0.0, use case 8: RPC"
 CAN = ("request-reply",)
 
 
+async def _set_up(kit: Kit, behaviour: str) -> tuple[str, Producer]:
+    """Start a service, and return its queue and a producer."""
+    await kit.service(kit.queue(), behaviour)
+    return kit.queue(), await kit.producer()
+
+
 @case("request-reply.answer", RULE, *CAN)
 async def answer(kit: Kit) -> None:
     """A request gets the service's answer."""
-    queue = kit.queue()
-    await kit.service(queue, "echo")
-    producer = await kit.producer()
+    queue, producer = await _set_up(kit, "echo")
     got = Got(await producer.do("request", message=message(queue, b"hello")))
     equal(got.text, "echo hello", "answer")
 
@@ -27,18 +31,14 @@ async def answer(kit: Kit) -> None:
 @case("request-reply.empty", RULE, *CAN)
 async def empty(kit: Kit) -> None:
     """A service that returns nothing gives an empty answer."""
-    queue = kit.queue()
-    await kit.service(queue, "nothing")
-    producer = await kit.producer()
+    queue, producer = await _set_up(kit, "nothing")
     equal(Got(await producer.do("request", message=message(queue, b"?"))).body, b"", "answer")
 
 
 @case("request-reply.parallel", RULE, *CAN)
 async def parallel(kit: Kit) -> None:
     """Fifty concurrent requests each get their own reply."""
-    queue = kit.queue()
-    await kit.service(queue, "echo")
-    producer = await kit.producer()
+    queue, producer = await _set_up(kit, "echo")
     asked = [producer.do("request", message=message(queue, str(n))) for n in range(50)]
     got = [Got(each).text for each in await asyncio.gather(*asked)]
     equal(got, [f"echo {n}" for n in range(50)], "answers")
@@ -47,9 +47,7 @@ async def parallel(kit: Kit) -> None:
 @case("request-reply.error", RULE, *CAN)
 async def error(kit: Kit) -> None:
     """An error raised by the service arrives with its code and text."""
-    queue = kit.queue()
-    await kit.service(queue, "fail")
-    producer = await kit.producer()
+    queue, producer = await _set_up(kit, "fail")
     async with kit.refused(1418, None, "the request"):
         await producer.do("request", message=message(queue, b"?"))
 
@@ -57,9 +55,7 @@ async def error(kit: Kit) -> None:
 @case("request-reply.crash", RULE, *CAN)
 async def crash(kit: Kit) -> None:
     """Any other failure of the service arrives as a server error (1500)."""
-    queue = kit.queue()
-    await kit.service(queue, "crash")
-    producer = await kit.producer()
+    queue, producer = await _set_up(kit, "crash")
     async with kit.refused(1500, None, "the request"):
         await producer.do("request", message=message(queue, b"?"))
 
@@ -109,9 +105,7 @@ async def cancel(kit: Kit) -> None:
 @case("request-reply.stream", "features: streamed reply", *CAN)
 async def stream(kit: Kit) -> None:
     """A service that answers with a stream: all items arrive, in order, and it ends."""
-    queue = kit.queue()
-    await kit.service(queue, "stream")
-    producer = await kit.producer()
+    queue, producer = await _set_up(kit, "stream")
     found = await producer.do("requestStream", message=message(queue, b"n"))
     equal([Got(each).text for each in found], [f"n {n}" for n in range(5)], "items")
 

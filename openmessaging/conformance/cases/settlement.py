@@ -17,8 +17,7 @@ FAST = {"initial": 0.05, "factor": 1.0, "jitter": 0.0, "maxDelivery": 3}
 @case("settlement.ack", ACK)
 async def ack(kit: Kit) -> None:
     """An acknowledged message is not redelivered, even after the invisible time."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue, invisible_time=3.0)
+    queue, producer, consumer = await kit.set_up_pull(invisible_time=3.0)
     await producer.send(queue)
     await consumer.ack(await consumer.one())
     await consumer.nothing(3.6)
@@ -27,8 +26,7 @@ async def ack(kit: Kit) -> None:
 @case("settlement.ack-lasts", ACK, "keep")
 async def ack_lasts(kit: Kit) -> None:
     """An acknowledged and flushed message is not delivered to the group's next consumer."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue, invisible_time=3.0)
+    queue, producer, consumer = await kit.set_up_pull(invisible_time=3.0)
     await producer.send(queue, b"done")
     await producer.send(queue, b"open")
     for _ in range(2):
@@ -45,8 +43,7 @@ async def ack_lasts(kit: Kit) -> None:
 @case("settlement.ack-twice", ACK)
 async def ack_twice(kit: Kit) -> None:
     """Acknowledging twice is not an error."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await producer.send(queue)
     got = await consumer.one()
     await consumer.ack(got)
@@ -56,8 +53,7 @@ async def ack_twice(kit: Kit) -> None:
 @case("settlement.ack-out-of-order", ACK)
 async def ack_out_of_order(kit: Kit) -> None:
     """Messages may be acknowledged in any order; only the unacknowledged ones are redelivered."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue, invisible_time=3.0, backoff=FAST)
+    queue, producer, consumer = await kit.set_up_pull(invisible_time=3.0, backoff=FAST)
     await producer.send_many([message(queue, str(n)) for n in range(5)])
     got = {each.text: each for each in await consumer.take(5, ack=False)}
     await consumer.ack(got["4"], got["1"])
@@ -71,8 +67,7 @@ async def ack_out_of_order(kit: Kit) -> None:
 @case("settlement.ack-by-text", "runtime, message receipt")
 async def ack_by_text(kit: Kit) -> None:
     """A receipt's text is enough to acknowledge."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue, invisible_time=3.0)
+    queue, producer, consumer = await kit.set_up_pull(invisible_time=3.0)
     await producer.send(queue)
     await consumer.ack(await consumer.one(), as_text=True)
     await consumer.nothing(3.6)
@@ -89,8 +84,7 @@ async def bad_receipt(kit: Kit) -> None:
 @case("settlement.foreign-receipt", "runtime, message receipt")
 async def foreign_receipt(kit: Kit) -> None:
     """A receipt of a queue that the consumer is not bound to is refused (1418)."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await producer.send(queue)
     got = await consumer.one()
     other = await kit.pull(kit.queue("other"), group=kit.group("other"))
@@ -101,8 +95,7 @@ async def foreign_receipt(kit: Kit) -> None:
 @case("settlement.lease-expires", LEASE, "lease")
 async def lease_expires(kit: Kit) -> None:
     """An unsettled message is redelivered after its invisible time, not before, with a higher delivery count."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue, invisible_time=1.0, backoff=FAST)
+    queue, producer, consumer = await kit.set_up_pull(invisible_time=1.0, backoff=FAST)
     began = time.monotonic()
     sent = await producer.send(queue)
     first = await consumer.one()
@@ -116,8 +109,7 @@ async def lease_expires(kit: Kit) -> None:
 @case("settlement.ack-too-late", LEASE, "lease")
 async def ack_too_late(kit: Kit) -> None:
     """Acknowledging with an expired lease is refused (1418), by the call or by the next flush."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue, invisible_time=0.6, backoff=FAST)
+    queue, producer, consumer = await kit.set_up_pull(invisible_time=0.6, backoff=FAST)
     await producer.send(queue)
     first = await consumer.one()
     await consumer.one()
@@ -139,8 +131,7 @@ async def lease_holds(kit: Kit) -> None:
 @case("settlement.extend", LEASE, "lease", "extend-lease")
 async def extend(kit: Kit) -> None:
     """An extended lease lasts for the requested time."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue, invisible_time=3.0)
+    queue, producer, consumer = await kit.set_up_pull(invisible_time=3.0)
     await producer.send(queue)
     got = await consumer.one()
     await consumer.do("extend", receipt=got.receipt, seconds=20.0)
@@ -152,8 +143,7 @@ async def extend(kit: Kit) -> None:
 @case("settlement.nack", NACK)
 async def nack(kit: Kit) -> None:
     """A nacked message is redelivered at once, with the same id and the next delivery count."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await producer.send(queue, b"again")
     first = await consumer.one()
     await consumer.nack(first)
@@ -164,8 +154,7 @@ async def nack(kit: Kit) -> None:
 @case("settlement.nack-by-text", "runtime, message receipt")
 async def nack_by_text(kit: Kit) -> None:
     """A receipt's text is enough to nack."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await producer.send(queue)
     await consumer.nack(await consumer.one(), as_text=True)
     equal((await consumer.one()).count, 2, "delivery count")
@@ -174,8 +163,7 @@ async def nack_by_text(kit: Kit) -> None:
 @case("settlement.nack-delay", NACK, "nack-delay")
 async def nack_delay(kit: Kit) -> None:
     """A message nacked with a delay is redelivered after it, not before."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await producer.send(queue)
     first = await consumer.one()
     began = time.monotonic()
@@ -189,8 +177,7 @@ async def nack_delay(kit: Kit) -> None:
 @case("settlement.nack-often", NACK, seconds=150)  # stock RocketMQ takes 2 to 4 s for each redelivery
 async def nack_often(kit: Kit) -> None:
     """A message that fails 24 times arrives once more: no system drops it before its group does."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue, backoff={**FAST, "maxDelivery": 100})
+    queue, producer, consumer = await kit.set_up_pull(backoff={**FAST, "maxDelivery": 100})
     await producer.send(queue, b"stubborn")
     for _ in range(24):
         await consumer.nack(await consumer.one())
@@ -202,8 +189,7 @@ async def nack_often(kit: Kit) -> None:
 @case("settlement.nack-others", NACK)
 async def nack_others(kit: Kit) -> None:
     """A nacked message does not block the others."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue, prefetch=1)
+    queue, producer, consumer = await kit.set_up_pull(prefetch=1)
     await producer.send(queue, b"bad")
     await consumer.nack(await consumer.one(), 8.0)
     await producer.send(queue, b"good")
@@ -213,8 +199,7 @@ async def nack_others(kit: Kit) -> None:
 @case("settlement.nack-after-ack", NACK)
 async def nack_after_ack(kit: Kit) -> None:
     """Nacking an acknowledged message is refused (1418)."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await producer.send(queue)
     got = await consumer.one()
     await consumer.ack(got)
@@ -242,8 +227,7 @@ async def backoff_grows(kit: Kit) -> None:
 @case("settlement.count-survives", NACK, "count")
 async def count_survives(kit: Kit) -> None:
     """The delivery count carries over to the group's next consumer."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     await producer.send(queue)
     await consumer.nack(await consumer.one())
     again = await consumer.one()
@@ -261,8 +245,7 @@ async def _dead_letter_consumer(kit: Kit, queue: str) -> Pull:
 @case("settlement.dead-letter", DEAD, "dead-letter")
 async def dead_letter(kit: Kit) -> None:
     """After its last delivery a message is dead-lettered, with the reason and its origin."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue, backoff=FAST)
+    queue, producer, consumer = await kit.set_up_pull(backoff=FAST)
     dead_letters = await _dead_letter_consumer(kit, queue)
     sent = await producer.send(queue, b"poison", key="k", properties={"color": "red"})
     for _ in range(3):
@@ -279,8 +262,7 @@ async def dead_letter(kit: Kit) -> None:
 @case("settlement.reject", DEAD, "dead-letter")
 async def reject(kit: Kit) -> None:
     """A message that is rejected becomes a dead letter at once."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     dead_letters = await _dead_letter_consumer(kit, queue)
     await producer.send(queue, b"nonsense")
     await consumer.do("reject", receipt=(await consumer.one()).receipt, reason="it cannot be read")
@@ -303,8 +285,7 @@ async def dead_by_leases(kit: Kit) -> None:
 @case("settlement.redrive", DEAD, "dead-letter", "redrive")
 async def redrive(kit: Kit) -> None:
     """Redriven messages keep their ids and leave the dead-letter queue."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
+    queue, producer, consumer = await kit.set_up_pull()
     sent = await producer.send(queue, b"try again")
     await consumer.do("reject", receipt=(await consumer.one()).receipt, reason="not now")
     await kit.call("flush", service=consumer.handle)

@@ -14,20 +14,15 @@ CANCEL = "runtime, future: cancel; features: cancelling loses nothing"
 STOP = "runtime, lifecycle: stop"
 
 
-async def _cancelled(task: asyncio.Future[object]) -> None:
-    task.cancel()
-    with suppress(asyncio.CancelledError, Refusal):
-        await task
-
-
 @case("shutdown.cancel-receive", CANCEL, "cancel")
 async def cancel_receive(kit: Kit) -> None:
     """A cancelled receive consumes no message."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue)
-    waiting: asyncio.Future[object] = asyncio.ensure_future(consumer.receive(30.0))
+    queue, producer, consumer = await kit.set_up_pull()
+    waiting = asyncio.ensure_future(consumer.receive(30.0))
     await asyncio.sleep(0.1)
-    await _cancelled(waiting)
+    waiting.cancel()
+    with suppress(asyncio.CancelledError, Refusal):
+        await waiting
     await producer.send(queue, b"still there")
     got = await consumer.one()
     equal((got.text, got.count), ("still there", 1), "body and delivery count")
@@ -36,8 +31,7 @@ async def cancel_receive(kit: Kit) -> None:
 @case("shutdown.cancel-many", CANCEL, "cancel", seconds=60)
 async def cancel_many(kit: Kit) -> None:
     """Receives that are cancelled while messages arrive lose none."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(), await kit.pull(queue, invisible_time=3.0)
+    queue, producer, consumer = await kit.set_up_pull(invisible_time=3.0)
     seen: set[str] = set()
     for number in range(30):
         waiting = asyncio.ensure_future(consumer.receive(5.0))
@@ -45,13 +39,11 @@ async def cancel_many(kit: Kit) -> None:
         await asyncio.sleep(0.001 * (number % 7))
         waiting.cancel()
         await sending
-        try:
+        with suppress(asyncio.CancelledError, Refusal):
             got = await waiting
             if got is not None:
                 seen.add(got.text)
                 await consumer.ack(got)
-        except (asyncio.CancelledError, Refusal):
-            pass
     deadline = time.monotonic() + 20
     while len(seen) < 30 and time.monotonic() < deadline:
         for got in await consumer.batch(100, 1.0):
@@ -75,9 +67,7 @@ async def stop_ends_receive(kit: Kit) -> None:
 @case("shutdown.stop-waits-for-listener", f"{STOP}; push consumer", "push", "lifecycle")
 async def stop_waits(kit: Kit) -> None:
     """Stopping a push consumer waits for its listener, whose message is then done."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    push = await kit.push(queue, {"hold": True})
+    queue, producer, push = await kit.set_up_push({"hold": True})
     await producer.send(queue, b"at work")
     await push.messages(1)
     stopping = asyncio.ensure_future(kit.call("stop", service=push.handle))

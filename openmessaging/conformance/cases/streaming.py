@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 
 from openmessaging.conformance.case import case, equal, that
@@ -113,8 +114,6 @@ async def position(kit: Kit) -> None:
 @case("streaming.time", f"{RULE}: seek to a timestamp", *NEEDS)
 async def by_time(kit: Kit) -> None:
     """Seeking to a time gives the first message stored at or after it."""
-    import asyncio
-
     queue = kit.queue()
     producer = await kit.producer()
     await producer.send(queue, b"before")

@@ -79,7 +79,7 @@ def _time_for(kit: Kit, checks: int) -> float:
     return SOON + (checks + 1) * kit.system.check_interval
 
 
-async def _checked(kit: Kit, answer: str) -> tuple[str, list[str]]:
+async def _checked(kit: Kit, answer: str) -> str:
     queue = kit.queue()
     times = {"first": 0.2, "interval": 0.3, "limit": 2, "expire": 60.0}
     producer_id = kit.group("id")
@@ -88,20 +88,20 @@ async def _checked(kit: Kit, answer: str) -> tuple[str, list[str]]:
     asked = await producer.do("checks", count=1, timeout=_time_for(kit, 1))
     that(asked, f"the listener was not asked within {_time_for(kit, 1):g} s")
     equal(asked[0], prepared["transactionId"], "transaction id asked about")
-    return queue, asked
+    return queue
 
 
 @case("transactions.check-commit", CHECK, HALF, seconds=CHECKED)
 async def check_commit(kit: Kit) -> None:
     """Without a decision the listener is asked, and its commit delivers the message."""
-    queue, _ = await _checked(kit, "commit")
+    queue = await _checked(kit, "commit")
     equal((await (await kit.pull(queue)).one()).text, "asked", "body")
 
 
 @case("transactions.check-rollback", CHECK, HALF, seconds=CHECKED)
 async def check_rollback(kit: Kit) -> None:
     """A rollback by the check listener drops the message."""
-    queue, _ = await _checked(kit, "rollback")
+    queue = await _checked(kit, "rollback")
     await (await kit.pull(queue)).nothing(0.8)
 
 
