@@ -266,11 +266,8 @@ class _Suite:
         try:
             server.start()
         except (Missing, OSError) as cause:
-            raise error(
-                Code.SERVICE_NOT_AVAILABLE,
-                f"{server.name} did not start: {cause}",
-                next_step="Give the URL of a server",
-            ) from None
+            reason = f"{server.name} did not start: {cause}"
+            raise error(Code.SERVICE_NOT_AVAILABLE, reason, next_step="Give the URL of a server") from None
         await self._warm_up(server, system)
 
     async def _warm_up(self, server: BenchServer, system: System) -> None:

@@ -115,9 +115,8 @@ class Workload:
                     if not self._producers and not (await manager.describe_group(QUEUE, GROUP)).lag:
                         return
                 except oms.OMSRuntimeException as failure:
-                    if (
-                        not failure.retryable and failure.code != Code.BAD_PARAMETER
-                    ):  # 1418: an outage outlasted a lease
+                    # BAD_PARAMETER: an outage outlasted a lease.
+                    if not failure.retryable and failure.code != Code.BAD_PARAMETER:
                         raise
                     await asyncio.sleep(RETRY_PAUSE)
 

@@ -60,10 +60,8 @@ class AmqpDriver(Driver):
         await self._sending.open()
         await self._receiving.open()
         self.versions["artemis"] = await self._admin("getVersion")
-        stores, waits = (
-            await self._admin("isPersistenceEnabled"),
-            await self._admin("isJournalSyncNonTransactional"),
-        )
+        stores = await self._admin("isPersistenceEnabled")
+        waits = await self._admin("isJournalSyncNonTransactional")
         # A broker that waits for its journal may still have journal-datasync off, which it does not tell.
         self.durability = Durability(
             sync="never" if not stores else "unknown" if waits else "later",

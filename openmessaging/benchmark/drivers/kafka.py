@@ -45,7 +45,7 @@ from openmessaging.benchmark.workload import Workload
 from openmessaging.drivers.kafka.factory import SETTINGS, settings_of
 from openmessaging.drivers.kafka.failures import is_retriable, translate_error
 from openmessaging.drivers.kafka.settings import IN_SYNC, REPLICAS, Brokers, count_of, new_topic
-from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
+from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error, unless_missing
 from openmessaging.system.attempts import Attempts
 from openmessaging.system.threads import in_thread
 
@@ -197,12 +197,9 @@ class KafkaDriver(Driver):
         return await self._count_partitions(topic)
 
     async def _find_partitions(self, topic: str) -> list[Any]:
-        try:
+        with unless_missing():
             return list((await _answer(self._admin.describe_topics(TopicCollection([topic]))[topic])).partitions)
-        except OMSRuntimeException as failure:
-            if failure.code != Code.DESTINATION_NOT_FOUND:
-                raise
-            return []
+        return []
 
     async def _count_partitions(self, topic: str) -> int:
         """Wait until every partition of a topic has a leader, and count them."""
@@ -272,11 +269,8 @@ class KafkaDriver(Driver):
 
     async def delete_topic(self, topic: str) -> None:
         """Delete a topic."""
-        try:
+        with unless_missing():
             await _answer(self._admin.delete_topics([topic], request_timeout=3 * CLOSE_SECONDS)[topic])
-        except OMSRuntimeException as failure:
-            if failure.code != Code.DESTINATION_NOT_FOUND:
-                raise
 
     async def close(self) -> None:
         """Delete the groups that it has joined, drop what is unsent, and close the clients."""
@@ -320,11 +314,8 @@ def _not_connected(servers: str, failures: Sequence[KafkaError]) -> OMSRuntimeEx
         if failure.code() == KafkaError._AUTHENTICATION:
             return translate_error(failure)
     reason = failures[0].str() if failures else f"no answer in {CONNECT_SECONDS:g} s"
-    return error(
-        Code.CANNOT_BUILD_AN_ACCESS_POINT,
-        f"Kafka at {servers}: {reason}",
-        next_step="Start it, and check host, port and TLS",
-    )
+    step = "Start it, and check host, port and TLS"
+    return error(Code.CANNOT_BUILD_AN_ACCESS_POINT, f"Kafka at {servers}: {reason}", next_step=step)
 
 
 class _Member:

@@ -34,16 +34,11 @@ from openmessaging.benchmark.workload import Workload
 from openmessaging.drivers.connecting import Servers, flag
 from openmessaging.drivers.nats.connection import Connection, status_of, unsubscribe
 from openmessaging.drivers.nats.factory import connected
-from openmessaging.drivers.nats.failures import (
-    ApiError,
-    ConnectionLost,
-    NoResponders,
-    no_jetstream,
-)
+from openmessaging.drivers.nats.failures import ApiError, ConnectionLost, NoResponders, no_jetstream
 from openmessaging.drivers.nats.layout import Stream
 from openmessaging.drivers.nats.streams import Streams
 from openmessaging.drivers.nats.wire import Incoming
-from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
+from openmessaging.model.errors import Code, bad_argument, error, unless_missing
 from openmessaging.system.attempts import Attempts
 
 MAX_CONNECTIONS = 8
@@ -135,12 +130,9 @@ class NatsDriver(Driver):
         return await connection.manage(call, call, body)
 
     async def _manage_if_found(self, call: str) -> dict[str, Any] | None:
-        try:
+        with unless_missing():
             return await self._admin_request(call)
-        except OMSRuntimeException as failure:
-            if failure.code != Code.DESTINATION_NOT_FOUND:
-                raise
-            return None
+        return None
 
     async def open(self) -> None:
         """Connect, and check that JetStream answers."""

@@ -14,11 +14,12 @@ from itertools import cycle
 from typing import Any, Literal
 from urllib.parse import unquote, urlsplit
 
+from msgspec.structs import fields
 from pamqp.commands import Basic
 
 from openmessaging.benchmark.driver import Deliveries, Driver, Durability, Send, Settings
 from openmessaging.benchmark.drivers.batching import Pattern, batched, pattern_of
-from openmessaging.benchmark.drivers.existing import no_such_topic, would_take_messages
+from openmessaging.benchmark.drivers.existing import no_such_topic, topic_not_shared, would_take_messages
 from openmessaging.benchmark.drivers.sharing import (
     RECONNECT_SECONDS,
     Answers,
@@ -40,7 +41,7 @@ from openmessaging.drivers.rabbitmq.factory import GUEST
 from openmessaging.drivers.rabbitmq.failures import LOST, translate_error
 from openmessaging.drivers.rabbitmq.management import Management
 from openmessaging.drivers.rabbitmq.wire import Message, publish_method
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error, unless_missing
 from openmessaging.system.attempts import Attempts
 
 MAX_CONNECTIONS = 4
@@ -96,11 +97,8 @@ class RabbitmqDriver(Driver):
         kind = settings.queue_type or ("QUORUM" if place else "CLASSIC")
         self._kind: str = checked("queueType", kind, Literal["CLASSIC", "QUORUM", "STREAM"]).lower()
         self._persistent = bool(place) if settings.message_persistence is None else settings.message_persistence
-        paces = (
-            *(settings.producer_creation_delay, settings.producer_creation_batch_size),
-            *(settings.consumer_creation_delay, settings.consumer_creation_batch_size),
-        )
-        if given := [key for key, value in zip(_PACES, paces, strict=True) if value is not None]:
+        paces = [field for field in fields(settings) if field.encode_name in _PACES]
+        if given := [field.encode_name for field in paces if getattr(settings, field.name) is not None]:
             self.warnings.append(f"{', '.join(given)}: no effect, as clients are created without pauses")
         if self._kind == "stream":
             self.warnings.append("queueType STREAM: each worker that reads a subscription gets all of its messages")
@@ -178,24 +176,17 @@ class RabbitmqDriver(Driver):
         return 1
 
     async def _has_exchange(self, name: str) -> bool:
-        try:
+        with unless_missing():
             await self._call(name, lambda channel: channel.exchange_declare(name, passive=True))
-        except OMSRuntimeException as failure:
-            if failure.code != Code.DESTINATION_NOT_FOUND:
-                raise
-            return False
-        return True
+            return True
+        return False
 
     async def _exchanges_of(self, topic: str) -> list[str]:
         partitions = self._partitions.get(topic, 0)
         while topic not in self._partitions and await self._has_exchange(f"{topic}-{partitions}"):
             partitions += 1
         if not self._partitions.setdefault(topic, partitions):
-            raise error(
-                Code.DESTINATION_NOT_FOUND,
-                f"there is no topic {topic}",
-                next_step="Check that all workers use the same server",
-            )
+            raise topic_not_shared(topic)
         return _numbered(topic, self._partitions[topic])
 
     async def _declare(self, topic: str, subscription: str) -> list[str]:

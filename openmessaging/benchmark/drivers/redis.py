@@ -19,7 +19,7 @@ from redis.exceptions import NoPermissionError, RedisError, ResponseError
 
 from openmessaging.benchmark.driver import Deliveries, Driver, Durability, Send, Settings
 from openmessaging.benchmark.drivers.batching import Pattern, batched, pattern_of
-from openmessaging.benchmark.drivers.existing import no_such_topic, would_take_messages
+from openmessaging.benchmark.drivers.existing import no_such_topic, topic_not_shared, would_take_messages
 from openmessaging.benchmark.drivers.sharing import RECONNECT_SECONDS, Members, Outage, Partitioner, Pool, most_readers
 from openmessaging.benchmark.drivers.urls import Place, place_of, resolved
 from openmessaging.benchmark.files import bad_value, checked
@@ -171,11 +171,7 @@ class RedisDriver(Driver):
             return [topic]
         (partitions,) = await self._ask(("GET", topic))
         if partitions is None:
-            raise error(
-                Code.DESTINATION_NOT_FOUND,
-                f"there is no topic {topic}",
-                next_step="Check that all workers use the same server",
-            )
+            raise topic_not_shared(topic)
         return _streams(topic, int(partitions))
 
     async def create_producer(self, topic: str) -> Send:

@@ -222,11 +222,8 @@ class RocketmqDriver(Driver):
 
 
 def _send_request(topic: str, bodies: Sequence[bytes], keys: Sequence[str] | None) -> Any:
-    shared, request, new_id = (
-        SendMessageRequest().messages.add(),
-        SendMessageRequest(),
-        MessageIdCodec().next_message_id,
-    )
+    shared, request = SendMessageRequest().messages.add(), SendMessageRequest()
+    new_id = MessageIdCodec().next_message_id
     shared.topic.name, properties = topic, shared.system_properties
     properties.message_type, properties.body_encoding = MessageType.NORMAL, Encoding.IDENTITY
     properties.born_timestamp.GetCurrentTime()

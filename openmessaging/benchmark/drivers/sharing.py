@@ -1,4 +1,4 @@
-"""The parts that drivers over a system's own client have in common."""
+"""Connection pools, send windows and consumer limits for the drivers that use a system's own client."""
 
 from __future__ import annotations
 

@@ -76,9 +76,8 @@ class Run:
         finally:
             await self._clean_up()
         result.warnings += verdict.warnings(result, self._details)
-        result.problems, result.warnings = (
-            [redact(each) for each in kind] for kind in (result.problems, result.warnings)
-        )
+        result.problems = list(map(redact, result.problems))
+        result.warnings = list(map(redact, result.warnings))
         return result
 
     async def _measure(self, show: Callable[[Status], None]) -> None:

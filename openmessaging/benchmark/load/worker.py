@@ -142,11 +142,8 @@ class LocalWorker:
 
     async def initialize_driver(self, driver: DriverFile, workload: Workload | None = None) -> None:
         if self._running is not None:
-            raise error(
-                Code.PRODUCER_ID_ALREADY_EXISTS,
-                "this worker is in a run",
-                next_step="Wait for its end, or call stop-all",
-            )
+            reason = "this worker is in a run"
+            raise error(Code.PRODUCER_ID_ALREADY_EXISTS, reason, next_step="Wait for its end, or call stop-all")
         self._recorder = Recorder()
         self._running = driver.create(), Load(self._recorder, self._clock, self._random)
         self._lag_timer = self._clock.timer(self._measure_lag)

@@ -1,4 +1,4 @@
-"""The facts that the benchmark needs of a server that it starts."""
+"""The base class of the servers that the benchmark starts."""
 
 from __future__ import annotations
 

@@ -73,11 +73,8 @@ class Lease:
         if not caller.is_same(self.holder):
             self.check_free()
             if needs_run:
-                raise error(
-                    Code.PRODUCER_ID_ALREADY_EXISTS,
-                    "this worker is in no run",
-                    next_step="Begin one with initialize-driver",
-                )
+                reason = "this worker is in no run"
+                raise error(Code.PRODUCER_ID_ALREADY_EXISTS, reason, next_step="Begin one with initialize-driver")
         elif self._ending is not None:
             raise self._ended()
         self.renew(caller)
