@@ -216,7 +216,7 @@ class Timer:
     """Calls a function once after a delay."""
 
     def __init__(self, delay: float, function: Callable[[], object]) -> None:
-        self._timer = threading.Timer(delay, function)
+        self._timer = threading.Timer(min(delay, threading.TIMEOUT_MAX), function)
         self._timer.daemon = True
         self._timer.start()
 

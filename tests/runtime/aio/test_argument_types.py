@@ -88,6 +88,7 @@ async def test_a_limit_is_any_number(memory: str, limit) -> None:
         assert (await producer.request(producer.create_message("ask", b""), 60, idempotent=1)).body == b"a"
 
 
+@pytest.mark.filterwarnings("error::pytest.PytestUnhandledThreadExceptionWarning")
 async def test_times_at_their_extremes(url: str) -> None:
     async with (
         connect(url) as mq,

@@ -89,6 +89,7 @@ def test_a_limit_is_any_number(memory: str, limit) -> None:
         assert (producer.request(producer.create_message("ask", b""), 60, idempotent=1)).body == b"a"
 
 
+@pytest.mark.filterwarnings("error::pytest.PytestUnhandledThreadExceptionWarning")
 def test_times_at_their_extremes(url: str) -> None:
     with (
         connect(url) as mq,
