@@ -22,6 +22,7 @@ from openmessaging.endpoint.exposition import CONTENT_TYPE, text
 from openmessaging.endpoint.window_metrics import LAG, WindowStatus, families, status_of
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.runtime.positions import SPARSE_OFFSETS
+from openmessaging.system.loops import keep_accepting
 from openmessaging.system.threads import in_thread
 
 if TYPE_CHECKING:
@@ -163,6 +164,7 @@ async def served(get: Callable[[str], Awaitable[Answer]], host: str, port: int) 
         finally:
             writer.close()
 
+    keep_accepting()
     server = await asyncio.start_server(on_connection, host, port)
     try:
         yield server.sockets[0].getsockname()[1]

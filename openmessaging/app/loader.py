@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import os
+import re
 import sys
 import traceback
 from importlib.util import find_spec
@@ -21,6 +22,9 @@ def load(target: str) -> App:
 
     Raises OMSRuntimeException 1418 when there is none, and with the file and line where importing it failed.
     """
+    if path := re.fullmatch(r".*[/\\]([^/\\:]+?)(?:\.py|[/\\])?(:[\w.]*)?", target):
+        step = f"Name it as in an import: in its directory, write `{path[1]}{path[2] or ''}`"
+        raise bad_argument(f"{target} is a path, not a module", next_step=step, field="target")
     name, _, attribute = target.partition(":")
     found = find(name, attribute or "app")
     if not isinstance(found, App):

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from typing import Any, Self, TypeVar
 
-from openmessaging.system.loops import loop_for_thread, runs_here
+from openmessaging.system.loops import keep_accepting, loop_for_thread, runs_here
 
 BLOCK = 64 << 10
 _FORBIDDEN = b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
@@ -75,6 +75,7 @@ class Proxy:
 
     async def __aenter__(self) -> Self:
         self._loop = asyncio.get_running_loop()
+        keep_accepting()
         self._server = await asyncio.start_server(self._connected, "127.0.0.1", self._listen)
         return self
 

@@ -21,6 +21,7 @@ from openmessaging.model.errors import Code, error
 from openmessaging.runtime.drivers import resolve
 from openmessaging.runtime.environment import attributes_in, emulated_in
 from openmessaging.runtime.positions import no_position
+from openmessaging.system.clock import timestamp_of
 
 if TYPE_CHECKING:
     from openmessaging.app.application import App
@@ -149,7 +150,7 @@ def moment(text: str) -> datetime:
 
 def warn_if_past(deliver_at: datetime | None) -> None:
     """Warn if the delivery time is in the past."""
-    if deliver_at is not None and deliver_at.timestamp() < time.time():
+    if deliver_at is not None and timestamp_of(deliver_at) < time.time():
         click.echo(f"oms: {deliver_at.isoformat(' ')} is past: delivered at once", err=True)
 
 

@@ -14,6 +14,8 @@ from openmessaging.cli.backup import bar, when
 from openmessaging.cli.options import json_option, moment, warn_if_for_root_alone
 from openmessaging.cli.output import print_fields, print_json
 from openmessaging.model.errors import Code, bad_argument, error
+from openmessaging.system.clock import timestamp_of
+from openmessaging.system.files import CLUTTER
 
 if TYPE_CHECKING:
     from openmessaging.storage.backup_series import Restorable
@@ -45,12 +47,12 @@ def command(backup: str, store: str, to: str | None, as_json: bool) -> None:
     newest = next(iter(series.values()))
     last = newest.points[-1]
     index = last.index if to is None or not to.isdecimal() else int(to)
-    time_ms = None if to is None or to.isdecimal() else round(moment(to).timestamp() * 1_000_000) // 1000
+    time_ms = None if to is None or to.isdecimal() else round(timestamp_of(moment(to)) * 1_000_000) // 1000
     if index > last.index or (time_ms is not None and time_ms > last.time_ms):
         step = "Leave --to out to restore that"
         raise bad_argument(f"the backup ends with entry {last.index}, at {when(last.time_ms)}", next_step=step)
     source = series_for(series, index, time_ms)
-    if os.path.exists(store) and (not os.path.isdir(store) or os.listdir(store)):
+    if os.path.exists(store) and (not os.path.isdir(store) or set(os.listdir(store)) - CLUTTER):
         step = "Name a new directory, or move the existing one aside first"
         raise bad_argument(f"{store} is not empty", next_step=step)
     parent = os.path.dirname(os.path.abspath(store))
@@ -74,6 +76,8 @@ def command(backup: str, store: str, to: str | None, as_json: bool) -> None:
                 next_step=step,
             )
         if os.path.isdir(store):
+            for name in CLUTTER.intersection(os.listdir(store)):
+                os.remove(os.path.join(store, name))
             os.rmdir(store)
         disk.rename(made, store)
         disk.sync_directory(parent)

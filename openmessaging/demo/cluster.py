@@ -10,6 +10,7 @@ from openmessaging.demo.data import read
 from openmessaging.demo.job import FLIGHTS, LATE, PARTITIONS, Job, Outcome
 from openmessaging.demo.report import Elected, LeaderKilled, Received, Started, Step
 from openmessaging.model.errors import Code, bad_argument, error
+from openmessaging.system.files import CLUTTER
 from openmessaging.testing.servers.cluster import LocalCluster
 
 KILLS = 5
@@ -49,7 +50,7 @@ def _empty_folder(directory: str) -> Path:
     folder = Path(directory)
     try:
         folder.mkdir(parents=True, exist_ok=True)
-        used = any(folder.iterdir())
+        used = any(each.name not in CLUTTER for each in folder.iterdir())
     except OSError as cause:
         raise error(
             Code.STORAGE_SERVICE_ERROR,

@@ -27,6 +27,7 @@ from openmessaging.demo.report import (
 )
 from openmessaging.demo.table import FlightCounts
 from openmessaging.model.errors import Code, bad_argument, error
+from openmessaging.system.files import CLUTTER
 from openmessaging.system.processes import OWN_GROUP, spawn
 
 FLIGHTS, LATE = "flights", "late-flights"
@@ -182,7 +183,7 @@ def prepare(store: str) -> tuple[str, str]:
     Raises OMSRuntimeException 1418 for a directory that holds something else, 1501 for one that cannot be written,
     1503 for a store in use.
     """
-    if os.path.isdir(store) and os.listdir(store) and not os.path.isdir(os.path.join(store, "log")):
+    if os.path.isdir(store) and set(os.listdir(store)) - CLUTTER and not os.path.isdir(os.path.join(store, "log")):
         raise bad_argument(f"{store} is not empty and holds no store", next_step="Name an empty or a new directory")
     with worker.connect(store) as access_point:
         manager = access_point.resource_manager()

@@ -9,7 +9,7 @@
 `openmessaging.runtime.drivers.resolve` asks it first.
 
 The driver ends at the first colon, the account at the first `@`; the region starts after the last slash. Nothing but
-options is percent-decoded.
+options and Windows' `file:///C:/…` is percent-decoded.
 
 Source: specification 1.0.0, "access point"; the splits are those of the Java interface; embedded and memory are this
 project's.
@@ -18,6 +18,7 @@ project's.
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any, Protocol
@@ -229,6 +230,10 @@ def _expand(text: str) -> str:
     if not rest.startswith("//"):
         example = f"{driver}://{shown[scheme.end() + 1 :].lstrip('/') or 'localhost'}"
         raise _illegal(shown, f"no `://` after `{driver}`", example=example)
+    if driver == "file" and _has_slash_before_drive(rest[2:]):
+        from urllib.parse import unquote
+
+        rest = unquote(rest)  # not elsewhere, where stores exist under the undecoded name
     if driver in ("embedded", "file"):
         return f"oms:embedded:{rest}"
     _refuse_password(text)
@@ -259,6 +264,9 @@ def parse(url: str) -> AccessPoint:
     Raises OMSRuntimeException 10001 saying what is wrong, with a right example.
     """
     if not isinstance(url, str) or any(mark < " " or mark == "\x7f" for mark in url):
+        if isinstance(url, str) and url.startswith("oms:embedded://"):
+            step = "Write the path with `/`: in strings of Python and TOML, a backslash begins an escape such as `\\t`"
+            raise _illegal(repr(url), "the path holds control characters", step=step, example=EMBEDDED_EXAMPLE)
         raise _illegal(repr(url), "it is not a text, or holds control characters")
     if not url.startswith("oms:"):
         raise _illegal(
@@ -367,9 +375,16 @@ def _is_ipv6(text: str) -> bool:
     return True
 
 
+def _has_slash_before_drive(path: str) -> bool:
+    """Whether a path is Windows' `C:/x` as URLs write it. On other systems `/C:` is an ordinary directory."""
+    return bool(re.match(r"/[A-Za-z]:[/\\]", path)) and sys.platform == "win32"
+
+
 def _directory(url: str, text: str) -> str:
     if not text.strip():
         raise _illegal(url, "no directory after `://`", example=EMBEDDED_EXAMPLE)
+    if _has_slash_before_drive(text):
+        return text[1:]
     if not text.startswith("~"):
         return text
     from pathlib import Path

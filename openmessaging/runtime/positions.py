@@ -17,6 +17,7 @@ from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.model.message import Message, partition_of_key
 from openmessaging.model.spi import Delivery, QueueInfo
 from openmessaging.runtime.lease import DeliveryOrigin
+from openmessaging.system.clock import timestamp_of
 
 Position = str | datetime | Mapping[int, int]
 READ_MESSAGES = 500
@@ -32,8 +33,8 @@ SPARSE_OFFSETS = (*JUMPING_OFFSETS, *SHARED_OFFSETS)
 
 
 def as_text(position: str | datetime) -> str:
-    """A position as text, a datetime as `ts:<ms>`."""
-    return position if isinstance(position, str) else f"ts:{int(position.timestamp() * 1000)}"
+    """A position as text, a datetime as `ts:<ms>`. Times before the epoch, which drivers refuse, become 0."""
+    return position if isinstance(position, str) else f"ts:{max(0, int(timestamp_of(position) * 1000))}"
 
 
 def split_key(text: str) -> tuple[str, bool] | None:

@@ -190,7 +190,10 @@ def parse_toml(text: str, name: str, kind: type[T], manual: str = _MANUAL) -> T:
     try:
         document = tomllib.loads(text)
     except tomllib.TOMLDecodeError as cause:
-        raise bad_argument(f"{name}: {cause}", next_step="Fix the file's syntax (https://toml.io)") from cause
+        step = "Fix the file's syntax (https://toml.io)"
+        if str(cause).startswith(("Unescaped", "Invalid hex value", "Escaped character")):
+            step = "Put text with backslashes in single quotes, as in 'C:\\data', or write a path with `/`"
+        raise bad_argument(f"{name}: {cause}", next_step=step) from cause
     for path, known in _unknown(document, kind, ()):
         raise _no_such(f"{name}{_line(text, path)}", ".".join(path), path[-1], known)
     return _converted(document, kind, lambda path: f"{name}{_line(text, path)}", manual, strict=True)

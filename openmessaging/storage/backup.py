@@ -24,6 +24,7 @@ from openmessaging.storage.segment.format import SEGMENT_HEADER_BYTES, newer_for
 from openmessaging.storage.segment.writer import load_segment
 from openmessaging.storage.snapshot import encode_snapshot, snapshot_name
 from openmessaging.system.disk import Disk, File
+from openmessaging.system.files import CLUTTER
 
 FORMAT = 1
 MANIFEST = "backup.json"
@@ -171,7 +172,7 @@ def users_in(disk: Disk, store: str) -> bytes:
 
 def check_target(disk: Disk, directory: str) -> None:
     """Check that a directory may be backed up into. Raises OMSRuntimeException 1418 when it holds other things."""
-    names = [name for name in disk.list(directory) if name != LOCK]
+    names = [name for name in disk.list(directory) if name != LOCK and name not in CLUTTER]
     if names and not any(name in (BEGUN, MANIFEST) or _is_series(disk, directory, name) for name in names):
         step = "Name an empty directory, or one that `oms backup` made"
         raise bad_argument(f"{directory} holds other files, as {names[0]}", next_step=step)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from contextlib import suppress
+from datetime import datetime
 from typing import Protocol
 
 
@@ -29,6 +30,15 @@ class SystemClock:
 
     monotonic = staticmethod(time.monotonic)
     """Seconds of the monotonic clock."""
+
+
+def timestamp_of(moment: datetime) -> float:
+    """A time as seconds since the epoch. A naive one is local."""
+    try:
+        return moment.timestamp()
+    except OSError:  # Windows knows local time only from 1970 to 3000. Leap years have every date.
+        known = moment.replace(year=1972 if moment.year < 1972 else 2996)
+        return known.timestamp() + (moment - known).total_seconds()
 
 
 def waitable(timeout: float | None) -> float | None:

@@ -17,6 +17,8 @@ if sys.platform == "win32":
 else:
     import fcntl
 
+CLUTTER = frozenset({".DS_Store", "._.DS_Store", "Thumbs.db", "desktop.ini"})
+"""The files that Finder and Explorer leave in folders. A folder with no others looks empty to its user."""
 _AT_FDCWD, _STATX_BTIME, _STATX_BYTES, _BTIME_POSITION = -100, 0x800, 256, 80
 _FAR = 1 << 30
 """The byte to lock on Windows, where locked bytes are unreadable: far past the text."""

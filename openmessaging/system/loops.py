@@ -15,6 +15,8 @@ from typing import Any, TypeGuard, TypeVar
 from openmessaging.model.errors import unsupported
 
 T = TypeVar("T")
+_NETNAME_DELETED = 64
+"""Windows' error for a connection that was reset."""
 
 
 def loop_for_thread() -> asyncio.AbstractEventLoop:
@@ -48,6 +50,29 @@ def selector_loop(needed_by: str) -> asyncio.AbstractEventLoop:
             raise unsupported(f"{needed_by} on Windows' default event loop", next_step=step) from None
         loop.remove_reader(probe.fileno())
     return loop
+
+
+def keep_accepting() -> None:
+    """Make the running loop skip connections that are reset before they are accepted. Call it before listening.
+
+    Windows' default loop would close the listener (cpython#93821), and has no public hook. Others are left alone.
+    """
+    loop = asyncio.get_running_loop()
+    proactor = getattr(loop, "_proactor", None)
+    if proactor is None or "accept" in vars(proactor):
+        return
+    accept = proactor.accept
+
+    async def next_connection(listener: socket.socket) -> object:
+        while True:
+            try:
+                return await accept(listener)
+            except OSError as failure:
+                reset = isinstance(failure, ConnectionError) or getattr(failure, "winerror", 0) == _NETNAME_DELETED
+                if not reset or listener.fileno() == -1:
+                    raise
+
+    proactor.accept = lambda listener: loop.create_task(next_connection(listener))
 
 
 def block_on(loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T]) -> T:

@@ -31,6 +31,8 @@ def outlet() -> Iterator[Callable[[], None]]:
     It waits for a pipe's reader, so `oms receive … | head -1` acknowledges one message. It raises BrokenPipeError if
     the reader has exited.
     """
+    if sys.__stdout__ is None and getattr(sys.stdout, "name", None) == os.devnull:
+        raise BrokenPipeError  # under pythonw nobody reads, and nobody has asked to discard messages
     try:
         descriptor = sys.stdout.fileno()
         is_pipe = stat.S_ISFIFO(os.fstat(descriptor).st_mode)

@@ -21,6 +21,7 @@ from openmessaging.endpoint.spi import Driver
 from openmessaging.endpoint.throttle import ReadThrottle
 from openmessaging.endpoint.timing import Timing
 from openmessaging.system import machine
+from openmessaging.system.loops import keep_accepting
 
 
 class Server:
@@ -74,6 +75,7 @@ class Server:
     async def listen(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> int:
         """Listen on TCP; returns the port. Raises OSError."""
         loop = asyncio.get_running_loop()
+        keep_accepting()
         bound = await loop.create_server(
             self.new_connection,
             host,

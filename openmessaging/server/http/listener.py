@@ -19,6 +19,7 @@ from openmessaging.server.http.app import Application, create
 from openmessaging.server.http.configure import forwards
 from openmessaging.server.http.protocol.http1 import Http1
 from openmessaging.server.http.protocol.request import Request
+from openmessaging.system.loops import keep_accepting
 
 if TYPE_CHECKING:
     from openmessaging.server.http.forwarding.follower import Forwarder
@@ -108,6 +109,7 @@ class HttpListener(Listener):
 
     async def listen(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> int:
         """Listen on TCP; returns the port. Raises OSError."""
+        keep_accepting()
         server = await self._loop.create_server(lambda: Http1(self), host, port, ssl=tls, backlog=1024)
         self._servers.append(server)
         port = self.port = int(server.sockets[0].getsockname()[1])

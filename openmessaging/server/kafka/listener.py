@@ -19,6 +19,7 @@ from openmessaging.server.kafka.forwarding import Forwarder
 from openmessaging.server.kafka.refusals import RefusalLog
 from openmessaging.server.kafka.topics import Topics
 from openmessaging.system.heap import keep_buffers_on_heap
+from openmessaging.system.loops import keep_accepting
 
 
 class KafkaListener(Listener):
@@ -99,6 +100,7 @@ class KafkaListener(Listener):
     async def start(self) -> None:
         """Listen. Raises OSError."""
         keep_buffers_on_heap()
+        keep_accepting()
         handshake = None if self._tls is None else self.node.config.limits.handshake
         for number, (host, port) in enumerate(self._addresses):
             connection = partial(Connection, self, number)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import atexit
 import faulthandler
+import io
 import logging
 import os
 import signal
@@ -79,6 +80,9 @@ def forked(app: Declared, state: dict[str, Any], channel: int, status: int) -> N
 
 def spawned() -> None:
     """The program of a new interpreter."""
+    for stream, errors in ((sys.stdout, "surrogateescape"), (sys.stderr, "backslashreplace")):
+        if isinstance(stream, io.TextIOWrapper):  # as `oms` does: Windows' encoding for pipes lacks most letters
+            stream.reconfigure(encoding="utf-8", errors=errors, newline="\n")
     if sys.platform == "win32":
         _run(*windows.inherited(sys.argv[1]), None)
     else:
