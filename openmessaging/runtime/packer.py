@@ -52,7 +52,7 @@ logger = logging.getLogger("openmessaging")
 
 TIMES = frozenset(("delay", "deliver_at", "ttl"))
 """Arguments of `create_message` that are not header fields."""
-_NOT_STORED = PROVIDER_FIELDS | {"partition", "qos"}
+_NOT_STORED = PROVIDER_FIELDS | {"partition", "qos", "transactionId"}
 _FAST_PATH_HEADERS = {"delayTime", "correlationId", "traceId"}
 """Header fields that do not keep a delayed message off the fast path for lists."""
 _MAX_NAMES = 10_000
@@ -147,7 +147,7 @@ def checked_record(message: Message, max_body_bytes: int, once: bool = False) ->
     headers = record.headers
     if not headers:
         return record
-    if headers.get("transactionId") is not None:  # no driver lets a sender set it
+    if headers.get("transactionId") is not None and message.origin is None:  # a received one may be forwarded
         raise unsupported("transactionId", next_step="Leave the field unset")
     if headers.get("delayTime"):
         _check_forwarded(message)

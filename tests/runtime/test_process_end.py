@@ -59,6 +59,7 @@ def left(access_point: blocking.AccessPoint) -> tuple[int, int]:
         (BLOCKING, 100, ""),
         (ASYNCIO.format(linger=0.0), 100, ""),
         (ASYNCIO.format(linger=60.0), 0, "100 message(s) are lost"),
+        (BLOCKING.rpartition("for number")[0] + 'producer.send_async([producer.create_message("jobs", 1)] * 9)', 9, ""),
     ],
 )
 def test_a_script_that_closes_nothing(tmp_path: Path, script: str, sent: int, said: str) -> None:
@@ -101,7 +102,10 @@ with mq.create_pull_consumer("work", "g") as other:
     + """
 import os, warnings
 warnings.simplefilter("ignore", DeprecationWarning)
+producer = mq.create_producer(); producer.start()
 if not os.fork():
+    try: sys.exit(producer.send_async("work", 9))
+    except oms.OMSRuntimeException as refusal: assert refusal.code == 1503
     assert list(messages) == []
     mq.send("child", b"x")
     next(mq.receive("child", timeout=60)).ack()

@@ -108,7 +108,7 @@ class Service(Entered):
 
     def leave(self) -> None:
         """Reset to INITIALIZED without closing anything: in a forked child, or after the event loop has closed."""
-        self._state = ServiceState.INITIALIZED
+        self._enter(ServiceState.INITIALIZED)
         self._transition = Lock()
 
     async def _open(self) -> None:

@@ -10,12 +10,13 @@ import threading
 import time
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import suppress
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
 from math import inf
 from types import MethodType
-from typing import Any, NoReturn, TypeAlias, TypeVar
+from typing import Any, NoReturn, TypeVar
 
-from openmessaging.model.blocking_spi import BlockingDriver, BlockingSubscription
+from openmessaging.model.blocking_spi import BlockingDriver as Driver
+from openmessaging.model.blocking_spi import BlockingSubscription as Subscription
 from openmessaging.model.driver.timed_call import TimedCall
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSTimeOutException
 from openmessaging.model.spi import Delivery
@@ -25,8 +26,32 @@ from openmessaging.runtime.failures import is_interrupt
 from openmessaging.system.clock import waitable
 from openmessaging.system.fork import at_fork
 
-Driver: TypeAlias = BlockingDriver
-Subscription: TypeAlias = BlockingSubscription
+__all__ = [
+    "AWAITS",
+    "Alarm",
+    "Driver",
+    "Entered",
+    "Event",
+    "Fetcher",
+    "Future",
+    "Heartbeat",
+    "Lock",
+    "Periodic",
+    "Subscription",
+    "Task",
+    "Timer",
+    "call",
+    "call_by",
+    "call_within",
+    "current_scope",
+    "has_ended",
+    "is_failure",
+    "isolated",
+    "report",
+    "settled",
+    "sleep",
+]
+
 T = TypeVar("T")
 logger = logging.getLogger("openmessaging")
 
@@ -40,6 +65,8 @@ AWAITS = False
 """Whether the application's functions may be coroutine functions."""
 
 sleep = time.sleep
+in_callback = ContextVar("in_callback", default=False)
+"""Whether this thread runs a future's callback. It may then be the thread that completes other futures."""
 
 
 class Future(concurrent.futures.Future[T]):
@@ -51,10 +78,16 @@ class Future(concurrent.futures.Future[T]):
         if self._unread is not None:
             logger.error("a send has failed, and nobody has read its future: %s", self._unread)
 
+    def set_result(self, result: T) -> None:
+        """Complete it with a result, unless it is done: another thread may cancel it at any time."""
+        with suppress(concurrent.futures.InvalidStateError):
+            super().set_result(result)
+
     def set_exception(self, exception: BaseException | None) -> None:
-        """Complete it with an error."""
+        """Complete it with an error, unless it is done."""
         self._unread = exception
-        super().set_exception(exception)
+        with suppress(concurrent.futures.InvalidStateError):
+            super().set_exception(exception)
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
         """Wait for its end, and return its error or None."""
@@ -104,12 +137,15 @@ class Future(concurrent.futures.Future[T]):
         """Call `fn` with this future when it is done. Any exception is logged, because it runs in a shared thread."""
 
         def guarded(future: Any) -> None:
+            token = in_callback.set(True)
             try:
                 fn(future)
             except BaseException as failure:
                 if is_interrupt(failure):
                     raise
                 logger.exception("a callback of a result failed: %r", fn)
+            finally:
+                in_callback.reset(token)
 
         super().add_done_callback(guarded)
 

@@ -72,6 +72,12 @@ class Outbox:
         self._counting: set[asyncio.Task[None]] = set()
         """The tasks that fetch those counts."""
         self._lists_in_order = asyncio.Lock()
+        self._lists: set[asyncio.Task[None]] = set()
+        """The tasks of unfinished lists that were submitted after `_held`."""
+        self._held: asyncio.Task[None] | None = None
+        """The task of the last batch that had to wait for such lists."""
+        self._in_tasks = 0
+        """The number of messages in unfinished lists and in the batches that wait for them."""
         self._in_flight: dict[_Batch, float] = {}
         """Submitted batches, oldest first, with their deadlines in loop time."""
         self._flush_waiters: list[_FlushWaiter] = []
@@ -91,7 +97,8 @@ class Outbox:
         if not self._driver.in_process:  # an in-process store already has the submitted ones
             left += self._in_flight
         self._open, self._waiting, self._in_flight = {}, {}, {}
-        if count := sum(not future.done() for batch in left for future in batch.futures):
+        in_tasks, self._in_tasks = self._in_tasks, 0
+        if count := in_tasks + sum(not future.done() for batch in left for future in batch.futures):
             text = "%d message(s) are lost, or may be: the event loop ended before they were stored. "
             logger.warning(text + "End with `await producer.flush()`, or use `async with`", count)
 
@@ -150,17 +157,23 @@ class Outbox:
         return future
 
     def submit_many(self, messages: Sequence[Message]) -> Future[SendResults]:
-        """Run `put_many` in the background."""
+        """Store a list in the background. Later single messages wait for it, to keep the order."""
         future: Future[SendResults] = Future(loop=self._loop)
         self._flush_open()
-        self._spawn(self._put_for(messages, future))
+        self._in_tasks += len(messages)
+        task = self._spawn(self._put_for(tuple(messages), future, self._held))
+        self._lists.add(task)
+        task.add_done_callback(self._lists.discard)
         return future
 
-    async def _put_for(self, messages: Sequence[Message], future: Future[SendResults]) -> None:
+    async def _put_for(
+        self, messages: Sequence[Message], future: Future[SendResults], after: asyncio.Task[None] | None
+    ) -> None:
         try:
-            settle(future, await self.put_many(messages), None)
+            settle(future, await self._put_whole(messages, None, after), None)
         except Exception as failure:
             settle(future, None, failure)
+        self._in_tasks -= len(messages)
 
     def _append(self, message: Message, future: asyncio.Future[SendResult]) -> asyncio.Future[SendResult]:
         record = message.record
@@ -192,7 +205,7 @@ class Outbox:
         """The fast path: send a message without header fields at once, since batching gains nothing for a single
         sequential sender. Returns None if it needs the general path."""
         record = message.record
-        if self._used or self._open or self._waiting:
+        if self._used or self._open or self._waiting or self._in_tasks:
             self._alone = 0
             return None
         if record.headers or len(record.data) > self._max_body:
@@ -261,6 +274,24 @@ class Outbox:
                 self._dispatch(batch)
 
     def _dispatch(self, batch: OpenBatch) -> None:
+        """Submit a batch, after the lists that were submitted before it."""
+        if not self._in_tasks:
+            self._route(batch)
+            return
+        self._in_tasks += len(batch.messages)
+        self._release(batch.size)  # or a list could wait for the space of a batch that waits for it
+        self._held, self._lists = self._spawn(self._route_after(self._earlier(), batch)), set()
+
+    def _earlier(self) -> list[asyncio.Task[None]]:
+        return [task for task in (*self._lists, self._held) if task is not None]
+
+    async def _route_after(self, earlier: list[asyncio.Task[None]], batch: OpenBatch) -> None:
+        await asyncio.gather(*earlier)
+        self._in_tasks -= len(batch.messages)
+        self._used += batch.size
+        self._route(batch)
+
+    def _route(self, batch: OpenBatch) -> None:
         """Submit a batch, after any earlier ones that still wait for the queue's partition count."""
         name = batch.name
         if name in self._waiting:
@@ -372,8 +403,17 @@ class Outbox:
     ) -> SendResults:
         """Store a list atomically, after earlier sends; with `settlements`, in one commit with those."""
         self._flush_open()
+        if self._in_tasks and (earlier := self._earlier()):
+            await asyncio.wait(earlier)
+        return await self._put_whole(messages, settlements, None)
+
+    async def _put_whole(
+        self, messages: Sequence[Message], settlements: Sequence[Settlement] | None, after: asyncio.Task[None] | None
+    ) -> SendResults:
         checked = checked_records(messages, self._max_body, self._packer.once)
         async with self._lists_in_order:
+            if after is not None:
+                await after
             if self._counting:
                 await asyncio.wait(self._counting)
         size = checked.size
@@ -390,6 +430,8 @@ class Outbox:
         self._flush_open()
         if self._tasks:
             await asyncio.wait(set(self._tasks))
+        if self._counting:  # for batches that waited for a list
+            await asyncio.wait(self._counting)
         now = self._loop.time()
         flights = [batch for batch, late in self._in_flight.items() if late > now]
         if flights:

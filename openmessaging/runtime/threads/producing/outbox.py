@@ -39,7 +39,7 @@ from openmessaging.runtime.packer import (
     is_directed,
 )
 from openmessaging.runtime.result import SendResult, SendResults, SentOrigin
-from openmessaging.runtime.threads.primitives import Future, Task
+from openmessaging.runtime.threads.primitives import Future, Task, in_callback
 from openmessaging.runtime.threads.producing.atomic_send import send_whole
 from openmessaging.runtime.timing import is_timed
 from openmessaging.system.fork import at_fork
@@ -169,7 +169,7 @@ def _for_others(failure: BaseException) -> BaseException:
     return error(Code.REQUEST_TIMEOUT, "the thread that sent this message with its own was interrupted", next_step=step)
 
 
-_collecting: WeakSet[Outbox] = WeakSet()
+_flushed_at_exit: WeakSet[Outbox] = WeakSet()
 
 
 class Outbox:
@@ -198,10 +198,14 @@ class Outbox:
         self._full = threading.Event()
         self._collector: Task | None = None
         self._closed = False
+        self._listing: set[int | None] = set()
+        """The threads that have submitted a list which has no answer yet."""
+        _flushed_at_exit.add(self)
 
     def put(self, message: Message) -> SendResult:
         """Store one message, in order after what this thread submitted."""
         if self._left:
+            self._wait_for_list()
             self._flush_open()
         record = message.record
         if record.headers or len(record.data) > self._max_body:
@@ -223,6 +227,7 @@ class Outbox:
     def put_many(self, messages: Sequence[Message], settlements: Sequence[Settlement] | None = None) -> SendResults:
         """Store a list atomically, after this thread's earlier sends; with `settlements`, in one commit with those."""
         if self._left:
+            self._wait_for_list()
             self._flush_open()
         return self._put_whole(messages, settlements)
 
@@ -231,7 +236,7 @@ class Outbox:
         return send_whole(self._driver, self._packer, messages, checked, self._timeout, settlements)
 
     def submit(self, message: Message) -> Future[SendResult]:
-        """Add a message, waiting only while the buffer is full. Raises OMSTimeOutException 1410."""
+        """Add a message, waiting only for space and for this thread's last list. Raises OMSTimeOutException 1410."""
         future: Future[SendResult] = Future()
         try:
             record = checked_record(message, self._max_body, self._packer.once)
@@ -240,6 +245,7 @@ class Outbox:
             future.set_exception(failure)
             return future
         size = len(record.data)
+        self._wait_for_list()
         with self._changed:
             if not self._changed.wait_for(
                 lambda: not self._used or self._used + size <= self._buffer_bytes, self._timeout
@@ -257,20 +263,28 @@ class Outbox:
                 self._full.set()
             if self._collector is None:
                 self._collector = Task(self._collect)
-                _collecting.add(self)
             self._changed.notify_all()
         return future
 
     def submit_many(self, messages: Sequence[Message]) -> Future[SendResults]:
-        """Run `put_many` in a background thread."""
+        """Store a list in a background thread, once this thread's last list has its answer."""
         future: Future[SendResults] = Future()
         size = sum([len(message.record.data) for message in messages])
+        self._wait_for_list()
         self._flush_open()
+        sender = None if in_callback.get() else get_ident()
         with self._changed:
             self._used += size
             self._left += len(messages)
-        Task(self._put_for, messages, future, size)
+            self._listing.add(sender)
+        Task(self._put_for, tuple(messages), future, size, sender)
         return future
+
+    def _wait_for_list(self) -> None:
+        """Wait for the answer to this thread's last list, which the next send could overtake."""
+        if get_ident() in self._listing:
+            with self._changed:
+                self._changed.wait_for(lambda: get_ident() not in self._listing)
 
     def flush(self) -> None:
         """Return when all that was submitted has been stored or has failed."""
@@ -284,11 +298,15 @@ class Outbox:
             self._closed = True
             self._changed.notify_all()
 
-    def _put_for(self, messages: Sequence[Message], future: Future[SendResults], size: int) -> None:
+    def _put_for(self, messages: Sequence[Message], future: Future[SendResults], size: int, sender: int | None) -> None:
         try:
-            future.set_result(self._put_whole(messages))
+            complete = partial(future.set_result, self._put_whole(messages))
         except Exception as failure:
-            future.set_exception(failure)
+            complete = partial(future.set_exception, failure)
+        with self._changed:  # before the callbacks, which may wait for the sender
+            self._listing.discard(sender)
+            self._changed.notify_all()
+        complete()
         self._release(size, len(messages))
 
     def _collect(self) -> None:
@@ -359,8 +377,8 @@ class Outbox:
 @atexit.register
 def _send_the_rest() -> None:
     """At process exit, flush the producers that were not stopped."""
-    for outbox in list(_collecting):
+    for outbox in list(_flushed_at_exit):
         outbox.flush()
 
 
-at_fork(after_in_child=_collecting.clear)
+at_fork(after_in_child=_flushed_at_exit.clear)

@@ -245,3 +245,19 @@ async def test_interceptors_run_around_prepare(memory: str) -> None:
         with pytest.raises(OMSRuntimeException):
             await producer.prepare(producer.create_message("a/b", b"1"))
     assert recorder.seen == ["pre", "post", "pre", "error"]
+
+
+async def test_it_can_be_forwarded_and_leaves_its_transaction_id_behind(memory: str) -> None:
+    async with (
+        connect(memory) as access_point,
+        access_point.create_producer(transaction_state_check_listener=Books(), transaction_check=LATE) as producer,
+        access_point.create_pull_consumer("orders") as consumer,
+    ):
+        await (await producer.prepare(producer.create_message("orders", b"1"))).commit()
+        await producer.send(await consumer.receive(PATIENCE))
+        forwarded = await consumer.receive(PATIENCE)
+        assert (forwarded.data, forwarded.get_header("transactionId")) == (b"1", None)
+        fresh = producer.create_message("orders", b"2")
+        fresh.set_header("transactionId", "mine")
+        with pytest.raises(OMSRuntimeException, match="transactionId"):
+            await producer.send(fresh)

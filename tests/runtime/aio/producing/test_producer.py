@@ -1,6 +1,7 @@
 """The producer on the embedded store, both APIs."""
 
 import gc
+import random
 
 import pytest
 
@@ -372,3 +373,35 @@ async def test_a_delay_that_is_set_again_gives_no_warning(memory: str, caplog: p
             message.extension_header.delay_time = 1
             await producer.send(message)
     assert "delayed again" not in caplog.text
+
+
+@pytest.mark.parametrize("key", [None, "k"])
+async def test_lists_and_single_messages_keep_their_order(url: str, key: str | None) -> None:
+    chance, sent = random.Random(1), []
+    async with connect(url) as access_point, access_point.create_producer() as producer:
+        for _ in range(200):
+            some = [producer.create_message("orders", b"x", message_key=key) for _ in range(chance.randint(1, 2))]
+            sent += some
+            if chance.random() < 0.1:
+                await producer.send(some if some[1:] else some[0])
+            else:
+                producer.send_async(some if some[1:] else some[0])
+        await producer.flush()
+        assert [each.offset for each in sent] == list(range(len(sent)))
+
+
+async def test_cancelled_futures_do_not_hold_up_flush(url: str) -> None:
+    async with connect(url) as access_point, access_point.create_producer() as producer:
+        for _ in range(20):
+            producer.send_async([producer.create_message("orders", b"x")]).cancel()
+            producer.send_async("orders", b"x").cancel()
+        await producer.flush()
+        assert (await producer.send("orders", b"x")).offset == 40
+
+
+async def test_callbacks_can_send_lists(url: str) -> None:
+    async with connect(url) as access_point, access_point.create_producer(linger=0.01) as producer:
+        later = [producer.create_message("later", b"x") for _ in range(10)]
+        for message in later:
+            producer.send_async("orders", b"x").add_listener(lambda _, each=message: producer.send_async([each]))
+        await until_async(lambda: {each.offset for each in later} == set(range(10)))

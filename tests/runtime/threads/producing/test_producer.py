@@ -2,6 +2,7 @@
 """The producer on the embedded store, both APIs."""
 
 import gc
+import random
 
 import pytest
 
@@ -370,3 +371,35 @@ def test_a_delay_that_is_set_again_gives_no_warning(memory: str, caplog: pytest.
             message.extension_header.delay_time = 1
             producer.send(message)
     assert "delayed again" not in caplog.text
+
+
+@pytest.mark.parametrize("key", [None, "k"])
+def test_lists_and_single_messages_keep_their_order(url: str, key: str | None) -> None:
+    chance, sent = random.Random(1), []
+    with connect(url) as access_point, access_point.create_producer() as producer:
+        for _ in range(200):
+            some = [producer.create_message("orders", b"x", message_key=key) for _ in range(chance.randint(1, 2))]
+            sent += some
+            if chance.random() < 0.1:
+                producer.send(some if some[1:] else some[0])
+            else:
+                producer.send_async(some if some[1:] else some[0])
+        producer.flush()
+        assert [each.offset for each in sent] == list(range(len(sent)))
+
+
+def test_cancelled_futures_do_not_hold_up_flush(url: str) -> None:
+    with connect(url) as access_point, access_point.create_producer() as producer:
+        for _ in range(20):
+            producer.send_async([producer.create_message("orders", b"x")]).cancel()
+            producer.send_async("orders", b"x").cancel()
+        producer.flush()
+        assert (producer.send("orders", b"x")).offset == 40
+
+
+def test_callbacks_can_send_lists(url: str) -> None:
+    with connect(url) as access_point, access_point.create_producer(linger=0.01) as producer:
+        later = [producer.create_message("later", b"x") for _ in range(10)]
+        for message in later:
+            producer.send_async("orders", b"x").add_listener(lambda _, each=message: producer.send_async([each]))
+        until(lambda: {each.offset for each in later} == set(range(10)))
