@@ -24,7 +24,7 @@ import threading
 from array import array
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import accumulate
 from typing import NamedTuple
 
@@ -52,7 +52,7 @@ _MAX_BUFFERED = 16_384
 _MAX_ADDED = 16_384
 _REWRITE_BYTES = 32 << 10
 _SUMMED_BLOCKS = 16
-_COPY_BYTES = 1 << 20
+_COPY_ENTRIES = 32_768
 _BUFFERED = 4_096
 _HINTS = 64
 _extend = google_crc32c.extend
@@ -218,20 +218,24 @@ class IndexFile:
         key = (self._cache_id, first)
         block = self._blocks.get(key, size)
         if block is None:
-            whole = min(self.stored - first, BLOCK_ENTRIES) * ENTRY_BYTES
-            block = self.read(first, whole)
-            if len(block) < whole:
-                raise IndexDamaged(self.partition_id, f"{self.path} is cut short after entry {first}")
+            block = self._read(first, BLOCK_ENTRIES)
             self._blocks.put(key, block)
         return block
 
-    def read(self, number: int, size: int) -> bytes:
-        """Bytes of the file from an entry on."""
+    def chunks(self, first: int) -> Iterator[bytes]:
+        """The bytes of the file from an entry to the last. Raises IndexDamaged."""
+        return (self._read(number, _COPY_ENTRIES) for number in range(first, self.stored, _COPY_ENTRIES))
+
+    def _read(self, number: int, most: int) -> bytes:
+        size = min(self.stored - number, most) * ENTRY_BYTES
         try:
-            return self.file().read_at(HEADER_BYTES + number * ENTRY_BYTES, size)
+            data = self.file().read_at(HEADER_BYTES + number * ENTRY_BYTES, size)
         except OSError as failure:
             reason = f"cannot read {self.path}: {failure.strerror or failure}"
             raise IndexDamaged(self.partition_id, reason) from failure
+        if len(data) < size:
+            raise IndexDamaged(self.partition_id, f"{self.path} is cut short after entry {number}")
+        return data
 
     def from_offset(self, offset: int) -> IndexEntry | None:
         """The first batch that ends after an offset, or None.
@@ -490,10 +494,8 @@ class PartitionIndexes:
                     partition.tail = new.entries + partition.tail[number:]
                 else:
                     partition.spill()
-                    while number < partition.stored:
-                        data = partition.read(number, min(_COPY_BYTES, (partition.stored - number) * ENTRY_BYTES))
+                    for data in partition.chunks(number):
                         new.copy(data)
-                        number += len(data) // ENTRY_BYTES
                     self._files.forget(partition.path)  # Windows cannot replace an open file
                     new.finish()
                     self._new_files = True
@@ -667,12 +669,10 @@ class PartitionIndexes:
         file = disk.open(temporary, create=True)
         file.truncate(0)
         file.write_at(0, [encode_header(partition.partition_id)])
-        number, end = partition.first, HEADER_BYTES
-        while number < partition.stored:
-            data = partition.read(number, min(_COPY_BYTES, (partition.stored - number) * ENTRY_BYTES))
+        end = HEADER_BYTES
+        for data in partition.chunks(partition.first):
             file.write_at(end, [data])
             end += len(data)
-            number += len(data) // ENTRY_BYTES
         file.sync()
         file.close()
         if self._files is not None:

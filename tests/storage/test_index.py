@@ -337,3 +337,14 @@ def test_abandoned_indexes_write_nothing_more(disk: SimulatedDisk) -> None:
         with pytest.raises(OMSRuntimeException, match="deposed"):
             call()
     assert disk.list("/abandoned") == []
+
+
+def test_copying_a_file_that_was_cut_short_reports_damage(disk: SimulatedDisk) -> None:
+    indexes = filled(disk, 4_000, 1)
+    indexes.sync()
+    assert indexes.size(1, 0, 4_000).batches == 4_000  # now searches are answered from the cache
+    disk.open(f"{DIRECTORY}/1.idx").truncate(HEADER_BYTES + 3_900 * ENTRY_BYTES)
+    with pytest.raises(IndexDamaged, match="cut short"):
+        indexes.replace(indexes.rewrite(1), 10)
+    with pytest.raises(IndexDamaged, match="cut short"):
+        indexes.trim(1, 3_000)
