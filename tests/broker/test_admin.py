@@ -127,7 +127,7 @@ def test_where_a_group_starts_and_seeks_to(client, clock, start, first):
     assert len(client.receive(new)) == 5
 
 
-@pytest.mark.parametrize("position", ["", "offset:", "offset:-1", "ts:x", "ts:²", "first"])
+@pytest.mark.parametrize("position", ["", "offset:", "offset:-1", "ts:x", "ts:²", "first", "latest:5"])
 def test_what_is_no_position(client, position):
     client.join()
     assert code_of(client.admin.seek_group, QUEUE, "g", position) == 1418

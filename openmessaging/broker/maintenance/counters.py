@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from openmessaging.broker import ranges
-from openmessaging.broker.entry import CommitOffset, CreateQueue, DeleteGroup, DeleteQueue, Entry, Lease, Settle
+from openmessaging.broker.entry import CommitOffset, CreateQueue, DeleteGroup, DeleteQueue, Entry, Lease, Select, Settle
 from openmessaging.broker.group import Group
 from openmessaging.broker.state import State
 
@@ -46,6 +46,9 @@ class GroupCounters:
                 count.received += operation.end - operation.start
                 if operation.attempt > 1:
                     count.redelivered += operation.end - operation.start
+            elif kind is Select:
+                assert isinstance(operation, Select)
+                self.by_group[operation.group_id].received += ranges.size(operation.found)
             elif kind is Settle:
                 assert isinstance(operation, Settle)
                 if leased is not None and leased.lease_id == operation.lease_id:  # its offsets without a message

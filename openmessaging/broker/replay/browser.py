@@ -151,9 +151,9 @@ class Browser:
 
     def _offset(self, partition: Partition, position: str) -> int:
         kind, _, value = position.partition(":")
-        if kind == "earliest":
+        if position == "earliest":
             return partition.start
-        if kind == "latest":
+        if position == "latest":
             return partition.visible
         if kind in ("offset", "ts") and value.isascii() and value.isdigit():
             if kind == "ts":

@@ -54,3 +54,11 @@ def test_dead_letters_are_not_acknowledged(tmp_path: Path) -> None:
         (delivery,) = client.fetch(group, 1)
         client.nack(group, delivery)
         assert counted(client, group) == (number + 1, 0, 0, number + 1)
+
+
+def test_a_group_with_a_filter(tmp_path: Path) -> None:
+    client = opened(tmp_path)
+    client.send(*"abc")
+    matching, other = client.join(filter="color IS NULL"), client.join("other", filter="color = 'red'")
+    assert (client.receive(matching), client.receive(other)) == (list("abc"), [])
+    assert (counted(client, matching), counted(client, other)) == ((3, 0, 3, 0), (0, 0, 0, 0))
