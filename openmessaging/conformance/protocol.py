@@ -50,7 +50,6 @@ class Implementation(Protocol):
 def to_error(failure: BaseException) -> dict[str, Any]:
     """An error as the protocol writes it."""
     if isinstance(failure, OMSRuntimeException):
-        # The library's subclasses are reported as their standard base class.
         return {
             "class": type(failure).__name__,
             "code": failure.code,

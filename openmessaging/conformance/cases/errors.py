@@ -53,7 +53,7 @@ async def version(kit: Kit) -> None:
 
 @case("errors.queue-name", f"{CODES}: 1418")
 async def queue_name(kit: Kit) -> None:
-    """An invalid queue name is refused (1418)."""
+    """An invalid queue name is refused."""
     producer = await kit.producer()
     async with kit.refused(None, None, "the queue name a/b c"):
         await producer.send("a//b\tc")

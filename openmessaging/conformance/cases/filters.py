@@ -50,7 +50,7 @@ async def between(kit: Kit) -> None:
 
 @case("filters.in", RULE, CAN)
 async def within(kit: Kit) -> None:
-    """IN and NOT IN."""
+    """IN matches the listed values, and no missing property."""
     values = [{"c": "a"}, {"c": "b"}, {"c": "c"}, {}]
     await _check(kit, "c IN ('a', 'c')", [0, 2], values)
 
@@ -69,7 +69,7 @@ async def null_not(kit: Kit) -> None:
 
 @case("filters.logic", RULE, CAN)
 async def logic(kit: Kit) -> None:
-    """AND binds before OR, and brackets before both."""
+    """AND binds before OR."""
     values = [{"a": 1, "b": 1}, {"a": 1, "b": 2}, {"a": 2, "b": 2}, {"a": 2, "b": 1}]
     await _check(kit, "a = 1 OR a = 2 AND b = 2", [0, 1, 2], values)
 

@@ -46,7 +46,7 @@ async def parallel(kit: Kit) -> None:
 
 @case("request-reply.error", RULE, *CAN)
 async def error(kit: Kit) -> None:
-    """An error raised by the service arrives with its code and text."""
+    """An error raised by the service arrives with its code."""
     queue, producer = await _set_up(kit, "fail")
     async with kit.refused(1418, None, "the request"):
         await producer.do("request", message=message(queue, b"?"))
