@@ -89,7 +89,7 @@ conformance: $(STAMP) ## the kit against each system, its real server started fo
 nightly: $(STAMP) ## every nightly part, the oldest result first: hours
 	@$(PY) -m scripts.ci night all
 
-nightly-next: $(STAMP) ## the part with the oldest result: at most 25 minutes
+nightly-next: $(STAMP) ## the part with the oldest result
 	@$(PY) -m scripts.ci night next
 
 nightly-status: $(STAMP) ## the parts, and the newest result of each

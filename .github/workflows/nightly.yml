@@ -9,7 +9,7 @@ jobs:
   part:
     runs-on: ubuntu-24.04
     container: ${{ matrix.container }}
-    timeout-minutes: 45 # a part's 25, and its installations
+    timeout-minutes: 70 # the longest part's 50, and its installations
     strategy:
       fail-fast: false
       matrix:

@@ -63,6 +63,8 @@ class Part:
     """Processes for its tests that need no system. Tests on a system run one by one."""
     tests_by_command: bool = False
     """Whether its commands run its tests, as the targets do that contributors call."""
+    minutes: int = 25
+    """The time after which it is ended. A test's own timeout cannot end an interpreter that has frozen."""
 
 
 ALWAYS = (
@@ -161,6 +163,7 @@ NIGHT_ONLY = (
             "COVERAGE_CORE=sysmon python -m tests.environments 3.13 -n 4 --cov --part test --part slow --part slow-data"
             + "".join(f" --ignore tests/{each}" for each in _NOT_MEASURED),
         ),
+        minutes=50,  # the bar is for the tests of `test` and `slow` together, which have 25 each
     ),
     Part(
         "examples",

@@ -18,8 +18,6 @@ from . import ROOT
 from .parts import Part
 from .results import Outcome, worst
 
-LIMIT = 25 * 60
-"""Seconds after which a part is ended. A test's own timeout cannot end an interpreter that has frozen."""
 Files = dict[str, list[str]]
 """A part's test files, grouped by the system that they need. The empty key has those that need none."""
 
@@ -51,10 +49,10 @@ def run(part: Part, files: Files) -> tuple[Outcome, int]:
     if needs and execute([f"scripts/install.sh {' '.join(needs)}"]) is not Outcome.PASSED:
         return Outcome.NOT_STARTED, 0
     began = time.monotonic()
-    return execute(steps(part, files)), round(time.monotonic() - began)
+    return execute(steps(part, files), part.minutes * 60), round(time.monotonic() - began)
 
 
-def execute(lines: Iterable[str], limit: float = LIMIT) -> Outcome:
+def execute(lines: Iterable[str], limit: float = Part.minutes * 60) -> Outcome:
     """Run each command line once, also after one has failed, for at most `limit` seconds together."""
     began = time.monotonic()
     outcomes: list[Outcome] = []
