@@ -163,13 +163,9 @@ class _Journey:
         if isinstance(report, Opened):
             self._joined.set()
             report = Opened(report.pid, outcome.sent, outcome.sent - outcome.received)
-        elif isinstance(report, Received) and report.message_id in self._seen:
-            outcome.duplicates += 1
-            report = msgspec.structs.replace(report, again=True)
         elif isinstance(report, Received):
-            self._seen.add(report.message_id)
-            outcome.received += 1
-            outcome.consumed.add(report.flight)
-            self._moved.set()
-            self._counted.set()
+            report = outcome.count(report, self._seen)
+            if not report.again:
+                self._moved.set()
+                self._counted.set()
         self._watch(report)

@@ -51,11 +51,8 @@ def _empty_folder(directory: str) -> Path:
         folder.mkdir(parents=True, exist_ok=True)
         used = any(folder.iterdir())
     except OSError as cause:
-        raise error(
-            Code.STORAGE_SERVICE_ERROR,
-            f"{directory} cannot be used: {cause.strerror}",
-            next_step="Name another directory",
-        ) from cause
+        text = f"{directory} cannot be used: {cause.strerror}"
+        raise error(Code.STORAGE_SERVICE_ERROR, text, next_step="Name another directory") from cause
     if used:
         raise bad_argument(f"{directory} is not empty", next_step="Name an empty or a new directory for the cluster")
     return folder

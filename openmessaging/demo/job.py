@@ -59,6 +59,16 @@ class Outcome(msgspec.Struct):
         total = self.plan.total
         return self.consumed == self.file and self.sent == self.received == total and self.lost == 0
 
+    def count(self, report: Received, seen: set[str]) -> Received:
+        """Count a delivery, and add its id to `seen`. Returns the report, marked if it is a duplicate."""
+        if report.message_id in seen:
+            self.duplicates += 1
+            return msgspec.structs.replace(report, again=True)
+        seen.add(report.message_id)
+        self.received += 1
+        self.consumed.add(report.flight)
+        return report
+
     def document(self) -> dict[str, object]:
         """The numbers as a JSON document."""
         return {
@@ -140,13 +150,7 @@ class Job:
         if isinstance(report, Failed):
             raise report.exception()
         if isinstance(report, Received):
-            if report.message_id in self._seen:
-                outcome.duplicates += 1
-                report = msgspec.structs.replace(report, again=True)
-            else:
-                self._seen.add(report.message_id)
-                outcome.received += 1
-                outcome.consumed.add(report.flight)
+            report = outcome.count(report, self._seen)
         elif isinstance(report, Sent):
             self._acknowledged += report.flights
             outcome.sent = self._acknowledged

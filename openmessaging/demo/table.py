@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from functools import reduce
 
 import msgspec
 
@@ -30,11 +31,10 @@ class Origin(msgspec.Struct):
         return Origin(self.flights + other.flights, self.delay + other.delay, self.late + other.late)
 
 
-class FlightCounts:
+class FlightCounts(msgspec.Struct):
     """Flight counts by origin, compared by value."""
 
-    def __init__(self) -> None:
-        self.origins: dict[str, Origin] = {}
+    origins: dict[str, Origin] = {}
 
     @classmethod
     def of(cls, flights: Iterable[Flight]) -> FlightCounts:
@@ -59,21 +59,10 @@ class FlightCounts:
     @property
     def total(self) -> Origin:
         """All origins together."""
-        whole = Origin()
-        for origin in self.origins.values():
-            whole = whole.plus(origin)
-        return whole
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, FlightCounts) and self.origins == other.origins
-
-    __hash__ = None  # type: ignore[assignment] # it changes
+        return reduce(Origin.plus, self.origins.values(), Origin())
 
     def _origin(self, flight: Flight) -> Origin:
-        origin = self.origins.get(flight.origin)
-        if origin is None:
-            origin = self.origins[flight.origin] = Origin()
-        return origin
+        return self.origins.setdefault(flight.origin, Origin())
 
 
 class Row(msgspec.Struct, frozen=True):

@@ -44,7 +44,8 @@ class Condition:
         """Names of the properties it reads."""
         self.headers = tuple(code.headers)
         """Standard names of the header fields it reads."""
-        self._evaluate: Callable[[Mapping[str, Any], Header], bool | None] = _for_one(code)
+        result = f"True if {code.true} else False if {code.false} else None"
+        self._evaluate: Callable[[Mapping[str, Any], Header], bool | None] = evaluating(code, result)
         self.select: Callable[[Sequence[Any], int, HeaderAt | None], list[int]] = _for_many(code)
         """Returns the indexes of the matching records (from `decode`), counted from a given start. The last argument
         reads header fields, and is used only if `headers` is not empty."""
@@ -76,10 +77,6 @@ def compile_condition(*texts: str) -> Condition:
 
     terms = tuple(map(parse, texts))
     return Condition(" AND ".join(texts), terms[0] if len(terms) == 1 else tree.And(terms=terms))
-
-
-def _for_one(code: Code) -> Callable[..., bool | None]:
-    return evaluating(code, f"True if {code.true} else False if {code.false} else None")
 
 
 def evaluating(code: Code, result: str) -> Callable[..., Any]:

@@ -31,10 +31,7 @@ def parse(text: str) -> tree.Predicate:
     found = tokens(text)
     if not found:
         raise refused(text, "there is no condition", 0, 0, "Write one, as in color = 'red'")
-    tags = _tags(found)
-    if tags is not None:
-        return tags
-    return _Reader(text).predicate(_root(text, found), 0)
+    return _tags(found) or _Reader(text).predicate(_root(text, found), 0)
 
 
 def parse_value(text: str) -> tree.Operand:
@@ -220,8 +217,6 @@ class _Reader:
         return tree.Not(term=found, start=found.start, end=found.end) if negated else found
 
     def _between(self, node: exp.Between, depth: int) -> tree.Predicate:
-        if node.args.get("symmetric"):
-            raise self._refuse(node, "SYMMETRIC is not part of a condition")
         operand = self.operand(node.this, depth + 1)
         low, high = self.operand(node.args["low"], depth + 1), self.operand(node.args["high"], depth + 1)
         place = self._place(node)

@@ -102,9 +102,7 @@ def _reordered(ours: _Contents, theirs: _Contents) -> list[str]:
     """Keys whose common messages differ in order. Partitions are compared only if their counts are equal."""
     found = []
     for line, ids in ours.orders.items():
-        other = theirs.orders.get(line)
-        if other is None:
-            continue
+        other = theirs.orders.get(line, [])
         both = set(ids).intersection(other)
         if [each for each in ids if each in both] != [each for each in other if each in both]:
             found.append(line)

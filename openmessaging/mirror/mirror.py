@@ -13,6 +13,7 @@ import zlib
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import nullcontext, suppress
+from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -170,38 +171,28 @@ class _Start(NamedTuple):
     """The source's `Page.history` that was stored in the target with the last copied message, if any."""
 
 
+@dataclass(eq=False)
 class _Run:
     """The copying of one queue."""
 
-    def __init__(
-        self,
-        source: Driver,
-        target: Driver,
-        step: Step,
-        name: str,
-        state: State,
-        producers: _Producers,
-        start: str,
-        follow: bool,
-        progress: Progress,
-    ) -> None:
-        self._source = source
-        self._target = target
-        self._step = step
-        self._queue = step.queue
-        self._name = name
-        self._state = state
-        self._producers = producers
-        self._start = start
-        self._follow = follow
-        self._was_there = step.is_there
-        self._progress = progress
-        self._browses = Capability.BROWSE in source.capabilities
+    _source: Driver
+    _target: Driver
+    _step: Step
+    _name: str
+    _state: State
+    _producers: _Producers
+    _start: str
+    _follow: bool
+    _progress: Progress
+
+    def __post_init__(self) -> None:
+        self._queue, self._was_there = self._step.queue, self._step.is_there
+        self._browses = Capability.BROWSE in self._source.capabilities
         self._positions: dict[int, int] = {}
         """By partition, the offset before which all is in the target."""
         self._ends: dict[int, int] = {}
         """The end of each partition when the source was last described."""
-        self._numbers = self._browses and Capability.UNIQUE in target.capabilities
+        self._numbers = self._browses and Capability.UNIQUE in self._target.capabilities
 
     async def prepare(self) -> None:
         """Make the queue in the target, and its namespace."""
@@ -436,11 +427,8 @@ def _fingerprint(message: Taken) -> str:
 
 def _lost(gaps: list[str]) -> OMSRuntimeException:
     more = f" (and {len(gaps) - 1:,} more gaps)" if len(gaps) > 1 else ""
-    return error(
-        Code.STORAGE_SERVICE_ERROR,
-        f"{gaps[0]} before they were copied{more}",
-        next_step="Run the mirror again to go on without them",
-    )
+    text = f"{gaps[0]} before they were copied{more}"
+    return error(Code.STORAGE_SERVICE_ERROR, text, next_step="Run the mirror again to go on without them")
 
 
 def _first(failures: BaseExceptionGroup[BaseException]) -> BaseException:

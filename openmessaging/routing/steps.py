@@ -69,7 +69,7 @@ def step_of(operator: Operator, number: int) -> Step | None:
 
 
 def near(seen_ms: int | None, store_ms: int, window: float) -> bool:
-    """Whether something was seen, and stored less than a window (seconds) before or after a time."""
+    """Whether an earlier message, if any, was stored less than `window` seconds before or after `store_ms`."""
     return seen_ms is not None and abs(store_ms - seen_ms) < window * 1000
 
 

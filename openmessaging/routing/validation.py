@@ -68,8 +68,7 @@ def check_route(route: Route, others: Iterable[Route]) -> None:
     if not 0 < len(route.targets) <= MAX_TARGETS or len(set(route.targets)) < len(route.targets):
         text = f"a route has 1 to {MAX_TARGETS} different targets, not {', '.join(route.targets) or 'none'}"
         raise bad_argument(text, field="targets")
-    way = find_cycle(route, list(others))
-    if way is not None:
+    if way := find_cycle(route, list(others)):
         raise _cycle_error(route, way)
 
 

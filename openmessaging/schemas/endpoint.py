@@ -62,15 +62,11 @@ class Endpoint:
                 raise invalid
         except ValueError:
             raise invalid from None
-        path, names = parts.path.rstrip("/"), [each.hostname or "" for each in hosts]
-        self.url = f"{parts.scheme}://{','.join(places)}{path}"
-        default_port = 443 if parts.scheme == "https" else 80
+        scheme, path, names = parts.scheme, parts.path.rstrip("/"), [each.hostname or "" for each in hosts]
+        self.url = f"{scheme}://{','.join(places)}{path}"
+        default_port = 443 if scheme == "https" else 80
         self._hosts = [
-            _Host(
-                (name, host.port or default_port),
-                f"{parts.scheme}://{host.netloc}{path}",
-                proxy_for(parts.scheme, name),
-            )
+            _Host((name, host.port or default_port), f"{scheme}://{host.netloc}{path}", proxy_for(scheme, name))
             for host, name in zip(hosts, names, strict=True)
         ]
         """The one that has answered last comes first."""
@@ -79,7 +75,7 @@ class Endpoint:
         if parts.password is not None:
             step = "Give it as the attribute ACCOUNT_KEY; the command line reads OMS_ACCOUNT_KEY"
             raise error(Code.ACCESS_POINT_URL_ILLEGAL, f"[{self.url}] the URL holds a password", next_step=step)
-        self._tls = tls_source(attributes, always=True) if parts.scheme == "https" else None
+        self._tls = tls_source(attributes, always=True) if scheme == "https" else None
         check_cleartext(names, self._tls, attributes)
         self._account = unquote(parts.username or "") or attributes.get("ACCOUNT_ID")
         self._key = key_of(attributes)

@@ -164,8 +164,5 @@ def _replay(state: State, messages: list[Message]) -> tuple[State, list[str]]:
 
 def _lost() -> OMSRuntimeException:
     step = "Restore a backup. Or delete the queue to start anew, if no message with an old schema id is left"
-    return error(
-        Code.STORAGE_SERVICE_ERROR,
-        f"messages of {QUEUE} were removed, so schema ids could be given twice",
-        next_step=step,
-    )
+    text = f"messages of {QUEUE} were removed, so schema ids could be given twice"
+    return error(Code.STORAGE_SERVICE_ERROR, text, next_step=step)

@@ -34,8 +34,12 @@ _BEYOND = 10_000
 """The limit on ids that such a search finds."""
 
 
+def _is_refusal(failure: OMSRuntimeException) -> bool:
+    return isinstance(failure, RegistryError) or failure.code in (Code.CANNOT_BUILD_AN_ACCESS_POINT, Code.FORBIDDEN)
+
+
 class Reader:
-    """One reading. `get` takes the type of the answer and a path."""
+    """Reads the contents of a registry once. `get` takes the type of the answer and a path."""
 
     def __init__(self, get: Callable[[Any, str], Awaitable[Any]]) -> None:
         self._get = get
@@ -82,10 +86,7 @@ class Reader:
             try:
                 await self._patiently(ConfluentSchema, f"/schemas/ids/{schema_id}")
             except OMSRuntimeException as failure:
-                if not isinstance(failure, RegistryError) and failure.code not in (
-                    Code.CANNOT_BUILD_AN_ACCESS_POINT,
-                    Code.FORBIDDEN,
-                ):
+                if not _is_refusal(failure):
                     raise
                 return if_denied and failure.code == Code.FORBIDDEN
             return True
@@ -192,10 +193,7 @@ class Reader:
         try:
             return await self._patiently(kind, path)
         except OMSRuntimeException as failure:
-            if isinstance(failure, RegistryError) or failure.code in (
-                Code.CANNOT_BUILD_AN_ACCESS_POINT,
-                Code.FORBIDDEN,
-            ):
+            if _is_refusal(failure):
                 return None
             raise
 

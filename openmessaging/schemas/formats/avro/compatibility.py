@@ -36,8 +36,9 @@ class Comparison:
     def compare(self, reader: Any, writer: Any, path: str) -> Iterator[Incompatibility]:
         """Yield the incompatibilities of two types."""
         offered = self._reader.branches(reader)
+        steps = len(offered) + sum(len(each.get("aliases", ())) for each in offered if each["type"] in NAMED)
         for written in self._writer.branches(writer):
-            self._budget.spend(sum(1 + len(each["aliases"]) if _has_aliases(each) else 1 for each in offered))
+            self._budget.spend(steps)
             if read := _branch_for(written, offered, self._reader.namesakes):
                 yield from self._matched(read, written, path)
             else:
@@ -89,10 +90,6 @@ def logical_type(node: Type) -> str | None:
     """A type's logical type, unless it is one that the specification tells readers to ignore."""
     name = node.get("logicalType")
     return name if name in _LOGICAL_TYPES.get(node["type"], ()) else None
-
-
-def _has_aliases(node: Type) -> bool:
-    return node["type"] in NAMED and "aliases" in node
 
 
 def _branch_for(written: Type, offered: list[Type], namesakes: set[str]) -> Type | None:
