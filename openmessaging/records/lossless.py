@@ -1,11 +1,11 @@
-"""The casts that nobody has asked for: they keep a value, or raise one of `REFUSALS`."""
+"""Implicit casts: they keep a value, or raise one of `REFUSALS`."""
 
 from __future__ import annotations
 
 import math
 import re
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from functools import partial
@@ -25,6 +25,16 @@ _INTEGER = re.compile(r"0|-?[1-9][0-9]*")
 _NUMBER = re.compile(r"-?((0|[1-9][0-9]*)(\.[0-9]*)?|\.[0-9]+)(e[-+]?[0-9]{1,4})?|nan|[-+]?inf(inity)?", re.IGNORECASE)
 _FRACTION = re.compile(r"[.,]([0-9]+)")
 _FLOAT32 = struct.Struct("<f")
+
+
+def accepts(convert: Convert, values: Iterable[Any]) -> bool:
+    """Whether a cast takes all values."""
+    try:
+        for each in values:
+            convert(each)
+    except REFUSALS:
+        return False
+    return True
 
 
 def cast(schema: Schema) -> Convert:

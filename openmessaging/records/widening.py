@@ -28,7 +28,7 @@ from openmessaging.records.inference import (
     per_schema,
     type_of,
 )
-from openmessaging.records.lossless import REFUSALS, cast, to_number
+from openmessaging.records.lossless import accepts, cast, to_number
 from openmessaging.records.record import Field, FieldType, Schema
 
 DIGITS, WIDE_DIGITS = 38, 76
@@ -215,20 +215,20 @@ def _of_numbers(numbers: list[Any], known: Schema, path: tuple[str, ...], report
     floats = [each for each in numbers if isinstance(each, float)]
     # No wider type would hold a decimal that is not a number.
     exact = [each for each in numbers if isinstance(each, int) or (isinstance(each, Decimal) and each.is_finite())]
-    if kind == "float64" and _holds(known, exact):
+    if kind == "float64" and accepts(cast(known), exact):
         return known
     is_small = kind in ("int8", "int16", "int32") and set(map(type, numbers)) == {int}
-    if (is_small or kind == "float32") and _holds(known, numbers):
+    if (is_small or kind == "float32") and accepts(cast(known), numbers):
         return known
     has_decimals = kind == "decimal" or any(isinstance(each, Decimal) for each in numbers)
     if kind not in _FLOATS and (has_decimals or any(map(is_long, floats))) and all(map(isfinite, floats)):
-        if "precision" in known.parameters and _holds(known, [*exact, *map(to_number, floats)]):
+        if "precision" in known.parameters and accepts(cast(known), [*exact, *map(to_number, floats)]):
             return known
         found = _of_decimals(exact + floats, known)
         if not floats or "precision" not in found.parameters:
             return widen(known, found)
     if floats or kind in _FLOATS:
-        if not _holds(_DOUBLE, exact):
+        if not accepts(cast(_DOUBLE), exact):
             other = PLAIN[FieldType.DECIMAL] if has_decimals else _LARGE
             return _mixed(Conflict(path, _DOUBLE, other), report)
         return widen(known, _DOUBLE, path, report)
@@ -236,16 +236,6 @@ def _of_numbers(numbers: list[Any], known: Schema, path: tuple[str, ...], report
     if most >= 1 << 63:
         return widen(known, _of_decimals(exact, known))
     return widen(known, _LARGE if most >= 1 << 53 else PLAIN[FieldType.INT64])
-
-
-def _holds(schema: Schema, numbers: list[Any]) -> bool:
-    convert = cast(schema)
-    try:
-        for each in numbers:
-            convert(each)
-    except REFUSALS:
-        return False
-    return True
 
 
 def _of_decimals(numbers: list[Any], known: Schema) -> Schema:

@@ -39,11 +39,6 @@ _COARSE = 1e13
 split = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
-def _are_plain(records: Sequence[Record]) -> bool:
-    """Whether no record has a schema or types in its properties."""
-    return all(DESCRIBED.isdisjoint(record.properties) for record in records if record.properties)
-
-
 def picked(records: Sequence[Record], names: Collection[str], used: Collection[str]) -> list[list[Any]] | None:
     """The values of the used fields, faster than `Fields` gives them.
 
@@ -100,7 +95,7 @@ class Fields:
         self._is_used: dict[str, bool] = {}
         self._texts: list[dict[str, msgspec.Raw]] = []
         self._decoded: dict[int, connect.Record] = {}
-        if values.may_split and _are_plain(records):
+        if values.may_split and all(DESCRIBED.isdisjoint(each.properties) for each in records if each.properties):
             with suppress(*UNFIT):
                 self._texts = [split(record.data) for record in records]
                 self.names = dict.fromkeys(chain.from_iterable(self._texts))

@@ -176,11 +176,7 @@ def _schemas(schema: Schema, bodies: list[bytes], may_have_gaps: bool) -> list[s
         return [text] * len(bodies)
     if not may_have_gaps:
         return [None] * len(bodies)
-    return [text if _has_gap(each) else None for each in bodies]
-
-
-def _has_gap(body: bytes) -> bool:
-    return b"null" in body or b"[]" in body
+    return [text if b"null" in each or b"[]" in each else None for each in bodies]
 
 
 def _has_type(column: Any, is_guess: _IsGuess) -> bool:

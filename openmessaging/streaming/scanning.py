@@ -230,7 +230,7 @@ class Scan:
 
     @contextmanager
     def _held(self) -> Iterator[tuple[Read, list[Range]]]:
-        """How to read, and what. A compacted queue is read to its present end, since it drops what was replaced."""
+        """A read function and the ranges. A compacted queue is read to its present end: it drops what was replaced."""
         driver = self._driver
         if not self._is_compacted:
             yield partial(chunks.read_whole, self._mq, self.queue, known=self._thinned_out), self._ranges
@@ -258,11 +258,8 @@ class Scan:
                 if places := [at for at in places if chunk.records[at].data]:
                     yield chunk.only(places)
             if found < len(newest):  # no view has held compaction back
-                raise error(
-                    Code.STORAGE_SERVICE_ERROR,
-                    f"{self.queue} was compacted while it was read",
-                    next_step="Read it again",
-                )
+                text = f"{self.queue} was compacted while it was read"
+                raise error(Code.STORAGE_SERVICE_ERROR, text, next_step="Read it again")
 
     def _viewed(self, view: TableView | None, partition: int, start: int, end: int) -> Iterator[Chunk]:
         for chunk in chunks.read(self._driver, self.queue, partition, start, end, may_shrink=True):

@@ -83,11 +83,8 @@ class CapturedTable:
             return "".join(chosen)
         names = ", ".join(name or "one without a name" for name in chosen or sorted(tables)) or "none"
         if not chosen:
-            raise error(
-                Code.DESTINATION_NOT_FOUND,
-                f"{self.queue} has no change of a table {self.table!r}",
-                next_step=f"It has {names}",
-            )
+            text = f"{self.queue} has no change of a table {self.table!r}"
+            raise error(Code.DESTINATION_NOT_FOUND, text, next_step=f"It has {names}")
         step = (
             f'Choose one, as "{self.queue.partition("://")[2]}"."{chosen[-1]}" in SQL or with table= of a Scan. Or '
             "give each a queue, with the transform {type: route, expression: extensions.table}"
@@ -143,11 +140,8 @@ class CapturedTable:
                 done += len(places)
                 yield chunk.only(places)
             if done == before:
-                raise error(
-                    Code.STORAGE_SERVICE_ERROR,
-                    f"{self.queue} has deleted rows while it was read",
-                    next_step="Read it again",
-                )
+                text = f"{self.queue} has deleted rows while it was read"
+                raise error(Code.STORAGE_SERVICE_ERROR, text, next_step="Read it again")
 
     def _complete(self, chunk: Chunk, read: Read, replay: Replay) -> None:
         """Replace the messages that have older columns, or leave some out."""

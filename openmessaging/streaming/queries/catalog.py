@@ -203,12 +203,9 @@ class Catalog:
 
 
 def _by_name(parameters: Parameters) -> dict[str, Any]:
+    given = () if parameters is None else parameters
     try:
-        pairs = (
-            parameters.items()
-            if isinstance(parameters, Mapping)
-            else enumerate(() if parameters is None else parameters, 1)
-        )
+        pairs = given.items() if isinstance(given, Mapping) else enumerate(given, 1)
     except TypeError:
         text = f"parameters: {shown(parameters)} is neither a list nor a mapping"
         raise bad_argument(text, next_step="Put the values in a list", field="parameters") from None

@@ -39,7 +39,7 @@ class Named(NamedTuple):
         return ".".join(self.path)
 
     def edits(self, schema: str, view: str) -> list[Edit]:
-        """What makes the statement read a view here."""
+        """The edits that make the statement read a view here."""
         return [(*self.span, f" {quoted(schema)}.{quoted(view)} "), *([(*self.at_span, " ")] if self.at_span else [])]
 
 

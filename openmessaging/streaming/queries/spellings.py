@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import re
-from collections import defaultdict
-from collections.abc import Callable
 from datetime import date, datetime, time
 from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
 
-from openmessaging.records.inference import PLAIN
+from openmessaging.records.inference import PLAIN, by_name
+from openmessaging.records.lossless import Convert, accepts
 from openmessaging.records.record import Field, FieldType, Schema
 from openmessaging.records.widening import MIXED
 
 Path = tuple[str, ...]
-Convert = Callable[[Any], Any]
 
 _DAY, _CLOCK = r"\d{4}-\d\d-\d\d", r"[0-2]\d(?<!24):\d\d:\d\d(?:\.\d{1,6}0*)?"
 _ITEMS = "[]"
@@ -56,14 +54,11 @@ class Spellings:
         if not values:
             return
         possible = self._possible.get(path, _READERS)
-        self._possible[path] = [kind for kind in possible if _reads(_READERS[kind], values)]
+        self._possible[path] = [kind for kind in possible if accepts(_READERS[kind], values)]
         if schema.field_type == "array" and schema.value_schema:
             self.observe([item for each in values for item in each], schema.value_schema, (*path, _ITEMS))
         elif schema.fields:
-            parts = defaultdict(list)
-            for each in values:
-                for name, part in each.items():
-                    parts[name].append(part)
+            parts = by_name(values)
             for field in schema.fields:
                 self.observe(parts[field.name], field.schema, (*path, field.name))
 
@@ -89,12 +84,3 @@ class Spellings:
 
 def _converted(changed: dict[str, Convert], row: Any) -> Any:
     return row and row | {name: convert(row.get(name)) for name, convert in changed.items()}
-
-
-def _reads(read: Convert, values: list[Any]) -> bool:
-    try:
-        for each in values:
-            read(each)
-    except ValueError:
-        return False
-    return True

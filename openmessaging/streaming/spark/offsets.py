@@ -128,11 +128,8 @@ def resolved(mq: AccessPoint, info: QueueInfo, position: Position, *, is_end: bo
 def check(driver: BlockingDriver, info: QueueInfo, offsets: Offsets) -> None:
     """Raise OMSRuntimeException 1501 unless the offsets are those of this queue."""
     if offsets.queue != info.name:
-        raise error(
-            Code.STORAGE_SERVICE_ERROR,
-            f"the checkpoint is of {offsets.queue}, not of {info.name}",
-            next_step=NEW_CHECKPOINT,
-        )
+        text = f"the checkpoint is of {offsets.queue}, not of {info.name}"
+        raise error(Code.STORAGE_SERVICE_ERROR, text, next_step=NEW_CHECKPOINT)
     if len(offsets.next) > len(info.offsets):
         raise recreated(info.name, f"it had {len(offsets.next)} partitions, and has {len(info.offsets)}")
     for partition, (offset, (_, end)) in enumerate(zip(offsets.next, info.offsets, strict=False)):

@@ -131,7 +131,7 @@ class Changes:
         return self.versions.recall(partition, state.versions)
 
     def restore(self, chunk: Chunk, parse: Callable[[Chunk], tuple[Any, object]]) -> Any:
-        """Hold the versions that some messages were before, and return their rows."""
+        """Rebuild the versions of messages that a checkpoint lists, and return their rows."""
         origins, versions = self.versions.origins[chunk.partition], []
         for at, offset in enumerate(chunk.offsets):
             versions.append(self._version(chunk, at, change := change_of(record := chunk.records[at])))

@@ -80,7 +80,7 @@ class Definition(msgspec.Struct, eq=False):
         return None if self.gap is None else self.key or KEY
 
     def layout(self, full: Callable[[str], str]) -> Layout:
-        """What a checkpoint must agree with. `full` gives the full name of a queue."""
+        """The settings that a checkpoint must agree with. `full` gives the full name of a queue."""
         times = {full(queue): time for queue, time in self.times.items()}
         return Layout(times, self.size, self.every, self.gap, self.session_key, self.unit, self.timezone, self.offset)
 

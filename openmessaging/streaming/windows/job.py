@@ -327,7 +327,9 @@ class Job:
             source.parser.check()
         if all(definition.schemas.get(each) for each in (*definition.queues, *definition.tables)):
             closed = shape_of(self._layout).close([each.rows() for each in sources], None, 0)
-            self._work.check(closed, self._lookups.current())
+            tables = self._lookups.current()
+            if isinstance(self._work, QueryWork):  # a function is only called for real windows
+                self._work.results(closed, tables)
 
     def _hold_back(self, info: QueueInfo) -> None:
         """Create a group that never receives, if the queue keeps messages for its groups."""

@@ -10,6 +10,7 @@ from openmessaging.records.inference import UNKNOWN
 from openmessaging.records.record import Schema
 from openmessaging.runtime.threads.access_point import AccessPoint
 from openmessaging.runtime.threads.consuming.reader import Reader
+from openmessaging.streaming.fitting import parts_of
 from openmessaging.streaming.rows import MESSAGE_COLUMNS
 from openmessaging.streaming.scanning import Scan
 from openmessaging.streaming.windows.definition import Definition
@@ -69,8 +70,7 @@ class Lookups:
 
 
 def _is_mixed(schema: Schema) -> bool:
-    parts = [each.schema for each in schema.fields] + ([schema.value_schema] if schema.value_schema else [])
-    return (schema.field_type == "json" and schema is not UNKNOWN) or any(map(_is_mixed, parts))
+    return any(each.field_type == "json" and each is not UNKNOWN for each in parts_of(schema))
 
 
 def _refuse(failure: OMSRuntimeException) -> None:

@@ -97,7 +97,7 @@ class Fixed:
         return late
 
     def final(self, _before: Final, closed: Closed) -> Final:
-        """What is final once some windows have closed."""
+        """The time up to which results are final once some windows have closed."""
         return Final(closed.ends[-1])
 
     def horizon(self, final: Final, _rest: Open) -> int:
@@ -220,7 +220,7 @@ class Sessions:
         return late
 
     def final(self, before: Final, closed: Closed) -> Final:
-        """What is final once some sessions have closed."""
+        """The time up to which results are final, and the recent sessions, once some sessions have closed."""
         time, last = closed.ends[-1] + 1, slice(-_MOST_SESSIONS - 1, None)
         codes = [crc32(key.encode()) for key in (closed.keys or [])[last]]
         sessions = [*before.sessions, *zip(codes, closed.ends[last], strict=True)][last]

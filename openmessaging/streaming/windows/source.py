@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import zlib
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
 from copy import copy
 from functools import partial
 from itertools import accumulate, pairwise
@@ -35,9 +34,9 @@ from openmessaging.streaming.windows.moves import Moves
 from openmessaging.streaming.windows.outgoing import sizes_of
 from openmessaging.streaming.windows.parsing import Parser
 from openmessaging.streaming.windows.shapes import EVENT_TIME, NEVER, or_never
+from openmessaging.streaming.windows.units import DAY
 
 logger = logging.getLogger("openmessaging.app")
-_DAY = 86_400_000
 _CHUNK_BYTES = 2 << 20
 """The size that a chunk aims at. All of it may be late, and then has to fit in one transaction."""
 _UNTIL_START_PASSES = 1 << 62
@@ -287,7 +286,7 @@ class Source:
             return self.parser.schema.empty_table()
         table, invalid = self.parser.parse(chunk)
         stored = pc.fill_null(table[TIME].cast(pa.int64()), wall_ms)
-        is_wild = pc.greater(pc.subtract(table[EVENT_TIME], pc.min_element_wise(stored, wall_ms)), _DAY)
+        is_wild = pc.greater(pc.subtract(table[EVENT_TIME], pc.min_element_wise(stored, wall_ms)), DAY)
         if pc.any(is_wild).as_py():  # its window would hold back retention for years
             wild = table[OFFSET].filter(is_wild).to_pylist()
             invalid |= dict.fromkeys(wild, "its time is more than a day in the future")
@@ -302,7 +301,7 @@ class Source:
         if late:
             pairs = zip(late, table[EVENT_TIME].take(places).to_pylist(), strict=True)
             partition.left_out |= {offset: each for offset, each in pairs if horizon is None or each >= horizon}
-            table = _without(table, late)
+            table = table.filter(pc.invert(pc.is_in(table[OFFSET], pa.array(late, pa.int64()))))
         if len(table):
             if not partition.open:
                 partition.start = self._needed_from(partition, table[OFFSET][0].as_py())
@@ -340,11 +339,8 @@ class Source:
             self._end_copies(run)
         late = set(taken.late)
         for offset, record in zip(run.offsets, run.records, strict=True):
-            if (
-                offset in late
-                and (change := change_of(record))
-                and (mark or change.is_polled or change.operation != CREATE)
-            ):
+            change = change_of(record) if offset in late else None
+            if change and (mark or change.is_polled or change.operation != CREATE):
                 taken.missed[offset] = _MISSED
         taken.late = [each for each in taken.late if each not in taken.missed]
 
@@ -405,8 +401,14 @@ class Source:
                 yield chunk
 
     def _read_again(self, partition: Partition) -> Iterator[Chunk]:
-        with self._needing(partition.number, partition.start):
-            yield from chunks.read(self._driver, self.queue, partition.number, partition.start, partition.position)
+        number, start = partition.number, partition.start
+        try:
+            yield from chunks.read(self._driver, self.queue, number, start, partition.position)
+        except OMSRuntimeException as failure:
+            may_be_deleted = failure.code == Code.STORAGE_SERVICE_ERROR
+            if may_be_deleted and (first := self._driver.describe_queue(self.queue).offsets[number][0]) > start:
+                raise self._deleted(number, start, first) from None  # with the advice that fits a job
+            raise
 
     def _fetch(self, partition: int, offset: int) -> Record:
         for chunk in chunks.read(self._driver, self.queue, partition, offset, offset + 1, may_shrink=True):
@@ -451,19 +453,6 @@ class Source:
                 raise self._replaced(f"partition {partition.number} has other messages now")
             partition.last_properties = chunk.records[0].properties or {}
 
-    @contextmanager
-    def _needing(self, partition: int, start: int) -> Iterator[None]:
-        """Give the error for deleted messages the advice that fits a job."""
-        try:
-            yield
-        except OMSRuntimeException as failure:
-            if (
-                failure.code == Code.STORAGE_SERVICE_ERROR
-                and (first := self._driver.describe_queue(self.queue).offsets[partition][0]) > start
-            ):
-                raise self._deleted(partition, start, first) from None
-            raise
-
     def _deleted(self, partition: int, start: int, first: int) -> OMSRuntimeException:
         text = f"{self.queue}, partition {partition}: offsets {start} to {first - 1} are needed, but deleted already"
         return self._gone(text)
@@ -474,10 +463,6 @@ class Source:
 
     def _gone(self, text: str) -> OMSRuntimeException:
         return error(Code.STORAGE_SERVICE_ERROR, text, next_step=self._restart)
-
-
-def _without(table: Any, offsets: list[int]) -> Any:
-    return table.filter(pc.invert(pc.is_in(table[OFFSET], pa.array(offsets, pa.int64())))) if offsets else table
 
 
 def _spans(table: Any) -> dict[int, tuple[int, int]]:

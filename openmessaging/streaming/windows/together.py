@@ -84,9 +84,8 @@ def _is_total(subquery: Node) -> bool:
     if subquery["subquery_type"] != "SCALAR" or kind_of(select.get("from_table", {})) != "BASE_TABLE":
         return False
     has_more = any(select[each] for each in ("where_clause", "group_sets", "having", "qualify"))
-    names = [
-        name for each in syntax.walk(select) for name in each.get("column_names", ())
-    ]  # a second may be an outer one
+    # A second name may be an outer one.
+    names = [name for each in syntax.walk(select) for name in each.get("column_names", ())]
     return not has_more and len(names) <= 1 and function_of(select["select_list"][0]) in _ANY_ORDER | _SUMS
 
 

@@ -174,7 +174,7 @@ class Versions:
         return table.filter(pa.array(mask, pa.bool_()))
 
     def of_rows(self, table: Any) -> list[Version]:
-        """The versions that some rows are."""
+        """The version of each row of a table."""
         return [self._held[partition][offset] for partition, offset in _places(table)]
 
     def keep(self, table: Any) -> None:
@@ -192,7 +192,7 @@ class Versions:
         return min((offset for at, offset in places if at == partition), default=1 << 64)
 
     def encoded(self, partition: int) -> bytes:
-        """What a checkpoint needs to find the versions of a partition again. A few changes only append to it."""
+        """A partition's versions, encoded for a checkpoint. A few changes only append to the last result."""
         held, known = self._held[partition], self._encoded.get(partition)
         until, origins = self._until[partition], self.origins[partition]
         if known and 0 < len(known.changed) < len(held) // 4:

@@ -68,10 +68,6 @@ class QueryWork:
             if each.name.lower() not in map(str.lower, (*definition.queues, *definition.tables)):
                 self._files[each.name] = None
 
-    def check(self, closed: Closed, lookups: Mapping[str, Any]) -> None:
-        """Raise as `results` would for a query that does not fit the columns."""
-        self.results(closed, lookups)
-
     def results(self, closed: Closed, lookups: Mapping[str, Any]) -> Results:
         """Run the query for each window. Raises OMSRuntimeException 1418."""
         tables, database = _visible(closed), self._database
@@ -162,9 +158,6 @@ class FunctionWork:
     def __init__(self, definition: Definition, function: Callable[..., Any], finish: Callable[[Any], Any]) -> None:
         self._definition, self._function, self._finish = definition, function, finish
         self.uses = ALL
-
-    def check(self, closed: Closed, lookups: Mapping[str, Any]) -> None:
-        """Do nothing: a function is only called for real windows."""
 
     def results(self, closed: Closed, lookups: Mapping[str, Any]) -> Results:
         """Call the function for each window. Raises what it raises; OMSRuntimeException 1418 for a wrong result."""

@@ -60,7 +60,7 @@ class Writer:
         """An offset of the queue from which it has the newest checkpoint."""
         self._packer = Packer(mq.namespace, "none")
         self._lock = threading.RLock()
-        self._held: Checkpoint | None = None
+        self.held: Checkpoint | None = None
         """The last checkpoint of this process, as long as it is certainly the newest."""
         self._seen: tuple[Checkpoint | None, int] | None = None
         """The last checkpoint that was read, and the offset after it."""
@@ -88,7 +88,7 @@ class Writer:
     def claim(self) -> Checkpoint | None:
         """Keep all other processes from committing, and then read the newest checkpoint. Call `hold` next."""
         with self._lock:
-            self._held = self._seen = self._base = None
+            self.held = self._seen = self._base = None
             if self.is_exact:
                 self._packer = packer = NamedPacker(self._mq.namespace, "none", self.queue.replace("://", "."))
                 packer.adopt(self._driver.open_producer(packer.name))
@@ -100,24 +100,20 @@ class Writer:
             earlier = chunks.read(self._driver, self.queue, 0, start, self._offset + 1, may_shrink=True)
             if full := completed(found, (self._decoded(each) for chunk in earlier for each in chunk.records)):
                 return full
-            raise error(
-                Code.STORAGE_SERVICE_ERROR,
-                f"the last full checkpoint in {self.queue} is deleted",
-                next_step=self._restart,
-            )
+            raise self._unusable(f"the last full checkpoint in {self.queue} is deleted")
 
     def hold(self, checkpoint: Checkpoint) -> Checkpoint:
         """Write a checkpoint as this process's own, and return that."""
         with self._lock:
             own = replace(checkpoint, owner=self.owner, term=checkpoint.term + 1)
-            self._held = own
+            self.held = own
             self.commit(own, ())
             return own
 
     def commit(self, checkpoint: Checkpoint, outgoing: Sequence[Outgoing]) -> None:
         """Store records and a checkpoint. Raises as a send, and NoLongerActive."""
         with self._lock:
-            if self._held is None:
+            if self.held is None:
                 raise NoLongerActive
             self._check_size(checkpoint)
             batches = [batch for each in outgoing for batch in self._batches(each)]
@@ -127,7 +123,7 @@ class Writer:
             body = msgspec.json.encode(base.increment(stamped) if base else stamped)
             batches += self._packed(self.queue, 0, [Record(body)])
             # If the outcome stays unknown, a heartbeat must not put the older checkpoint after this one.
-            held, self._held = self._held, None
+            held, self.held = self.held, None
             if self.is_exact:
                 self._offset = max(self._driver.commit(batches, ())[-1].base_offset, self._offset)
             else:
@@ -141,19 +137,14 @@ class Writer:
             else:  # without fencing, a displaced process may yet refer to the base before
                 self.needed_from = self._offset if self.is_exact else self._base_offset
                 self._base, self._base_offset = Base(checkpoint, self._offset), self._offset
-            self._held, self.written_at = checkpoint, time.monotonic()
+            self.held, self.written_at = checkpoint, time.monotonic()
 
     def repeat(self, **changes: str | None) -> None:
         """Write this process's last checkpoint again, with other values of some fields. Raises as `commit`."""
         with self._lock:
-            if self._held is None:
+            if self.held is None:
                 raise NoLongerActive
-            self.commit(replace(self._held, **changes), ())
-
-    @property
-    def held(self) -> Checkpoint | None:
-        """The last checkpoint, if this process wrote it."""
-        return self._held
+            self.commit(replace(self.held, **changes), ())
 
     def _check_size(self, checkpoint: Checkpoint) -> None:
         most = min(self._driver.max_body_bytes, _MOST_BYTES) * 9 // 10  # the rest is for other fields, and this error
@@ -171,24 +162,21 @@ class Writer:
         if delivery is not None:
             return self._decoded(DeliveryOrigin(delivery).members[-1]), delivery.base_offset + delivery.last
         if first > 1 and self._mq.system != "pulsar":  # some systems begin at 1, and Pulsar anywhere
-            raise error(
-                Code.STORAGE_SERVICE_ERROR, f"the checkpoints in {self.queue} are deleted", next_step=self._restart
-            )
+            raise self._unusable(f"the checkpoints in {self.queue} are deleted")
         return None, first
 
     def _decoded(self, record: Record) -> Checkpoint:
         try:
             found = _decode(record.data)
         except msgspec.DecodeError as cause:
-            text = f"the last message of {self.queue} is not a checkpoint: {cause}"
-            raise error(Code.STORAGE_SERVICE_ERROR, text, next_step=self._restart) from None
+            raise self._unusable(f"the last message of {self.queue} is not a checkpoint: {cause}") from None
         if found.format not in FORMATS:
-            raise error(
-                Code.UNSUPPORTED_VERSION,
-                f"{self.queue} has checkpoints of format {found.format}",
-                next_step="Upgrade openmessaging",
-            )
+            text = f"{self.queue} has checkpoints of format {found.format}"
+            raise error(Code.UNSUPPORTED_VERSION, text, next_step="Upgrade openmessaging")
         return found
+
+    def _unusable(self, text: str) -> Exception:
+        return error(Code.STORAGE_SERVICE_ERROR, text, next_step=self._restart)
 
     def _batches(self, outgoing: Outgoing) -> Iterator[OutgoingBatch]:
         queue, records = self._mq.full(outgoing.queue), outgoing.records
