@@ -62,9 +62,5 @@ def check_memory() -> None:
 def full(count: int) -> OMSRuntimeException:
     """Build the error for a client over the connection limit."""
     step = "Try again later, or another host; the server's log explains how to raise the limit"
-    return error(
-        Code.SERVICE_NOT_AVAILABLE,
-        f"{count:,} clients are connected, and there is no room for more",
-        next_step=step,
-        kind=ErrorKind.LIMIT_REACHED,
-    )
+    reason = f"{count:,} clients are connected, and there is no room for more"
+    return error(Code.SERVICE_NOT_AVAILABLE, reason, next_step=step, kind=ErrorKind.LIMIT_REACHED)

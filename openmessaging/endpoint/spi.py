@@ -36,7 +36,7 @@ class Subscription(AnySubscription, Protocol):
 
 
 class LocalStore(Protocol):
-    """What a driver shows of a store in this process. The defaults are those of a driver without one."""
+    """Access to a driver's in-process store. The defaults are those of a driver without one."""
 
     @property
     def runner(self) -> Runner | None:

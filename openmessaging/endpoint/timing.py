@@ -1,4 +1,4 @@
-"""The waits of a server that are not options."""
+"""A server's internal timeouts and intervals, which cannot be configured."""
 
 from __future__ import annotations
 

@@ -22,15 +22,7 @@ from openmessaging.wire.bodies import (
     Welcome,
     software,
 )
-from openmessaging.wire.frames import (
-    KIND_NAMES,
-    Frame,
-    FrameReader,
-    Kind,
-    ProtocolError,
-    encode_frame,
-    encode_head,
-)
+from openmessaging.wire.frames import KIND_NAMES, Frame, FrameReader, Kind, ProtocolError, encode_frame, encode_head
 
 __all__ = [
     "KIND_NAMES",

@@ -18,17 +18,7 @@ from openmessaging.endpoint.process_limits import full
 from openmessaging.endpoint.security import Credentials, Identity
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.transport.connection import FramedConnection
-from openmessaging.wire import (
-    MAGIC,
-    VERSION,
-    Frame,
-    Goaway,
-    Hello,
-    Kind,
-    ProtocolError,
-    Refusal,
-    Welcome,
-)
+from openmessaging.wire import MAGIC, VERSION, Frame, Goaway, Hello, Kind, ProtocolError, Refusal, Welcome
 from openmessaging.wire.bodies import LARGE_BYTES, decode_body
 from openmessaging.wire.frames import HEAD
 
@@ -95,11 +85,8 @@ class Connection(FramedConnection):
         self._transport.set_write_buffer_limits(self._limits.unread_bytes)
         state = self._state
         if state.draining:
-            self._hang_up(
-                error(
-                    Code.SERVICE_NOT_AVAILABLE, "the server is stopping", next_step="Try again later, or another host"
-                )
-            )
+            reason = "the server is stopping"
+            self._hang_up(error(Code.SERVICE_NOT_AVAILABLE, reason, next_step="Try again later, or another host"))
             return
         if len(state.connections) >= self._limits.max_connections or not self._enter():
             self._hang_up(full(len(state.connections)))
@@ -207,13 +194,8 @@ class Connection(FramedConnection):
         if hello.magic != MAGIC:
             raise ProtocolError("this is the native protocol of openmessaging")
         if VERSION not in hello.versions:
-            self._hang_up(
-                error(
-                    Code.UNSUPPORTED_VERSION,
-                    f"protocol versions {hello.versions}",
-                    next_step=f"This server speaks {VERSION}",
-                )
-            )
+            reason = f"protocol versions {hello.versions}"
+            self._hang_up(error(Code.UNSUPPORTED_VERSION, reason, next_step=f"This server speaks {VERSION}"))
             return
         self.client = hello.client
         self._admit(frame.request, hello)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from functools import partial
 
 from openmessaging.endpoint.native.acknowledgements import ReleasedLeases
@@ -62,29 +63,21 @@ class RecentCrashes:
         self._groups[group] = asyncio.get_running_loop().call_later(CRASH_WINDOW, self._groups.pop, group)
 
 
+@dataclass(eq=False, repr=False)
 class InFlightTracker:
-    """The in-flight messages of one client, across reconnects.
+    """The in-flight messages of one client, across reconnects."""
 
-    Args:
-        is_leased: whether a lease has unsettled messages.
-        returned: records the requeued leases.
-        crashes: shared by all clients.
-        gone: called after everything was requeued because the client did not reconnect.
-    """
+    _is_leased: Callable[[int], bool]
+    """Whether a lease has unsettled messages."""
+    _returned: ReleasedLeases
+    """Records the requeued leases."""
+    _crashes: RecentCrashes
+    """Shared by all clients."""
+    _gone: Callable[[], object]
+    """Called after everything was requeued because the client did not reconnect."""
+    _timing: Timing
 
-    def __init__(
-        self,
-        is_leased: Callable[[int], bool],
-        returned: ReleasedLeases,
-        crashes: RecentCrashes,
-        gone: Callable[[], object],
-        timing: Timing,
-    ) -> None:
-        self._timing = timing
-        self._is_leased = is_leased
-        self._returned = returned
-        self._crashes = crashes
-        self._gone = gone
+    def __post_init__(self) -> None:
         self._leases: dict[int, GroupMember] = {}
         self._begun: dict[int, tuple[int, int]] = {}
         """Per lease, the half-open range of offsets being processed."""

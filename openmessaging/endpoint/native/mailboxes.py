@@ -156,10 +156,7 @@ class ConnectionMailboxes:
         sink = None
         if serves is not None and concurrency > 0:
             sink = RemoteSink(
-                concurrency,
-                partial(self._call_in_loop, self._send_request, address),
-                mailboxes.has,
-                self._is_accepting,
+                concurrency, partial(self._call_in_loop, self._send_request, address), mailboxes.has, self._is_accepting
             )
         mailboxes.open(address, take, serves, sink)
         self._mailboxes[address] = take

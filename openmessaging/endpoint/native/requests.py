@@ -10,6 +10,7 @@ import contextlib
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -48,63 +49,51 @@ _encode = msgspec.msgpack.Encoder().encode
 _RESULT_OF_NONE = _encode([None])
 
 
+@dataclass(eq=False, repr=False)
 class Requests:
-    """The request handlers of one connection.
+    """The request handlers of one connection."""
 
-    Args:
-        driver: executes the requests.
-        answer: sends a frame to the client, from this event loop.
-        send_now: the same without buffering.
-        storing: is called with the size and arrival time of a send that has to wait; returns what to call after it.
-        ready: waits until the client can take more data. Nothing is leased before that.
-        throttle: is charged for what is read.
-        errors: counts errors by code.
-        written: as `Driver.written`; None if the client cannot outlive this process.
-        idle: called during shutdown whenever `busy` may have become false.
-        order: the client's send order across reconnects.
-        returned: leases of any client that were released on disconnect.
-        max_bytes: the largest response body that the client accepts.
-        in_flight_tracker: the client's in-flight messages.
-        handlers: as `ConnectionState.handlers`.
-    """
+    _driver: Driver
+    """Executes the requests."""
+    _answer: Answer
+    """Sends a frame to the client, from this event loop."""
+    _send_now: Answer
+    """The same without buffering."""
+    _storing: Callable[[int, float], Callable[[], None]]
+    """Is called with the size and arrival time of a send that has to wait; returns what to call after it."""
+    _ready: Wait
+    """Waits until the client can take more data. Nothing is leased before that."""
+    _throttle: ReadThrottle
+    """Is charged for what is read."""
+    _errors: Counter[int]
+    """Counts errors by code."""
+    _written: Callable[[], Awaitable[object] | None] | None
+    """As `Driver.written`; None if the client cannot outlive this process."""
+    _idle: Callable[[], object]
+    """Called during shutdown whenever `busy` may have become false."""
+    _order: SendOrder
+    """The client's send order across reconnects."""
+    _returned: ReleasedLeases
+    """Leases of any client that were released on disconnect."""
+    _max_bytes: int
+    """The largest response body that the client accepts."""
+    _tracker: InFlightTracker
+    """The client's in-flight messages."""
+    _handlers: Mapping[str, Handler]
+    """As `ConnectionState.handlers`."""
 
-    def __init__(
-        self,
-        driver: Driver,
-        answer: Answer,
-        send_now: Answer,
-        storing: Callable[[int, float], Callable[[], None]],
-        ready: Wait,
-        throttle: ReadThrottle,
-        errors: Counter[int],
-        written: Callable[[], Awaitable[object] | None] | None,
-        idle: Callable[[], object],
-        order: SendOrder,
-        returned: ReleasedLeases,
-        max_bytes: int,
-        in_flight_tracker: InFlightTracker,
-        handlers: Mapping[str, Handler],
-    ) -> None:
-        self._handlers = handlers
+    def __post_init__(self) -> None:
         self._handling: set[int] = set()
-        """The requests that run in `handlers`."""
-        self._max_bytes = max_bytes
-        self._driver = driver
-        self._answer = answer
-        self._send_now = send_now
-        self._storing = storing
-        self._ready = ready
-        self._throttle = throttle
+        """The requests that run in `_handlers`."""
         self.unsent_bytes = 0
         """Bytes leased for the client but not sent yet."""
-        self._errors = errors
-        self._written = written
-        self._idle = idle
         self._loop = asyncio.get_running_loop()
         self._members: dict[int, GroupMember] = {}
         """By subscription number."""
-        self._confirmations = Confirmations(answer, self._refuse, written, idle)
-        self.mailboxes = ConnectionMailboxes(driver, answer, send_now, self._confirmations.done, idle)
+        self._confirmations = Confirmations(self._answer, self._refuse, self._written, self._idle)
+        self.mailboxes = ConnectionMailboxes(
+            self._driver, self._answer, self._send_now, self._confirmations.done, self._idle
+        )
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._sending: set[asyncio.Task[None]] = set()
         self._unchecked: list[tuple[list[OutgoingBatch], int, asyncio.Future[list[Placement] | None]]] = []
@@ -115,9 +104,6 @@ class Requests:
         self._in_transit: dict[int, tuple[GroupMember, list[int]]] = {}
         """Leases by fetch request, until the client confirms receipt."""
         self._last_subscription = 0
-        self._order = order
-        self._returned = returned
-        self._tracker = in_flight_tracker
         self.services_due = 0.0
         """Loop time until which services may be reconnecting. Requests for them are stored instead of refused."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
@@ -79,41 +80,32 @@ def as_address(peername: object) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
+@dataclass(eq=False, repr=False)
 class ConnectionState:
     """State shared by all connections of a server."""
 
-    def __init__(
-        self,
-        driver: Driver,
-        limits: Limits,
-        now_ms: Callable[[], int],
-        metrics: Metrics,
-        security: Security,
-        own: str,
-        sockets: SocketBudget,
-        throttle: ReadThrottle,
-        timing: Timing,
-    ) -> None:
-        self.driver = driver
-        self.metrics = metrics
-        self.security = security
-        self.limits = limits
-        self.now_ms = now_ms
-        self.own = own
-        self.timing = timing
+    driver: Driver
+    limits: Limits
+    now_ms: Callable[[], int]
+    metrics: Metrics
+    security: Security
+    own: str
+    sockets: SocketBudget
+    throttle: ReadThrottle
+    timing: Timing
+
+    def __post_init__(self) -> None:
         self.handlers: dict[str, Handler] = {}
         """Further operations, by name, which a higher layer implements. All must be repeatable."""
         self.connections: set[Connection] = set()
         self.draining = False
-        self.sockets = sockets
-        self.throttle = throttle
-        self.busy_poll = BusyPoll(limits.busy_poll)
+        self.busy_poll = BusyPoll(self.limits.busy_poll)
         self.changed = asyncio.Event()
         """Set whenever a connection has no unconfirmed sends left, or has closed."""
         self.ending: set[asyncio.Task[None]] = set()
         """Cleanup tasks of disconnected clients."""
         self.returned = ReleasedLeases()
-        self.in_flight_tracker = InFlightTrackers(driver.is_leased, self.returned, self.timing)
+        self.in_flight_tracker = InFlightTrackers(self.driver.is_leased, self.returned, self.timing)
         self._orders: WeakValueDictionary[tuple[str, str], SendOrder] = WeakValueDictionary()
 
     def switch_to(self, driver: Driver) -> None:

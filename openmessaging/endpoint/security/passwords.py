@@ -101,9 +101,5 @@ class SignInThrottle:
         wait = max(of_account, of_address) - now
         if wait > 0:
             step = f"Try again in {wait:.0f} s with a valid key"
-            raise error(
-                Code.SERVICE_NOT_AVAILABLE,
-                "too many sign-ins from this address have failed",
-                next_step=step,
-                kind=ErrorKind.LIMIT_REACHED,
-            )
+            reason = "too many sign-ins from this address have failed"
+            raise error(Code.SERVICE_NOT_AVAILABLE, reason, next_step=step, kind=ErrorKind.LIMIT_REACHED)

@@ -76,12 +76,8 @@ class Usage:
             self.refused += 1
             rate = f"{self.quota.messages_per_s or '∞'} messages/s, {self.quota.bytes_per_s or '∞'} bytes/s"
             step = f"Send again in {wait:.3f} s, or ask for a higher quota"
-            raise error(
-                Code.STORAGE_SERVICE_BUSY,
-                f"{self._name} has used up its rate ({rate})",
-                next_step=step,
-                kind=ErrorKind.QUOTA_EXCEEDED,
-            )
+            reason = f"{self._name} has used up its rate ({rate})"
+            raise error(Code.STORAGE_SERVICE_BUSY, reason, next_step=step, kind=ErrorKind.QUOTA_EXCEEDED)
 
     def is_full(self) -> bool:
         """Whether the space is used up. Unlike a rate, it does not come back by waiting."""
