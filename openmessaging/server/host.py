@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 class Host(Protocol):
-    """The store, and what all listeners share. It has no way to start or stop the node."""
+    """A node as its listeners see it: the store and shared resources, without a way to start or stop it."""
 
     config: Config
     timing: Timing

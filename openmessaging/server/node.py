@@ -48,11 +48,7 @@ logger = logging.getLogger("openmessaging.server")
 Configure = Callable[[Config, Security], Callable[[Host], Listener] | None]
 """Checks a protocol's settings before the store opens, and returns what creates its listener; None if it is off."""
 
-PROTOCOLS: tuple[Configure, ...] = (
-    http.configure,
-    native.configure,
-    kafka.configure,
-)
+PROTOCOLS: tuple[Configure, ...] = (http.configure, native.configure, kafka.configure)
 """Listeners start in this order and close in the reverse one. HTTP is first since it carries native clients too."""
 
 _POLL_INTERVAL = 0.02

@@ -1,4 +1,4 @@
-"""Measures what Raft does not need to know: how far logs are behind, and whether the disk and all links work."""
+"""A node's health measurements, which Raft does not need: log lag, and whether the disk and all links work."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 import msgspec
 
@@ -21,6 +21,8 @@ from openmessaging.runtime.aio.requesting.mailboxes import mailboxes_of
 from openmessaging.runtime.aio.requesting.requester import Requester
 from openmessaging.runtime.packer import Packer
 from openmessaging.runtime.requirements import NOTHING
+
+T = TypeVar("T")
 
 _PACKERS = 1000
 _LONGEST_CALL = 60.0
@@ -52,19 +54,9 @@ class RequestAccessPoint(AccessPoint):
         return self._driver
 
 
-class _CachedSubscription(msgspec.Struct, eq=False):
-    subscription: Subscription
-    used: float
-
-
-class _CachedRequester(msgspec.Struct, eq=False):
-    requester: Requester
-    used: float
-
-
-class _CachedService(msgspec.Struct, eq=False):
-    mailbox: str
-    used: float
+class _Cached(msgspec.Struct, Generic[T], eq=False):
+    value: T
+    used: float = 0.0
 
 
 class ClientCache:
@@ -80,9 +72,10 @@ class ClientCache:
         self._idle = idle
         self._ending: set[asyncio.Task[None]] = set()
         self._packers: OrderedDict[str, ClientPacker] = OrderedDict()
-        self._subscriptions: dict[tuple[Driver, str, str], _CachedSubscription] = {}
-        self._requesters: dict[Driver, _CachedRequester] = {}
-        self._services: dict[tuple[Driver, str, str], _CachedService] = {}
+        self._subscriptions: dict[tuple[Driver, str, str], _Cached[Subscription]] = {}
+        self._requesters: dict[Driver, _Cached[Requester]] = {}
+        self._services: dict[tuple[Driver, str, str], _Cached[str]] = {}
+        """The address of each service's mailbox."""
 
     def packer(self, client: str, driver: Driver) -> ClientPacker:
         """Return a client's packer."""
@@ -101,11 +94,9 @@ class ClientCache:
         if entry is None:
             if config is None:
                 config = (await driver.describe_group(queue, group)).config
-            entry = self._subscriptions[key] = _CachedSubscription(
-                await driver.subscribe(SubscriptionSpec(queue, group, config)), 0.0
-            )
+            entry = self._subscriptions[key] = _Cached(await driver.subscribe(SubscriptionSpec(queue, group, config)))
         entry.used = self._clock()
-        return entry.subscription
+        return entry.value
 
     def forget(self, queue: str, group: str | None = None) -> None:
         """Evict the subscriptions of a deleted queue or group."""
@@ -117,11 +108,11 @@ class ClientCache:
         entry = self._requesters.get(driver)
         if entry is None:
             opened = await Requester(driver, DEFAULT_NAMESPACE, "none").open()
-            entry = self._requesters.setdefault(driver, _CachedRequester(opened, 0.0))
-            if entry.requester is not opened:
+            entry = self._requesters.setdefault(driver, _Cached(opened))
+            if entry.value is not opened:
                 await opened.close()
         entry.used = self._clock()
-        return entry.requester
+        return entry.value
 
     async def serve(self, driver: Driver, queue: str, group: str) -> None:
         """Register or renew a group as a service of its queue. Raises OMSDestinationException 1404."""
@@ -130,7 +121,7 @@ class ClientCache:
         if entry is None:
             await driver.describe_group(queue, group)
             mailbox = await call(mailboxes_of(driver).open_mailbox, lambda _: None, (queue, group))
-            entry = self._services[key] = _CachedService(mailbox, 0.0)
+            entry = self._services[key] = _Cached(mailbox)
         entry.used = self._clock()
 
     def sweep(self) -> None:
@@ -139,9 +130,9 @@ class ClientCache:
         for key in [key for key, entry in self._subscriptions.items() if entry.used < cutoff]:
             del self._subscriptions[key]
         for driver in [each for each, entry in self._requesters.items() if entry.used < cutoff - _LONGEST_CALL]:
-            self._end(self._requesters.pop(driver).requester.close())
+            self._end(self._requesters.pop(driver).value.close())
         for key in [key for key, entry in self._services.items() if entry.used < cutoff]:
-            self._end(call(mailboxes_of(key[0]).close_mailbox, self._services.pop(key).mailbox))
+            self._end(call(mailboxes_of(key[0]).close_mailbox, self._services.pop(key).value))
 
     def _end(self, ending: Coroutine[Any, Any, None]) -> None:
         async def end() -> None:

@@ -92,14 +92,12 @@ def _tokens(user: Any) -> list[TokenView]:
 
 ROUTES: list[Route] = tagged(
     "server",
-    [
-        Route(
-            method="GET", path="/v1/connections", handler=connections, summary="List connections",
-            answer=Connections, errors=(1403,),
-        ),
-        Route(
-            method="GET", path="/v1/users", handler=users, summary="List users and their rights",
-            description="Passwords and tokens are not shown.", answer=UserList, errors=(1403,),
-        ),
-    ],
+    Route(
+        method="GET", path="/v1/connections", handler=connections, summary="List connections",
+        answer=Connections, errors=(1403,),
+    ),
+    Route(
+        method="GET", path="/v1/users", handler=users, summary="List users and their rights",
+        description="Passwords and tokens are not shown.", answer=UserList, errors=(1403,),
+    ),
 )  # fmt: skip

@@ -8,14 +8,14 @@ import msgspec
 from msgspec import Meta
 
 from openmessaging.model.batch import size_of
-from openmessaging.model.destination import DEFAULT_NAMESPACE, full_name
+from openmessaging.model.destination import full_name
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.message import Message
 from openmessaging.runtime.aio.admin.dead_letters import MAX_REDRIVES, letters, other_groups_warning
 from openmessaging.runtime.positions import choice
 from openmessaging.server.http.api.groups import GROUP, MessageList, group_of
 from openmessaging.server.http.api.messages import PAGE_BYTES, BodyForm, MessageView, to_view, within_page
-from openmessaging.server.http.api.names import InNamespace, Namespace, queue_of, resources_of
+from openmessaging.server.http.api.names import InNamespace, queue_of, resources_of
 from openmessaging.server.http.protocol.request import Request
 from openmessaging.server.http.protocol.router import Route, tagged
 
@@ -34,10 +34,9 @@ Limit = Annotated[int, Meta(ge=1, le=MAX_SHOWN)]
 Condition = Annotated[str, Meta(description="An SQL condition over properties and `header.<field>`.")]
 
 
-class Browse(msgspec.Struct, forbid_unknown_fields=True):
+class Browse(InNamespace):
     """Filters and paging for browsing."""
 
-    namespace: Namespace = DEFAULT_NAMESPACE
     start: Position = "earliest"
     end: Position = "latest"
     partition: Annotated[int, Meta(ge=0)] | None = None
@@ -59,10 +58,9 @@ class Page(msgspec.Struct):
     """Cursor of the next page; null on the last."""
 
 
-class LettersQuery(msgspec.Struct, forbid_unknown_fields=True):
+class LettersQuery(InNamespace):
     """Filters for dead letters."""
 
-    namespace: Namespace = DEFAULT_NAMESPACE
     limit: Limit = 100
     where: Condition | None = None
     body: BodyForm = "auto"
@@ -166,12 +164,7 @@ async def redrive(request: Request) -> Redriven:
     queue, group = queue_of(request), group_of(request)
     target = None if order.to is None else full_name(order.to, request.query.namespace)
     report = await resources_of(request).redrive(
-        queue,
-        group,
-        to=target,
-        where=where,
-        limit=order.limit,
-        max_redrives=order.max_redrives,
+        queue, group, to=target, where=where, limit=order.limit, max_redrives=order.max_redrives
     )
     kept = [NotRedriven(each.offset, each.reason) for each in report.refused]
     warning = await other_groups_warning(request.driver, queue, group, target) if report.redriven else None
@@ -181,27 +174,23 @@ async def redrive(request: Request) -> Redriven:
 ROUTES: list[Route] = [
     *tagged(
         "messages",
-        [
-            Route(
-                method="GET", path="/v1/queues/{queue}/messages", handler=browse, query=Browse, answer=Page,
-                errors=(1404,), summary="Browse and search stored messages. Groups are not affected",
-                description="A page ends after `limit` matches, the scan limit, or 8 MiB. Pass `next` as `after`.",
-            ),
-        ],
+        Route(
+            method="GET", path="/v1/queues/{queue}/messages", handler=browse, query=Browse, answer=Page,
+            errors=(1404,), summary="Browse and search stored messages. Groups are not affected",
+            description="A page ends after `limit` matches, the scan limit, or 8 MiB. Pass `next` as `after`.",
+        ),
     ),
     *tagged(
         "dead letters",
-        [
-            Route(
-                method="GET", path=f"{GROUP}/dead-letters", handler=dead_letters, query=LettersQuery,
-                answer=MessageList, errors=(1404,), summary="List the dead letters of a group",
-                description="The oldest `limit`; fewer when they are large. The dead-letter queue can be browsed.",
-            ),
-            Route(
-                method="POST", path=f"{GROUP}/dead-letters/redrive", handler=redrive, query=InNamespace,
-                input=RedriveOrder, input_required=False, answer=Redriven, errors=(1404, 1405),
-                summary="Send dead letters back to their queue",
-            ),
-        ],
+        Route(
+            method="GET", path=f"{GROUP}/dead-letters", handler=dead_letters, query=LettersQuery,
+            answer=MessageList, errors=(1404,), summary="List the dead letters of a group",
+            description="The oldest `limit`; fewer when they are large. The dead-letter queue can be browsed.",
+        ),
+        Route(
+            method="POST", path=f"{GROUP}/dead-letters/redrive", handler=redrive, query=InNamespace,
+            input=RedriveOrder, input_required=False, answer=Redriven, errors=(1404, 1405),
+            summary="Send dead letters back to their queue",
+        ),
     ),
 ]  # fmt: skip

@@ -10,14 +10,7 @@ import msgspec
 from msgspec import Meta
 
 from openmessaging.model.driver.settings import GroupConfig
-from openmessaging.model.errors import (
-    Code,
-    ErrorKind,
-    OMSDestinationException,
-    OMSRuntimeException,
-    bad_argument,
-    error,
-)
+from openmessaging.model.errors import Code, OMSDestinationException, OMSRuntimeException, bad_argument, bad_receipt
 from openmessaging.model.formats.cloud_event_http import BATCHED_TYPE, STRUCTURED_TYPE, Mode
 from openmessaging.model.spi import Delivery, Subscription
 from openmessaging.runtime.aio.consuming.message import settle_deliveries
@@ -123,7 +116,7 @@ async def receive(request: Request) -> Response:
         raise bad_argument("this mode holds one event", next_step=f"Accept {BATCHED_TYPE}", field="maxMessages")
     wait = min(options.wait, app.limits.max_wait)
     for again in (True, False):
-        subscription = await _subscription(request, queue, group, options.group or GroupConfig())
+        subscription = await app.clients.subscription(request.driver, queue, group, options.group or GroupConfig())
         try:
             deliveries = await app.fetch(subscription, options.max_messages, options.max_bytes, wait)
             break
@@ -154,12 +147,8 @@ def views_of(deliveries: Sequence[Delivery], form: BodyForm, *, binary: bool) ->
     origin: DeliveryOrigin | None = None
     for delivery in deliveries:
         origin = DeliveryOrigin(delivery, origin)
-        queue, partition, base, stored = (
-            delivery.destination,
-            delivery.partition,
-            delivery.base_offset,
-            delivery.store_ms,
-        )
+        queue, partition = delivery.destination, delivery.partition
+        base, stored = delivery.base_offset, delivery.store_ms
         host, attempt, lease_id = origin.header("bornHost", delivery.first), delivery.attempt, delivery.lease_id
         for place, record in enumerate(origin.members, delivery.first):
             message_id = origin.header("messageId", place)
@@ -211,7 +200,9 @@ async def extend(request: Request) -> Settled:
 
 async def _settle(request: Request, options: Ack | Nack | Reject | Release | Extend, step: Step) -> Settled:
     read = ParsedReceipts(options.receipts, queue_of(request))
-    subscription = await _subscription(request, read.queue, group_of(request), None) if read.leases else None
+    subscription = None
+    if read.leases:
+        subscription = await request.app.clients.subscription(request.driver, read.queue, group_of(request), None)
     try:
         settled = read.settle(subscription, step)
     except OMSDestinationException:  # the cached subscription's group was deleted
@@ -271,20 +262,10 @@ def receipt_of(text: str, queue: str) -> MessageReceipt:
     """Parse a receipt. Raises OMSRuntimeException 1418 if it is invalid or not for `queue` (full name)."""
     receipt = MessageReceipt.parse(text)
     if receipt.queue != queue:
-        raise error(
-            Code.BAD_PARAMETER,
-            f"the receipt belongs to {receipt.queue!r:.300}",
-            next_step="Use it with that queue",
-            field="receipt",
-            kind=ErrorKind.BAD_ARGUMENT,
-        )
+        raise bad_receipt(f"the receipt belongs to {receipt.queue!r:.300}", next_step="Use it with that queue")
     if not 0 <= receipt.offset < 1 << 62 or not 0 <= receipt.lease_id < 1 << 62:
-        raise error(Code.BAD_PARAMETER, "the receipt is out of range", field="receipt", kind=ErrorKind.BAD_ARGUMENT)
+        raise bad_receipt("the receipt is out of range", next_step="")
     return receipt
-
-
-async def _subscription(request: Request, queue: str, group: str, config: GroupConfig | None) -> Subscription:
-    return await request.app.clients.subscription(request.driver, queue, group, config)
 
 
 def release_leases(subscription: Subscription, leases: set[int]) -> None:
@@ -301,35 +282,33 @@ _SETTLING = "Receipts work from any connection. Those that cannot be used are li
 
 ROUTES: list[Route] = tagged(
     "consuming",
-    [
-        Route(
-            method="POST", path=f"{GROUP}/receive", handler=receive, query=InNamespace, input=Receive,
-            input_required=False, answer=MessageList, errors=(1404, 1405, 1416),
-            answer_media={STRUCTURED_TYPE: dict[str, Any], BATCHED_TYPE: list[dict[str, Any]]},
-            summary="Receive messages, waiting for the first",
-            description="A missing group is created. Messages that are not acknowledged within the lease are delivered "
-            "again.",
-        ),
-        Route(
-            method="POST", path=f"{GROUP}/ack", handler=ack, query=InNamespace, input=Ack, answer=Settled,
-            errors=(1404,), summary="Acknowledge messages", description=_SETTLING,
-        ),
-        Route(
-            method="POST", path=f"{GROUP}/nack", handler=nack, query=InNamespace, input=Nack, answer=Settled,
-            errors=(1404,), summary="Nack messages: they are redelivered or dead-lettered",
-            description=_SETTLING,
-        ),
-        Route(
-            method="POST", path=f"{GROUP}/reject", handler=reject, query=InNamespace, input=Reject, answer=Settled,
-            errors=(1404,), summary="Move messages to the dead-letter queue", description=_SETTLING,
-        ),
-        Route(
-            method="POST", path=f"{GROUP}/release", handler=release, query=InNamespace, input=Release, answer=Settled,
-            errors=(1404,), summary="Release unhandled messages: the delivery does not count", description=_SETTLING,
-        ),
-        Route(
-            method="POST", path=f"{GROUP}/extend", handler=extend, query=InNamespace, input=Extend, answer=Settled,
-            errors=(1404,), summary="Extend the lease of messages", description=_SETTLING,
-        ),
-    ],
+    Route(
+        method="POST", path=f"{GROUP}/receive", handler=receive, query=InNamespace, input=Receive,
+        input_required=False, answer=MessageList, errors=(1404, 1405, 1416),
+        answer_media={STRUCTURED_TYPE: dict[str, Any], BATCHED_TYPE: list[dict[str, Any]]},
+        summary="Receive messages, waiting for the first",
+        description="A missing group is created. Messages that are not acknowledged within the lease are delivered "
+        "again.",
+    ),
+    Route(
+        method="POST", path=f"{GROUP}/ack", handler=ack, query=InNamespace, input=Ack, answer=Settled,
+        errors=(1404,), summary="Acknowledge messages", description=_SETTLING,
+    ),
+    Route(
+        method="POST", path=f"{GROUP}/nack", handler=nack, query=InNamespace, input=Nack, answer=Settled,
+        errors=(1404,), summary="Nack messages: they are redelivered or dead-lettered",
+        description=_SETTLING,
+    ),
+    Route(
+        method="POST", path=f"{GROUP}/reject", handler=reject, query=InNamespace, input=Reject, answer=Settled,
+        errors=(1404,), summary="Move messages to the dead-letter queue", description=_SETTLING,
+    ),
+    Route(
+        method="POST", path=f"{GROUP}/release", handler=release, query=InNamespace, input=Release, answer=Settled,
+        errors=(1404,), summary="Release unhandled messages: the delivery does not count", description=_SETTLING,
+    ),
+    Route(
+        method="POST", path=f"{GROUP}/extend", handler=extend, query=InNamespace, input=Extend, answer=Settled,
+        errors=(1404,), summary="Extend the lease of messages", description=_SETTLING,
+    ),
 )  # fmt: skip

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.driver.settings import GroupConfig
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import Delivery, Subscription
@@ -28,7 +27,7 @@ from openmessaging.server.http.api.consumers import (
 )
 from openmessaging.server.http.api.groups import GROUP, group_of
 from openmessaging.server.http.api.messages import BodyForm, MessageView
-from openmessaging.server.http.api.names import Namespace, queue_of
+from openmessaging.server.http.api.names import InNamespace, queue_of
 from openmessaging.server.http.problem import Problem, problem_of
 from openmessaging.server.http.protocol.request import Request, Response
 from openmessaging.server.http.protocol.router import Route, SocketRoute, converted
@@ -46,10 +45,9 @@ MAX_CLIENT_MESSAGE_BYTES = 1 << 20
 """Largest WebSocket message from a client."""
 
 
-class GroupStreamQuery(msgspec.Struct, rename="camel", forbid_unknown_fields=True):
+class GroupStreamQuery(InNamespace, rename="camel"):
     """Options of a group's stream."""
 
-    namespace: Namespace = DEFAULT_NAMESPACE
     body: BodyForm = "auto"
     max_in_flight: Annotated[int, Meta(ge=1, le=MAX_IN_FLIGHT)] = 100
     """WebSocket only: delivery pauses at this many unsettled messages."""

@@ -9,12 +9,12 @@ from msgspec import UNSET, Meta, UnsetType
 
 from openmessaging.endpoint.security.grants import Action
 from openmessaging.model.arguments.rate import per_second
-from openmessaging.model.destination import DEFAULT_NAMESPACE, check_name
+from openmessaging.model.destination import check_name
 from openmessaging.model.driver.settings import GroupConfig
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.spi import GroupInfo, SubscriptionSpec
 from openmessaging.server.http.api.messages import BodyForm, MessageView, to_view
-from openmessaging.server.http.api.names import InNamespace, Namespace, queue_of, resources_of
+from openmessaging.server.http.api.names import InNamespace, queue_of, resources_of
 from openmessaging.server.http.protocol.request import Request
 from openmessaging.server.http.protocol.router import Route, tagged
 
@@ -78,10 +78,9 @@ class Seek(msgspec.Struct, forbid_unknown_fields=True):
     offsets: Annotated[dict[str, int], Meta(description="By partition, the next offset; others stay.")] | None = None
 
 
-class PeekQuery(msgspec.Struct, forbid_unknown_fields=True, rename="camel"):
+class PeekQuery(InNamespace, rename="camel"):
     """Options of a peek."""
 
-    namespace: Namespace = DEFAULT_NAMESPACE
     max_messages: Annotated[int, Meta(ge=1, le=1000)] = 10
     body: BodyForm = "auto"
 
@@ -187,37 +186,35 @@ def _offsets(given: dict[str, int]) -> dict[int, int]:
 
 ROUTES: list[Route] = tagged(
     "groups",
-    [
-        Route(method="GET", path="/v1/groups", handler=list_all, summary="List all groups", answer=GroupList),
-        Route(
-            method="GET", path="/v1/queues/{queue}/groups", handler=list_of_queue, query=InNamespace,
-            summary="List the groups of a queue", answer=GroupList, errors=(1404,),
-        ),
-        Route(
-            method="GET", path=GROUP, handler=describe, query=InNamespace, answer=GroupView, errors=(1404,),
-            summary="Describe a group: lag, messages in flight, settings",
-        ),
-        Route(
-            method="PUT", path=GROUP, handler=put, query=InNamespace, input=GroupConfig, answer=GroupView,
-            errors=(1404, 1405, 1416), summary="Create a group, or change its settings",
-            description="`start` counts when the group is created. A missing queue is created if `auto_create` is on.",
-        ),
-        Route(
-            method="PATCH", path=GROUP, handler=change, query=InNamespace, input=GroupChange, answer=GroupView,
-            errors=(1404,), summary="Pause or resume a group, or limit its rate",
-            description="Both hold for all its consumers and through restarts. Fetched messages are still handled.",
-        ),
-        Route(
-            method="DELETE", path=GROUP, handler=delete, query=InNamespace, status=204, errors=(1404,),
-            summary="Delete a group",
-        ),
-        Route(
-            method="POST", path=f"{GROUP}/seek", handler=seek, query=InNamespace, input=Seek, answer=GroupView,
-            errors=(1404,), summary="Move a group to another position",
-        ),
-        Route(
-            method="GET", path=f"{GROUP}/peek", handler=peek, query=PeekQuery, answer=MessageList, errors=(1404,),
-            summary="Show the next messages of a group without receiving them",
-        ),
-    ],
+    Route(method="GET", path="/v1/groups", handler=list_all, summary="List all groups", answer=GroupList),
+    Route(
+        method="GET", path="/v1/queues/{queue}/groups", handler=list_of_queue, query=InNamespace,
+        summary="List the groups of a queue", answer=GroupList, errors=(1404,),
+    ),
+    Route(
+        method="GET", path=GROUP, handler=describe, query=InNamespace, answer=GroupView, errors=(1404,),
+        summary="Describe a group: lag, messages in flight, settings",
+    ),
+    Route(
+        method="PUT", path=GROUP, handler=put, query=InNamespace, input=GroupConfig, answer=GroupView,
+        errors=(1404, 1405, 1416), summary="Create a group, or change its settings",
+        description="`start` counts when the group is created. A missing queue is created if `auto_create` is on.",
+    ),
+    Route(
+        method="PATCH", path=GROUP, handler=change, query=InNamespace, input=GroupChange, answer=GroupView,
+        errors=(1404,), summary="Pause or resume a group, or limit its rate",
+        description="Both hold for all its consumers and through restarts. Fetched messages are still handled.",
+    ),
+    Route(
+        method="DELETE", path=GROUP, handler=delete, query=InNamespace, status=204, errors=(1404,),
+        summary="Delete a group",
+    ),
+    Route(
+        method="POST", path=f"{GROUP}/seek", handler=seek, query=InNamespace, input=Seek, answer=GroupView,
+        errors=(1404,), summary="Move a group to another position",
+    ),
+    Route(
+        method="GET", path=f"{GROUP}/peek", handler=peek, query=PeekQuery, answer=MessageList, errors=(1404,),
+        summary="Show the next messages of a group without receiving them",
+    ),
 )  # fmt: skip

@@ -186,38 +186,36 @@ def _value(given: Any) -> Any:
 
 ROUTES: list[Route] = tagged(
     "jobs",
-    [
-        Route(
-            method="POST", path="/v1/jobs", handler=enqueue, input=NewJob, answer=Enqueued, status=201,
-            other_statuses=(200,), errors=(1404, 1405, 1406, 1413, 1416), summary="Enqueue a task",
-            description="With 200, the id is that of an earlier job with the same `unique`. The worker checks the "
-            "arguments. The queue, delay, ttl, priority and uniqueness that the task declares are not known here.",
-            answer_headers={"location": "The job's URL."},
-        ),
-        Route(
-            method="GET", path="/v1/jobs", handler=list_jobs, query=JobsQuery, answer=JobList, errors=(1404, 1405),
-            summary="List jobs, the newest first", description=f"It searches the newest {listing.SCAN:,} records.",
-        ),
-        Route(
-            method="GET", path=JOB, handler=describe, query=JobQuery, answer=JobView, errors=(1404, 1405),
-            summary="Get a job, or wait for its result",
-            description="A job that has not ended after `wait` is returned as it is.",
-        ),
-        Route(
-            method="POST", path=f"{JOB}/cancel", handler=cancel, query=JobPlace, status=204, errors=(1404, 1405, 409),
-            summary="Cancel a job that waits or runs",
-        ),
-        Route(
-            method="POST", path=f"{JOB}/retry", handler=retry, query=JobPlace, status=204, errors=(1404, 1405, 409),
-            summary="Run a failed job again",
-        ),
-        Route(
-            method="DELETE", path=JOB, handler=delete, query=JobPlace, status=204, errors=(1404, 1405, 409),
-            summary="Delete a failed job with its dead letter",
-        ),
-        Route(
-            method="GET", path="/v1/job-workers", handler=list_workers, answer=JobWorkerList,
-            summary="List the workers that are connected or have run a recent job",
-        ),
-    ],
+    Route(
+        method="POST", path="/v1/jobs", handler=enqueue, input=NewJob, answer=Enqueued, status=201,
+        other_statuses=(200,), errors=(1404, 1405, 1406, 1413, 1416), summary="Enqueue a task",
+        description="With 200, the id is that of an earlier job with the same `unique`. The worker checks the "
+        "arguments. The queue, delay, ttl, priority and uniqueness that the task declares are not known here.",
+        answer_headers={"location": "The job's URL."},
+    ),
+    Route(
+        method="GET", path="/v1/jobs", handler=list_jobs, query=JobsQuery, answer=JobList, errors=(1404, 1405),
+        summary="List jobs, the newest first", description=f"It searches the newest {listing.SCAN:,} records.",
+    ),
+    Route(
+        method="GET", path=JOB, handler=describe, query=JobQuery, answer=JobView, errors=(1404, 1405),
+        summary="Get a job, or wait for its result",
+        description="A job that has not ended after `wait` is returned as it is.",
+    ),
+    Route(
+        method="POST", path=f"{JOB}/cancel", handler=cancel, query=JobPlace, status=204, errors=(1404, 1405, 409),
+        summary="Cancel a job that waits or runs",
+    ),
+    Route(
+        method="POST", path=f"{JOB}/retry", handler=retry, query=JobPlace, status=204, errors=(1404, 1405, 409),
+        summary="Run a failed job again",
+    ),
+    Route(
+        method="DELETE", path=JOB, handler=delete, query=JobPlace, status=204, errors=(1404, 1405, 409),
+        summary="Delete a failed job with its dead letter",
+    ),
+    Route(
+        method="GET", path="/v1/job-workers", handler=list_workers, answer=JobWorkerList,
+        summary="List the workers that are connected or have run a recent job",
+    ),
 )  # fmt: skip

@@ -141,19 +141,17 @@ def _event(name: str, value: Series | Sample) -> bytes:
 
 ROUTES: list[Route] = tagged(
     "server",
-    [
-        Route(
-            method="GET", path="/v1/overview", handler=overview, summary="Totals of all queues",
-            description="Only queues that the user may see count.", answer=Overview,
-        ),
-        Route(
-            method="GET", path="/v1/disk", handler=disk, summary="What holds the disk space",
-            description="Only queues that the user may see count.", answer=DiskUse,
-        ),
-        Route(
-            method="GET", path="/v1/rates", handler=rates, query=RatesQuery, answer=Series, errors=(1403, 1404),
-            summary="Rates, backlog and latency of the last minutes",
-            answer_media={EVENT_STREAM: (Series, Sample)},
-        ),
-    ],
+    Route(
+        method="GET", path="/v1/overview", handler=overview, summary="Totals of all queues",
+        description="Only queues that the user may see count.", answer=Overview,
+    ),
+    Route(
+        method="GET", path="/v1/disk", handler=disk, summary="What holds the disk space",
+        description="Only queues that the user may see count.", answer=DiskUse,
+    ),
+    Route(
+        method="GET", path="/v1/rates", handler=rates, query=RatesQuery, answer=Series, errors=(1403, 1404),
+        summary="Rates, backlog and latency of the last minutes",
+        answer_media={EVENT_STREAM: (Series, Sample)},
+    ),
 )  # fmt: skip

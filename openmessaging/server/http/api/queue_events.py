@@ -11,7 +11,6 @@ import msgspec
 from msgspec import Meta
 
 from openmessaging.model.batch import HOLE
-from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.driver.replay import is_stale, stale_offset
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, bad_argument
 from openmessaging.model.formats.cloud_event_http import Mode
@@ -20,7 +19,7 @@ from openmessaging.model.spi import Delivery
 from openmessaging.runtime.aio.consuming.reader import Reader
 from openmessaging.runtime.positions import end_of, messages_of, no_position
 from openmessaging.server.http.api.messages import BodyForm, to_view
-from openmessaging.server.http.api.names import Namespace, queue_of
+from openmessaging.server.http.api.names import InNamespace, queue_of
 from openmessaging.server.http.binding.form import form_of, part_of
 from openmessaging.server.http.problem import problem_of
 from openmessaging.server.http.protocol.request import Request, Response
@@ -37,10 +36,9 @@ READ_BYTES = 256 << 10
 """Reads shrink when they approach this size."""
 
 
-class FromPosition(msgspec.Struct, forbid_unknown_fields=True):
+class FromPosition(InNamespace):
     """The start position of a stream."""
 
-    namespace: Namespace = DEFAULT_NAMESPACE
     start: str = "latest"
     """`earliest`, `latest`, `offset:<n>` (of every partition) or `ts:<ms>`."""
     after: str | None = None

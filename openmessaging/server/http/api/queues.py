@@ -179,49 +179,45 @@ _ETAG = {"etag": "Changes when the settings do."}
 ROUTES: list[Route] = [
     *tagged(
         "namespaces",
-        [
-            Route(
-                method="GET", path="/v1/namespaces", handler=list_namespaces, summary="List namespaces", answer=Names
-            ),
-            Route(
-                method="POST", path="/v1/namespaces", handler=create_namespace, summary="Create a namespace",
-                input=NewNamespace, status=201, errors=(1407,), answer_headers={"location": "The namespace's URL."},
-            ),
-            Route(
-                method="DELETE", path="/v1/namespaces/{namespace}", handler=delete_namespace, status=204,
-                summary="Delete a namespace without queues", errors=(1405,),
-            ),
-        ],
+        Route(
+            method="GET", path="/v1/namespaces", handler=list_namespaces, summary="List namespaces", answer=Names
+        ),
+        Route(
+            method="POST", path="/v1/namespaces", handler=create_namespace, summary="Create a namespace",
+            input=NewNamespace, status=201, errors=(1407,), answer_headers={"location": "The namespace's URL."},
+        ),
+        Route(
+            method="DELETE", path="/v1/namespaces/{namespace}", handler=delete_namespace, status=204,
+            summary="Delete a namespace without queues", errors=(1405,),
+        ),
     ),
     *tagged(
         "queues",
-        [
-            Route(
-                method="GET", path="/v1/queues", handler=list_queues, summary="List the queues of a namespace",
-                query=InNamespace, answer=QueueList, errors=(1405,),
-            ),
-            Route(
-                method="POST", path="/v1/queues", handler=create_queue, summary="Create a queue", query=InNamespace,
-                input=NewQueue, answer=QueueView, status=201, errors=(1405, 1406), answer_headers=_ETAG,
-            ),
-            Route(
-                method="GET", path="/v1/queues/{queue}", handler=describe_queue, summary="Describe a queue",
-                query=InNamespace, answer=QueueView, errors=(1404,), answer_headers=_ETAG,
-            ),
-            Route(
-                method="PATCH", path="/v1/queues/{queue}", handler=update_queue, query=InNamespace,
-                summary="Change settings of a queue", description="Settings that are not named stay as they are.",
-                input=dict[str, Any], answer=QueueView, errors=(1404, 412), request_headers=_IF_MATCH,
-                answer_headers=_ETAG,
-            ),
-            Route(
-                method="DELETE", path="/v1/queues/{queue}", handler=delete_queue, query=InNamespace, status=204,
-                summary="Delete a queue with its messages and groups", errors=(1404,),
-            ),
-            Route(
-                method="POST", path="/v1/queues/{queue}/purge", handler=purge_queue, query=InNamespace,
-                summary="Drop all messages of a queue", answer=Purged, errors=(1404,),
-            ),
-        ],
+        Route(
+            method="GET", path="/v1/queues", handler=list_queues, summary="List the queues of a namespace",
+            query=InNamespace, answer=QueueList, errors=(1405,),
+        ),
+        Route(
+            method="POST", path="/v1/queues", handler=create_queue, summary="Create a queue", query=InNamespace,
+            input=NewQueue, answer=QueueView, status=201, errors=(1405, 1406), answer_headers=_ETAG,
+        ),
+        Route(
+            method="GET", path="/v1/queues/{queue}", handler=describe_queue, summary="Describe a queue",
+            query=InNamespace, answer=QueueView, errors=(1404,), answer_headers=_ETAG,
+        ),
+        Route(
+            method="PATCH", path="/v1/queues/{queue}", handler=update_queue, query=InNamespace,
+            summary="Change settings of a queue", description="Settings that are not named stay as they are.",
+            input=dict[str, Any], answer=QueueView, errors=(1404, 412), request_headers=_IF_MATCH,
+            answer_headers=_ETAG,
+        ),
+        Route(
+            method="DELETE", path="/v1/queues/{queue}", handler=delete_queue, query=InNamespace, status=204,
+            summary="Delete a queue with its messages and groups", errors=(1404,),
+        ),
+        Route(
+            method="POST", path="/v1/queues/{queue}/purge", handler=purge_queue, query=InNamespace,
+            summary="Drop all messages of a queue", answer=Purged, errors=(1404,),
+        ),
     ),
 ]  # fmt: skip

@@ -7,7 +7,6 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.driver.rpc import CODE, WORKER, RpcKind, RpcMessage
 from openmessaging.model.errors import CODES, Code, OMSRuntimeException, bad_argument
 from openmessaging.model.message import Record
@@ -24,7 +23,7 @@ from openmessaging.server.http.api.messages import (
     to_message,
     to_properties,
 )
-from openmessaging.server.http.api.names import InNamespace, Namespace, queue_of
+from openmessaging.server.http.api.names import InNamespace, queue_of
 from openmessaging.server.http.api.sends import MAX_SEND_BYTES
 from openmessaging.server.http.problem import HttpError
 from openmessaging.server.http.protocol.request import Request
@@ -33,10 +32,9 @@ from openmessaging.server.http.protocol.router import Route, tagged
 MAX_TIMEOUT = 60.0
 
 
-class AskQuery(msgspec.Struct, forbid_unknown_fields=True):
+class AskQuery(InNamespace):
     """Options of a call."""
 
-    namespace: Namespace = DEFAULT_NAMESPACE
     timeout: Annotated[float, Meta(gt=0, le=MAX_TIMEOUT, description="Seconds to wait for the answer.")] = 10.0
     idempotent: Annotated[bool, Meta(description="Whether it may be handled again when a service dies.")] = False
     body: BodyForm = "auto"
@@ -136,24 +134,22 @@ async def list_services(request: Request) -> ServiceList:
 
 ROUTES: list[Route] = tagged(
     "request and reply",
-    [
-        Route(
-            method="POST", path="/v1/queues/{queue}/request", handler=ask, query=AskQuery, input=NewMessage,
-            answer=Answer, errors=(1404, 1411, 1412, 1413, 502, 504, 1503), limit=MAX_SEND_BYTES,
-            summary="Send a request to a service, and wait for its answer",
-        ),
-        Route(
-            method="POST", path="/v1/replies", handler=reply, input=Reply, answer=Replied, limit=MAX_SEND_BYTES,
-            errors=(1411, 1412, 1413), summary="Answer a request",
-        ),
-        Route(
-            method="PUT", path=f"{GROUP}/service", handler=serve, query=InNamespace, status=204, errors=(1404,),
-            summary="Register a service on this group for one minute",
-            description="Receive requests from the group, answer each with `/v1/replies`, then acknowledge it. "
-            "Register again before the minute is over.",
-        ),
-        Route(
-            method="GET", path="/v1/services", handler=list_services, answer=ServiceList, summary="List services",
-        ),
-    ],
+    Route(
+        method="POST", path="/v1/queues/{queue}/request", handler=ask, query=AskQuery, input=NewMessage,
+        answer=Answer, errors=(1404, 1411, 1412, 1413, 502, 504, 1503), limit=MAX_SEND_BYTES,
+        summary="Send a request to a service, and wait for its answer",
+    ),
+    Route(
+        method="POST", path="/v1/replies", handler=reply, input=Reply, answer=Replied, limit=MAX_SEND_BYTES,
+        errors=(1411, 1412, 1413), summary="Answer a request",
+    ),
+    Route(
+        method="PUT", path=f"{GROUP}/service", handler=serve, query=InNamespace, status=204, errors=(1404,),
+        summary="Register a service on this group for one minute",
+        description="Receive requests from the group, answer each with `/v1/replies`, then acknowledge it. "
+        "Register again before the minute is over.",
+    ),
+    Route(
+        method="GET", path="/v1/services", handler=list_services, answer=ServiceList, summary="List services",
+    ),
 )  # fmt: skip

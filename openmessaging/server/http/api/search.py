@@ -176,16 +176,14 @@ def _shown(value: object) -> str:
 
 ROUTES: list[Route] = tagged(
     "messages",
-    [
-        Route(
-            method="GET",
-            path="/v1/queues/{queue}/search",
-            handler=search,
-            summary="Search all partitions, the newest messages first",
-            description="One request reads for at most half a second; continue with `next`.",
-            query=SearchQuery,
-            answer=Found,
-            errors=(1404,),
-        )
-    ],
+    Route(
+        method="GET",
+        path="/v1/queues/{queue}/search",
+        handler=search,
+        summary="Search all partitions, the newest messages first",
+        description="One request reads for at most half a second; continue with `next`.",
+        query=SearchQuery,
+        answer=Found,
+        errors=(1404,),
+    ),
 )

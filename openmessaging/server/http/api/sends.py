@@ -11,7 +11,6 @@ from msgspec import Meta
 
 from openmessaging.endpoint.native.batches import validate_batch
 from openmessaging.model.batch import make_id
-from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.errors import Code, OMSMessageFormatException, bad_argument, bad_format, error
 from openmessaging.model.formats.cloud_event_http import BATCHED_TYPE, STRUCTURED_TYPE, Mode, mode_of
 from openmessaging.model.message import Message, Record, body_too_large
@@ -21,7 +20,7 @@ from openmessaging.runtime.aio.producing.idempotent import send_once
 from openmessaging.runtime.packer import checked_records
 from openmessaging.runtime.result import SendResult, SendResults, SentOrigin
 from openmessaging.server.http.api.messages import MAX_MESSAGES, NewMessage, add_trace_context, to_message, to_messages
-from openmessaging.server.http.api.names import Namespace, queue_of
+from openmessaging.server.http.api.names import InNamespace, queue_of
 from openmessaging.server.http.binding.produce import read_events
 from openmessaging.server.http.protocol.request import JSON, MSGPACK, Request
 from openmessaging.server.http.protocol.router import Route, tagged
@@ -40,10 +39,9 @@ TIMEOUT = 30.0
 """Seconds that a send may take."""
 
 
-class SendQuery(msgspec.Struct, forbid_unknown_fields=True):
+class SendQuery(InNamespace):
     """The target of a send."""
 
-    namespace: Namespace = DEFAULT_NAMESPACE
     key: Annotated[str | None, Meta(description="Message key of a raw body, or of the batch.")] = None
     partition: Annotated[int, Meta(ge=0)] | None = None
 
@@ -227,11 +225,10 @@ async def _send_batch(request: Request) -> StoredRun:
 
 def read_documents(data: bytes, kind: str) -> NewMessage | NewMessages:
     """One message or many. Raises OMSMessageFormatException 1400."""
-    single, many = (_JSON_ONE, _JSON_MANY) if kind == JSON else (_PACK_ONE, _PACK_MANY)
-    head = data[:64]
-    order: Any = (many, single) if b"messages" in head else (single, many)
     try:
-        return order[0].decode(data)  # type: ignore[no-any-return]
+        if b"messages" in data[:64]:
+            return (_JSON_MANY if kind == JSON else _PACK_MANY).decode(data)
+        return (_JSON_ONE if kind == JSON else _PACK_ONE).decode(data)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as cause:
         raise bad_message(cause) from cause
 
@@ -267,18 +264,9 @@ def sent_views(results: SendResults) -> list[Sent]:
     for origin, position in results.places():
         if origin is not of:
             of, placement = origin, origin.placement
-            queue, partition, base, stored = (
-                origin.destination,
-                placement.partition,
-                placement.base_offset,
-                placement.store_ms,
-            )
-            durability, born_ms, producer, sequence = (
-                placement.durability,
-                origin.born_ms,
-                origin.producer_id,
-                origin.first_sequence,
-            )
+            queue, partition, base = origin.destination, placement.partition, placement.base_offset
+            stored, durability = placement.store_ms, placement.durability
+            born_ms, producer, sequence = origin.born_ms, origin.producer_id, origin.first_sequence
         message_id = make_id(born_ms, producer, sequence + position)
         views.append(Sent(message_id, queue, partition, base + position, stored, durability))
     return views
@@ -305,28 +293,26 @@ _PACK_ONE, _PACK_MANY = msgspec.msgpack.Decoder(NewMessage), msgspec.msgpack.Dec
 
 ROUTES: list[Route] = tagged(
     "messages",
-    [
-        Route(
-            method="POST",
-            path="/v1/queues/{queue}/messages",
-            handler=send,
-            summary="Send one message, or a list that is stored whole or not at all",
-            description="Any content type but those listed is taken as the body of one message.",
-            query=SendQuery,
-            media={
-                JSON: (NewMessage, NewMessages),
-                MSGPACK: (NewMessage, NewMessages),
-                RECORDS: bytes,
-                BATCH: bytes,
-                STRUCTURED_TYPE: dict[str, Any],
-                BATCHED_TYPE: list[dict[str, Any]],
-                "*/*": bytes,
-            },
-            answer=(Sent, SentMany, StoredRun),
-            errors=(1404, 1405, 1402, 1411, 1412, 1413),
-            request_headers={
-                "idempotency-key": "A message with this key is stored once within the queue's deduplication window."
-            },
-        )
-    ],
+    Route(
+        method="POST",
+        path="/v1/queues/{queue}/messages",
+        handler=send,
+        summary="Send one message, or a list that is stored whole or not at all",
+        description="Any content type but those listed is taken as the body of one message.",
+        query=SendQuery,
+        media={
+            JSON: (NewMessage, NewMessages),
+            MSGPACK: (NewMessage, NewMessages),
+            RECORDS: bytes,
+            BATCH: bytes,
+            STRUCTURED_TYPE: dict[str, Any],
+            BATCHED_TYPE: list[dict[str, Any]],
+            "*/*": bytes,
+        },
+        answer=(Sent, SentMany, StoredRun),
+        errors=(1404, 1405, 1402, 1411, 1412, 1413),
+        request_headers={
+            "idempotency-key": "A message with this key is stored once within the queue's deduplication window."
+        },
+    ),
 )

@@ -9,14 +9,14 @@ from msgspec import Meta
 
 from openmessaging.app.jobs.group import now_ms
 from openmessaging.broker.timers.schedules import PREFIX
-from openmessaging.model.destination import DEFAULT_NAMESPACE, check_name, full_name
+from openmessaging.model.destination import check_name, full_name
 from openmessaging.model.driver.schedule import MAX_CATCH_UP, ScheduleInfo
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.message import Message, Record
 from openmessaging.runtime.schedule import Rule, scheduled_message, spec_of
 from openmessaging.runtime.timing import due_from_now
 from openmessaging.server.http.api.messages import NewMessage, to_message
-from openmessaging.server.http.api.names import InNamespace, Namespace, not_delayed, queue_of, resources_of
+from openmessaging.server.http.api.names import InNamespace, not_delayed, queue_of, resources_of
 from openmessaging.server.http.api.sends import Sent, sent_view
 from openmessaging.server.http.protocol.request import Request
 from openmessaging.server.http.protocol.router import Route, tagged
@@ -26,10 +26,9 @@ SCHEDULE = "/v1/schedules/{schedule}"
 _MAX_MS = 1 << 53
 
 
-class DelayedQuery(msgspec.Struct, forbid_unknown_fields=True):
+class DelayedQuery(InNamespace):
     """Options for listing delayed messages."""
 
-    namespace: Namespace = DEFAULT_NAMESPACE
     limit: Annotated[int, Meta(ge=1, le=1000)] = 100
 
 
@@ -194,50 +193,46 @@ async def delete_schedule(request: Request) -> None:
 ROUTES: list[Route] = [
     *tagged(
         "delayed messages",
-        [
-            Route(
-                method="GET", path="/v1/queues/{queue}/delayed", handler=list_delayed, query=DelayedQuery,
-                answer=DelayedList, errors=(1404,), summary="List messages that are not due yet",
-            ),
-            Route(
-                method="PATCH", path=DELAYED, handler=reschedule, query=InNamespace, input=Due, status=204,
-                errors=(1404, 409), summary="Change when a delayed message is delivered",
-            ),
-            Route(
-                method="DELETE", path=DELAYED, handler=cancel, query=InNamespace, status=204, errors=(1404, 409),
-                summary="Cancel a delayed message",
-            ),
-        ],
+        Route(
+            method="GET", path="/v1/queues/{queue}/delayed", handler=list_delayed, query=DelayedQuery,
+            answer=DelayedList, errors=(1404,), summary="List messages that are not due yet",
+        ),
+        Route(
+            method="PATCH", path=DELAYED, handler=reschedule, query=InNamespace, input=Due, status=204,
+            errors=(1404, 409), summary="Change when a delayed message is delivered",
+        ),
+        Route(
+            method="DELETE", path=DELAYED, handler=cancel, query=InNamespace, status=204, errors=(1404, 409),
+            summary="Cancel a delayed message",
+        ),
     ),
     *tagged(
         "schedules",
-        [
-            Route(
-                method="GET", path="/v1/schedules", handler=list_schedules, answer=ScheduleList,
-                summary="List schedules",
-            ),
-            Route(
-                method="GET", path=SCHEDULE, handler=describe_schedule, answer=ScheduleView, errors=(1404,),
-                summary="Describe a schedule",
-            ),
-            Route(
-                method="PUT", path=SCHEDULE, handler=put_schedule, query=InNamespace, input=NewSchedule,
-                answer=ScheduleView, errors=(1404, 1405, 1413, 1416), summary="Create or change a schedule",
-                description="Idempotent.",
-            ),
-            Route(
-                method="PATCH", path=SCHEDULE, handler=change_schedule, input=ScheduleChange, answer=ScheduleView,
-                errors=(1404,), summary="Pause or resume a schedule",
-            ),
-            Route(
-                method="POST", path=f"{SCHEDULE}/run", handler=run_schedule, answer=Sent, status=201, errors=(1404,),
-                summary="Send a schedule's message now",
-                description="Also if it is paused or finished. Its next time and its count stay as they are.",
-            ),
-            Route(
-                method="DELETE", path=SCHEDULE, handler=delete_schedule, status=204, errors=(1404,),
-                summary="Delete a schedule; what it sent stays",
-            ),
-        ],
+        Route(
+            method="GET", path="/v1/schedules", handler=list_schedules, answer=ScheduleList,
+            summary="List schedules",
+        ),
+        Route(
+            method="GET", path=SCHEDULE, handler=describe_schedule, answer=ScheduleView, errors=(1404,),
+            summary="Describe a schedule",
+        ),
+        Route(
+            method="PUT", path=SCHEDULE, handler=put_schedule, query=InNamespace, input=NewSchedule,
+            answer=ScheduleView, errors=(1404, 1405, 1413, 1416), summary="Create or change a schedule",
+            description="Idempotent.",
+        ),
+        Route(
+            method="PATCH", path=SCHEDULE, handler=change_schedule, input=ScheduleChange, answer=ScheduleView,
+            errors=(1404,), summary="Pause or resume a schedule",
+        ),
+        Route(
+            method="POST", path=f"{SCHEDULE}/run", handler=run_schedule, answer=Sent, status=201, errors=(1404,),
+            summary="Send a schedule's message now",
+            description="Also if it is paused or finished. Its next time and its count stay as they are.",
+        ),
+        Route(
+            method="DELETE", path=SCHEDULE, handler=delete_schedule, status=204, errors=(1404,),
+            summary="Delete a schedule; what it sent stays",
+        ),
     ),
 ]  # fmt: skip

@@ -194,32 +194,30 @@ def _doubts(request: Request, found: list[InDoubt]) -> DoubtList:
 
 ROUTES: list[Route] = tagged(
     "transactions",
-    [
-        Route(
-            method="POST", path="/v1/commit", handler=commit, query=InNamespace, input=Commit, answer=SentMany,
-            errors=(1404, 1405, 1411, 1412, 1413, 1416), limit=MAX_SEND_BYTES,
-            summary="Transaction: send and acknowledge together, or not at all",
-        ),
-        Route(
-            method="POST", path="/v1/transactions", handler=prepare, query=InNamespace, input=Prepare, status=201,
-            answer=Prepared, errors=(1404, 1405, 1411, 1412, 1413, 1416), limit=MAX_SEND_BYTES,
-            summary="Prepare a message: stored, and invisible until it is committed",
-        ),
-        Route(
-            method="GET", path="/v1/transactions", handler=list_transactions, answer=DoubtList,
-            summary="List prepared messages that were neither committed nor rolled back",
-        ),
-        Route(
-            method="POST", path="/v1/transactions/check", handler=check, input=Check, answer=DoubtList,
-            summary="List prepared messages that are due for a producer's status check",
-        ),
-        Route(
-            method="POST", path=f"{TRANSACTION}/commit", handler=decide, answer=Decided,
-            summary="Deliver a prepared message (idempotent)",
-        ),
-        Route(
-            method="POST", path=f"{TRANSACTION}/rollback", handler=decide, answer=Decided,
-            summary="Drop a prepared message (idempotent)",
-        ),
-    ],
+    Route(
+        method="POST", path="/v1/commit", handler=commit, query=InNamespace, input=Commit, answer=SentMany,
+        errors=(1404, 1405, 1411, 1412, 1413, 1416), limit=MAX_SEND_BYTES,
+        summary="Transaction: send and acknowledge together, or not at all",
+    ),
+    Route(
+        method="POST", path="/v1/transactions", handler=prepare, query=InNamespace, input=Prepare, status=201,
+        answer=Prepared, errors=(1404, 1405, 1411, 1412, 1413, 1416), limit=MAX_SEND_BYTES,
+        summary="Prepare a message: stored, and invisible until it is committed",
+    ),
+    Route(
+        method="GET", path="/v1/transactions", handler=list_transactions, answer=DoubtList,
+        summary="List prepared messages that were neither committed nor rolled back",
+    ),
+    Route(
+        method="POST", path="/v1/transactions/check", handler=check, input=Check, answer=DoubtList,
+        summary="List prepared messages that are due for a producer's status check",
+    ),
+    Route(
+        method="POST", path=f"{TRANSACTION}/commit", handler=decide, answer=Decided,
+        summary="Deliver a prepared message (idempotent)",
+    ),
+    Route(
+        method="POST", path=f"{TRANSACTION}/rollback", handler=decide, answer=Decided,
+        summary="Drop a prepared message (idempotent)",
+    ),
 )  # fmt: skip

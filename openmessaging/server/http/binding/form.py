@@ -107,9 +107,9 @@ def multipart_part(boundary: str, part: Part) -> bytes:
     return b"".join((before, body, b"\r\n--", boundary.encode()))
 
 
-def event_part(part: Part, identity: str = "") -> bytes:
+def event_part(part: Part) -> bytes:
     """A part as a server-sent event."""
     fields, body = part
     lines = [f"{name}: {value}" for name, value in fields]
     lines += ["content-transfer-encoding: base64", "", write_binary(body)]
-    return event("\n".join(lines), identity=identity)
+    return event("\n".join(lines))

@@ -1,6 +1,6 @@
 """The allowlist for callback URLs and IP addresses (SSRF protection).
 
-Args: host name can resolve to anything, so both are checked: the URL at registration and before each post, and all of
+A host name can resolve to anything, so both are checked: the URL at registration and before each post, and all of
 its addresses right before connecting (`transport.py`).
 """
 

@@ -8,6 +8,7 @@ import random
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
 
 from openmessaging.endpoint.spi import Driver
 from openmessaging.model.batch import is_at_most_once
@@ -63,48 +64,37 @@ class History:
         self.failures.append(Failure(time.time_ns() // 1_000_000, reason))
 
 
+@dataclass(eq=False, repr=False)
 class Callback:
-    """Posts the messages of one group, unless paused.
+    """Posts the messages of one group, unless paused."""
 
-    Args:
-        registration: the callback's settings.
-        history: records the results.
-        guarded: returns the registering user's driver; raises if the user no longer exists.
-        poster: the HTTP client.
-        keys: signing secrets by id.
-        slots: limits concurrent posts across all callbacks.
-        workers: concurrent posts of this callback.
-        timeout: seconds per post.
-        gone: called when the receiver, group or queue is permanently gone.
-    """
+    registration: Registration
+    """The callback's settings."""
+    history: History
+    """Records the results."""
+    _guarded: Callable[[], Driver]
+    """Returns the registering user's driver; raises if the user no longer exists."""
+    _poster: CallbackClient
+    """The HTTP client."""
+    _keys: Mapping[str, str]
+    """Signing secrets by id."""
+    _slots: asyncio.Semaphore
+    """Limits concurrent posts across all callbacks."""
+    _workers: int
+    """Concurrent posts of this callback."""
+    _timeout: float
+    """Seconds per post."""
+    _gone: Callable[[], Awaitable[None]]
+    """Called when the receiver, group or queue is permanently gone."""
 
-    def __init__(
-        self,
-        registration: Registration,
-        history: History,
-        guarded: Callable[[], Driver],
-        poster: CallbackClient,
-        keys: Mapping[str, str],
-        slots: asyncio.Semaphore,
-        workers: int,
-        timeout: float,
-        gone: Callable[[], Awaitable[None]],
-    ) -> None:
-        self.registration = registration
-        self.history = history
-        self._guarded = guarded
-        self._poster = poster
-        self._keys = keys
-        self._slots = slots
-        self._timeout = timeout
-        self._gone = gone
+    def __post_init__(self) -> None:
         self._pause_until = 0.0
-        self._task = asyncio.get_running_loop().create_task(self._run(0 if registration.paused else workers))
+        self._task = asyncio.get_running_loop().create_task(self._run())
         self._ending: asyncio.Task[None] | None = None
 
-    async def _run(self, workers: int) -> None:
+    async def _run(self) -> None:
         async with asyncio.TaskGroup() as group:
-            for _ in range(workers):
+            for _ in range(0 if self.registration.paused else self._workers):
                 group.create_task(self._work())
 
     async def _work(self) -> None:

@@ -38,11 +38,7 @@ class Callbacks:
     """
 
     def __init__(
-        self,
-        driver: Driver,
-        config: CallbacksSection,
-        driver_of: Callable[[str], Driver],
-        resolve: Resolve = resolve,
+        self, driver: Driver, config: CallbacksSection, driver_of: Callable[[str], Driver], resolve: Resolve = resolve
     ) -> None:
         self._config = config
         self._driver_of = driver_of
@@ -83,11 +79,8 @@ class Callbacks:
         self._poster.rules.target(registration.url)
         driver = self._driver_of(registration.user)
         if registration.key not in self._running and len(self._running) >= self._config.maximum:
-            raise error(
-                Code.MAXIMUM_OF_TOPICS_REACHED,
-                f"there are {len(self._running)} callbacks already",
-                next_step="Stop one first",
-            )
+            reason = f"there are {len(self._running)} callbacks already"
+            raise error(Code.MAXIMUM_OF_TOPICS_REACHED, reason, next_step="Stop one first")
         await self._handshake(registration)
         # Only now, since the group of a refused callback would keep the queue's messages for good.
         await (await driver.subscribe(SubscriptionSpec(registration.queue, registration.group, GroupConfig()))).close()

@@ -139,29 +139,27 @@ def _authorized_group(request: Request) -> tuple[str, str]:
 
 ROUTES: list[Route] = tagged(
     "callbacks",
-    [
-        Route(
-            method="GET", path="/v1/callbacks", handler=list_all, answer=CallbackList,
-            summary="List callbacks of groups that the client may receive from",
-        ),
-        Route(
-            method="GET", path=CALLBACK, handler=describe, query=InNamespace, answer=CallbackView,
-            errors=(1400, 1403, 1404), summary="Describe the callback of a group, with its last failures",
-        ),
-        Route(
-            method="PUT", path=CALLBACK, handler=put, query=InNamespace, input=NewCallback, answer=CallbackView,
-            errors=(1400, 1403, 1404, 1415), summary="Post the messages of a group to a URL (callback)",
-            description="The response comes when the URL has answered a test request. An existing callback is "
-            "replaced, a missing group is created.",
-        ),
-        Route(
-            method="PATCH", path=CALLBACK, handler=change, query=InNamespace, input=CallbackChange,
-            answer=CallbackView, errors=(1400, 1403, 1404), summary="Pause or resume a callback",
-            description="Messages wait in the group meanwhile.",
-        ),
-        Route(
-            method="DELETE", path=CALLBACK, handler=delete, query=InNamespace, status=204, errors=(1400, 1403, 1404),
-            summary="Stop a callback; its group stays",
-        ),
-    ],
+    Route(
+        method="GET", path="/v1/callbacks", handler=list_all, answer=CallbackList,
+        summary="List callbacks of groups that the client may receive from",
+    ),
+    Route(
+        method="GET", path=CALLBACK, handler=describe, query=InNamespace, answer=CallbackView,
+        errors=(1400, 1403, 1404), summary="Describe the callback of a group, with its last failures",
+    ),
+    Route(
+        method="PUT", path=CALLBACK, handler=put, query=InNamespace, input=NewCallback, answer=CallbackView,
+        errors=(1400, 1403, 1404, 1415), summary="Post the messages of a group to a URL (callback)",
+        description="The response comes when the URL has answered a test request. An existing callback is "
+        "replaced, a missing group is created.",
+    ),
+    Route(
+        method="PATCH", path=CALLBACK, handler=change, query=InNamespace, input=CallbackChange,
+        answer=CallbackView, errors=(1400, 1403, 1404), summary="Pause or resume a callback",
+        description="Messages wait in the group meanwhile.",
+    ),
+    Route(
+        method="DELETE", path=CALLBACK, handler=delete, query=InNamespace, status=204, errors=(1400, 1403, 1404),
+        summary="Stop a callback; its group stays",
+    ),
 )  # fmt: skip

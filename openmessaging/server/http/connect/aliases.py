@@ -82,11 +82,8 @@ async def _task(request: Request) -> Any:
     for task in (await _status(request))["tasks"]:
         if request.params["task"] in (str(task["id"]), task["name"]):
             return task
-    raise error(
-        Code.DESTINATION_NOT_FOUND,
-        f"there is no task {request.params['task']:.80}",
-        next_step="See the connector's status",
-    )
+    reason = f"there is no task {request.params['task']:.80}"
+    raise error(Code.DESTINATION_NOT_FOUND, reason, next_step="See the connector's status")
 
 
 async def _restart_task(request: Request) -> None:
@@ -121,11 +118,8 @@ async def _create(request: Request) -> Response:
     await as_admin(request)
     new: _NewConnector = request.input
     if new.name in await _names(request):
-        raise error(
-            Code.DESTINATION_ALREADY_EXISTS,
-            f"the pipeline {new.name} exists",
-            next_step=f"PUT /connectors/{new.name}/config changes it",
-        )
+        reason = f"the pipeline {new.name} exists"
+        raise error(Code.DESTINATION_ALREADY_EXISTS, reason, next_step=f"PUT /connectors/{new.name}/config changes it")
     request.params["name"], request.input = new.name, new.config
     return await _configure(request)
 

@@ -39,11 +39,8 @@ class ConnectCluster:
             for each in filter(None, (self._other, self._state)):
                 await each.get_driver()
         except OMSRuntimeException as cause:
-            raise error(
-                Code.SERVICE_NOT_AVAILABLE,
-                f"the pipelines cannot be reached: {cause.reason}",
-                next_step=cause.next_step,
-            ) from cause
+            reason = f"the pipelines cannot be reached: {cause.reason}"
+            raise error(Code.SERVICE_NOT_AVAILABLE, reason, next_step=cause.next_step) from cause
         self._client = self._client or Connect(self._other or self._own, state=self._state)
         return self._client
 

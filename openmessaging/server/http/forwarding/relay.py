@@ -10,9 +10,8 @@ from typing import TYPE_CHECKING
 from openmessaging.endpoint.process_limits import full
 from openmessaging.server.http.forwarding.follower import Forwarder
 from openmessaging.server.http.forwarding.upstream import Streams, Upstream
-from openmessaging.server.http.problem import problem
 from openmessaging.server.http.protocol.flow_control import FlowControl
-from openmessaging.server.http.protocol.http1 import head_of
+from openmessaging.server.http.protocol.http1 import closing_problem
 from openmessaging.server.http.protocol.request import Request
 
 if TYPE_CHECKING:
@@ -33,16 +32,13 @@ class Relay(FlowControl):
         request: Request,
         any_node: bool,
     ) -> None:
-        self._listener = listener
-        self._limits = listener.app.limits
-        self._loop = asyncio.get_running_loop()
+        super().__init__(listener)
         self._forwarder = forwarder
         self._transport = transport
         self._request = request
         self._any_node = any_node
         self._received = bytearray()
         self._more = asyncio.Event()
-        self._paused = False
         self.deadline = math.inf
 
     def open(self, rest: bytes) -> None:
@@ -54,17 +50,14 @@ class Relay(FlowControl):
         """Keep bytes for the leader."""
         self._received += data
         self._more.set()
-        if len(self._received) > _PIECE_BYTES and not self._paused:
-            self._paused = True
-            self._transport.pause_reading()
+        if len(self._received) > _PIECE_BYTES:
+            self._pause()
 
     def _take(self) -> bytes:
         data = bytes(self._received)
         self._received.clear()
         self._more.clear()
-        if self._paused and not self._transport.is_closing():
-            self._paused = False
-            self._transport.resume_reading()
+        self._resume()
         return data
 
     def connection_lost(self, failure: Exception | None) -> None:  # noqa: ARG002 - the interface's
@@ -86,9 +79,7 @@ class Relay(FlowControl):
                 stack.callback(sockets.leave)
                 opened = await self._forwarder.reach(request, self._upgrade, any_node=self._any_node)
             except Exception as failure:
-                response = problem(failure)
-                assert isinstance(response.body, bytes)
-                self._transport.write(head_of(response, len(response.body), True) + response.body)
+                self._transport.write(closing_problem(failure))
                 self._transport.close()
                 return
             if opened is None:
@@ -131,7 +122,3 @@ class Relay(FlowControl):
     def drain(self) -> None:
         """Close, because this node stops. No close frame is sent, since the bytes may be in the middle of a frame."""
         self._transport.close()
-
-    def abort(self) -> None:
-        """Close immediately."""
-        self._transport.abort()

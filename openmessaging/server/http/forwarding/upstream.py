@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import ssl
 from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
 from typing import Self
 from urllib.parse import urlsplit
 
@@ -36,22 +37,17 @@ class EarlierRelease(Unreachable):
     """The leader takes no forwarded requests."""
 
 
+@dataclass(eq=False, repr=False)
 class Upstream:
-    """The leader of one term, at the base URL `url`. `tls` gives the context for each connection."""
+    """The leader of one term, at the base URL `url`. `_tls` gives the context for each connection."""
 
-    def __init__(
-        self,
-        to: Addressee,
-        url: str,
-        secret: bytes,
-        tls: Callable[[], ssl.SSLContext] | None,
-        session: aiohttp.ClientSession,
-    ) -> None:
-        self.to = to
-        self.url = url
-        self._secret = secret
-        self._tls = tls
-        self._session = session
+    to: Addressee
+    url: str
+    _secret: bytes
+    _tls: Callable[[], ssl.SSLContext] | None
+    _session: aiohttp.ClientSession
+
+    def __post_init__(self) -> None:
         self._checked = False
         self._waits = Waits()
 

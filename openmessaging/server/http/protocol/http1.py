@@ -45,9 +45,7 @@ class Http1(FlowControl):
     """One HTTP/1.1 connection."""
 
     def __init__(self, listener: HttpListener) -> None:
-        self._listener = listener
-        self._limits = listener.app.limits
-        self._loop = asyncio.get_running_loop()
+        super().__init__(listener)
         self._parser = httptools.HttpRequestParser(self)
         self._transport: asyncio.Transport = None  # type: ignore[assignment] # set once connected
         self._client = ""
@@ -76,7 +74,6 @@ class Http1(FlowControl):
         """Whether to close after the queued requests."""
         self._lingering = False
         self._streaming = False
-        self._paused = False
 
     # ---- transport callbacks -----------------------------------------------------------------------------------------
 
@@ -86,7 +83,7 @@ class Http1(FlowControl):
         self._client, self._scheme, self._peer = self._listener.about(self._transport)
         self.deadline = self._loop.time() + self._limits.head
         if not self._listener.admit(self):
-            self._write_problem(full(self._listener.connections))
+            self._transport.write(closing_problem(full(self._listener.connections)))
             self._transport.close()  # lingering would hold a descriptor
 
     def data_received(self, data: bytes) -> None:
@@ -213,13 +210,8 @@ class Http1(FlowControl):
             return  # read again, see `_parse`
         if headers.get("transfer-encoding", "chunked").lower() != "chunked":
             step = "Use Content-Encoding for a compressed body"
-            raise HttpError(
-                501,
-                Code.BAD_REQUEST,
-                "only the chunked transfer coding is supported",
-                next_step=step,
-                kind=ErrorKind.UNSUPPORTED,
-            )
+            reason = "only the chunked transfer coding is supported"
+            raise HttpError(501, Code.BAD_REQUEST, reason, next_step=step, kind=ErrorKind.UNSUPPORTED)
         host = headers.get("host")
         if (host is None and not http10) or (host is not None and "," in host):
             raise error(
@@ -231,13 +223,8 @@ class Http1(FlowControl):
         body = Body(self._limits.max_body_bytes, self._request_body)
         request = Request(method, target, headers, body, self._client, self._scheme, self._peer)
         if headers.get("content-length", "0").isdigit() and int(headers.get("content-length", 0)) > body.limit:
-            body.fail(
-                error(
-                    Code.MESSAGE_BODY_TOO_LARGE,
-                    f"the body has more than {body.limit:,} bytes",
-                    next_step="Send less at once",
-                )
-            )
+            reason = f"the body has more than {body.limit:,} bytes"
+            body.fail(error(Code.MESSAGE_BODY_TOO_LARGE, reason, next_step="Send less at once"))
         if upgrade:
             self._upgrade = request
             return
@@ -353,13 +340,8 @@ class Http1(FlowControl):
         elif self._task is not None:
             self._refused = failure
         if self._task is None:
-            self._write_problem(failure)
+            self._transport.write(closing_problem(failure))
             self._close(linger=True)
-
-    def _write_problem(self, failure: OMSRuntimeException) -> None:
-        response = problem(failure)
-        assert isinstance(response.body, bytes)
-        self._transport.write(head_of(response, len(response.body), True) + response.body)
 
     def _close(self, *, linger: bool = False) -> None:
         if not linger:
@@ -374,22 +356,12 @@ class Http1(FlowControl):
                 except OSError:  # the client has left
                     self._transport.abort()
 
-    def _pause(self) -> None:
-        if not self._paused and not self._transport.is_closing():
-            self._paused = True
-            self._transport.pause_reading()
-
     def _request_body(self) -> None:
         """Request more of the body for a waiting handler."""
         if self._continue:
             self._continue = False
             self._transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         self._resume()
-
-    def _resume(self) -> None:
-        if self._paused and not self._transport.is_closing():
-            self._paused = False
-            self._transport.resume_reading()
 
     def _upgraded(self, request: Request, rest: bytes) -> None:
         self._upgrade = None
@@ -420,10 +392,6 @@ class Http1(FlowControl):
         if self._task is None and not self._in_head:
             self._transport.close()
 
-    def abort(self) -> None:
-        """Close immediately."""
-        self._transport.abort()
-
 
 _STATUS_LINES = {status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n" for status in http.HTTPStatus}
 _date: tuple[int, str] = (0, "")
@@ -450,6 +418,13 @@ def head_of(response: Response, length: int | None, closing: bool) -> bytes:
     return "".join(lines).encode("latin-1", "replace")
 
 
+def closing_problem(failure: BaseException) -> bytes:
+    """Encode the whole response for an error after which the connection closes."""
+    response = problem(failure)
+    assert isinstance(response.body, bytes)
+    return head_of(response, len(response.body), True) + response.body
+
+
 def _is_for_websocket(headers: Mapping[str, str]) -> bool:
     """Whether an upgrade request is a WebSocket handshake, which has no body."""
     bare = "transfer-encoding" not in headers and headers.get("content-length", "0").strip("0") == ""
@@ -457,7 +432,5 @@ def _is_for_websocket(headers: Mapping[str, str]) -> bool:
 
 
 def _head_too_large(limit: int) -> OMSRuntimeException:
-    return error(
-        Code.MESSAGE_HEADER_TOO_LARGE,
-        f"the request line and headers have more than {limit:,} bytes, or {MAX_FIELDS} fields",
-    )
+    reason = f"the request line and headers have more than {limit:,} bytes, or {MAX_FIELDS} fields"
+    return error(Code.MESSAGE_HEADER_TOO_LARGE, reason)

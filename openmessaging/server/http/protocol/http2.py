@@ -48,9 +48,7 @@ class Http2(FlowControl):
     """One HTTP/2 connection."""
 
     def __init__(self, listener: HttpListener, transport: asyncio.Transport) -> None:
-        self._listener = listener
-        self._limits = listener.app.limits
-        self._loop = asyncio.get_running_loop()
+        super().__init__(listener)
         self._transport = transport
         self._client, self._scheme, self._peer = listener.about(transport)
         self._http = h2.connection.H2Connection(
@@ -338,7 +336,3 @@ class Http2(FlowControl):
     def _after_goaway(self) -> None:
         self._goaway_delivered = True
         self._update_deadline()
-
-    def abort(self) -> None:
-        """Close immediately."""
-        self._transport.abort()

@@ -272,12 +272,8 @@ def respond(request: Request, value: Any, status: int = 200, headers: list[tuple
 def too_large(limit: int) -> OMSRuntimeException:
     """The error for a body over a limit in bytes."""
     step = "Send less at once"
-    return error(
-        Code.MESSAGE_BODY_TOO_LARGE,
-        f"the body of the request has more than {limit:,} bytes",
-        next_step=step,
-        field="body",
-    )
+    reason = f"the body of the request has more than {limit:,} bytes"
+    return error(Code.MESSAGE_BODY_TOO_LARGE, reason, next_step=step, field="body")
 
 
 def invalid_body(reason: str) -> OMSRuntimeException:

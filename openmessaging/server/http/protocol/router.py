@@ -6,7 +6,7 @@ validated before its handler runs, so the document matches the behaviour.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import unquote
 
@@ -169,10 +169,8 @@ class Table:
         allowed = ", ".join(sorted({*node.routes, "OPTIONS", *(("HEAD",) if "GET" in node.routes else ())}))
         if method == "OPTIONS":
             return Response(204, [("allow", allowed)])
-        raise HttpError(
-            405, Code.BAD_REQUEST, f"{method:.20} is not allowed for {request.path:.200}", next_step=f"Use {allowed}",
-            headers=[("allow", allowed)],
-        )  # fmt: skip
+        reason = f"{method:.20} is not allowed for {request.path:.200}"
+        raise HttpError(405, Code.BAD_REQUEST, reason, next_step=f"Use {allowed}", headers=[("allow", allowed)])
 
 
 async def call(route: Route, request: Request) -> Response:
@@ -256,6 +254,6 @@ def _step(node: _Node, segment: str) -> _Node:
     return following
 
 
-def tagged(tag: str, routes: Sequence[Route]) -> list[Route]:
+def tagged(tag: str, *routes: Route) -> list[Route]:
     """Set the OpenAPI tag of routes."""
     return [msgspec.structs.replace(route, tag=tag) for route in routes]

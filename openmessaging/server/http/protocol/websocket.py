@@ -15,9 +15,9 @@ from wsproto.utilities import LocalProtocolError, RemoteProtocolError
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
 from openmessaging.server.http.forwarding import envelope
 from openmessaging.server.http.forwarding.leader import unwrapped
-from openmessaging.server.http.problem import HttpError, logger, problem
+from openmessaging.server.http.problem import HttpError, logger
 from openmessaging.server.http.protocol.flow_control import FlowControl
-from openmessaging.server.http.protocol.http1 import head_of
+from openmessaging.server.http.protocol.http1 import closing_problem, head_of
 from openmessaging.server.http.protocol.request import Request, Response
 
 if TYPE_CHECKING:
@@ -37,9 +37,7 @@ class WebSocket(FlowControl):
     """One WebSocket. Handlers use `receive`, `send`, `ready` and `close`; it closes when the handler returns."""
 
     def __init__(self, listener: HttpListener, transport: asyncio.Transport, request: Request) -> None:
-        self._listener = listener
-        self._limits = listener.app.limits
-        self._loop = asyncio.get_running_loop()
+        super().__init__(listener)
         self._transport = transport
         self.request = request
         self.subprotocol: str | None = None
@@ -53,7 +51,6 @@ class WebSocket(FlowControl):
         self._more: asyncio.Future[None] | None = None
         self._accepted = False
         self._closed = False
-        self._paused = False
         self._before: list[bytes] = []
         self._last_received = 0.0
         """Loop time of the last received data."""
@@ -78,9 +75,8 @@ class WebSocket(FlowControl):
             await self._more
         message = self._messages.popleft()
         self._unread -= len(message)
-        if self._paused and self._unread <= _UNREAD_BYTES // 2 and not self._transport.is_closing():
-            self._paused = False
-            self._transport.resume_reading()
+        if self._paused and self._unread <= _UNREAD_BYTES // 2:
+            self._resume()
         return message
 
     def send_nowait(self, message: str | bytes) -> None:
@@ -156,9 +152,7 @@ class WebSocket(FlowControl):
         try:
             route = await self._accept()
         except Exception as failure:
-            response = problem(failure)
-            assert isinstance(response.body, bytes)
-            self._transport.write(head_of(response, len(response.body), True) + response.body)
+            self._transport.write(closing_problem(failure))
             self._closed = True
             self._transport.close()
             return
@@ -185,12 +179,8 @@ class WebSocket(FlowControl):
         headers = request.headers
         route = app.socket_route(request)
         if route is None:
-            raise HttpError(
-                400,
-                Code.BAD_REQUEST,
-                f"there is no WebSocket endpoint at {request.path:.200}",
-                kind=ErrorKind.NOT_FOUND,
-            )
+            reason = f"there is no WebSocket endpoint at {request.path:.200}"
+            raise HttpError(400, Code.BAD_REQUEST, reason, kind=ErrorKind.NOT_FOUND)
         if headers.get("sec-websocket-version") != "13" or "sec-websocket-key" not in headers:
             reason = "no handshake of WebSocket version 13"
             raise HttpError(
@@ -238,9 +228,8 @@ class WebSocket(FlowControl):
                 self._pieces, self._size = [], 0
                 self._messages.append(whole)
                 self._unread += len(whole)
-                if self._unread > _UNREAD_BYTES and not self._paused:
-                    self._paused = True
-                    self._transport.pause_reading()
+                if self._unread > _UNREAD_BYTES:
+                    self._pause()
                 self._wake()
         elif isinstance(event, Ping):
             self._emit(event.response())
@@ -282,10 +271,6 @@ class WebSocket(FlowControl):
             self.close(GOING_AWAY, "the server is stopping")
         else:
             self._transport.close()
-
-    def abort(self) -> None:
-        """Close immediately."""
-        self._transport.abort()
 
 
 def _joined(pieces: list[str | bytes]) -> str | bytes:

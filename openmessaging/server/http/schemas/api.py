@@ -1,4 +1,4 @@
-"""What the registry's two REST APIs have in common."""
+"""Types and path parsing shared by the registry's two REST APIs."""
 
 from __future__ import annotations
 

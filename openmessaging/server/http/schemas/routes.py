@@ -13,14 +13,10 @@ from openmessaging.schemas.formats.limits import load_json
 from openmessaging.server.http.problem import HttpError, problem, status_of
 from openmessaging.server.http.protocol.request import JSON, Request, Response
 from openmessaging.server.http.protocol.router import MAX_JSON_BYTES, Route, converted
-from openmessaging.server.http.schemas.api import Api, Operation
+from openmessaging.server.http.schemas.api import Api, NoOptions, Operation
 from openmessaging.server.http.schemas.confluent import CONFLUENT
 from openmessaging.server.http.schemas.media import accepted, charset_of
 from openmessaging.server.http.schemas.openschema import OPENSCHEMA
-
-
-class _AnyQuery(msgspec.Struct):
-    """Lets every query pass until the API is known."""
 
 
 async def _at_root(choices: list[tuple[Api, Operation]], request: Request) -> Response:
@@ -133,7 +129,7 @@ def _routes() -> list[Route]:
                 path=path,
                 handler=serve,
                 summary="Schemas",
-                query=_AnyQuery,
+                query=NoOptions,  # every query passes until the API is known
                 repeats=True,
                 public=True,
                 hidden=True,
