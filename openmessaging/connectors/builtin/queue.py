@@ -170,7 +170,6 @@ def _classified() -> Iterator[None]:
     except OMSMessageFormatException as cause:
         raise ValueError(str(cause)) from cause
     except OMSRuntimeException as cause:
-        unreachable = cause.code == Code.CANNOT_BUILD_AN_ACCESS_POINT and not isinstance(
-            cause.__cause__, ImportError | None
-        )
+        has_tried = not isinstance(cause.__cause__, ImportError | None)
+        unreachable = cause.code == Code.CANNOT_BUILD_AN_ACCESS_POINT and has_tried
         raise (RetriableException if cause.retryable or unreachable else ConnectException)(str(cause)) from cause

@@ -216,10 +216,8 @@ class Remote:
     def beside(self, directory: str, prefixes: tuple[str, ...]) -> list[File]:
         """The files in a directory whose names start with one of the prefixes."""
         with suppress(FileNotFoundError, PermissionError), self._connected():
-            entries = {entry["name"]: entry for entry in self._system.ls(directory or "/", detail=True)}
-            return self._files(
-                {name: entries[name] for name in entries if name.rpartition("/")[2].startswith(prefixes)}
-            )
+            entries = self._system.ls(directory or "/", detail=True)
+            return self._files({it["name"]: it for it in entries if it["name"].rpartition("/")[2].startswith(prefixes)})
         return []
 
     def target(self, name: str) -> str:

@@ -146,15 +146,12 @@ class Readers:
     def _open(
         self, name: str, kind: Format, stream: IO[bytes], growing: bool, stored: Mapping[str, Any], stack: ExitStack
     ) -> Generator[None, None, Table | None]:
+        settings = self._settings_for(name)
         if kind == "xlsx":
             from openmessaging.connectors.builtin.files.excel.sheets import open_sheet
 
-            return open_sheet(stream, name, self._settings_for(name), stack)
-        return open_csv(
-            lambda: Text(decompressed(stream).read, name, self.encoding, growing=growing),
-            self._settings_for(name),
-            stored,
-        )
+            return open_sheet(stream, name, settings, stack)
+        return open_csv(lambda: Text(decompressed(stream).read, name, self.encoding, growing=growing), settings, stored)
 
     def _type_of(self, column: str) -> Settled | None:
         return Settled("string") if self.settings.all_text else self._types.settled.get(column)

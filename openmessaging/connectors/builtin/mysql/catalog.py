@@ -12,7 +12,7 @@ from openmessaging.connectors.builtin.mysql.images import Definition, RowDecoder
 from openmessaging.connectors.builtin.mysql.statements import has_cascade
 from openmessaging.connectors.builtin.mysql.tablemap import TableMap, Unreadable, parse, table_of
 from openmessaging.connectors.builtin.sql.cdc import copy_again
-from openmessaging.connectors.builtin.sql.database import Database, reflect
+from openmessaging.connectors.builtin.sql.database import Database, create_statement, reflect
 from openmessaging.connectors.interface import ConnectException
 
 log = logging.getLogger(__name__)
@@ -56,7 +56,7 @@ class Catalog:
         """Whether the table that has this one's name now has a foreign key that changes its rows."""
         with self._database.engine.connect() as connection:
             today = reflect(connection, table.schema, table.name)
-            return today is not None and has_cascade(_create_statement(connection, today))
+            return today is not None and has_cascade(create_statement(connection, today))
 
     def _charset(self, connection: sa.Connection, collation: int, table: str) -> charsets.Decode | None:
         if not self._collations:
@@ -83,7 +83,7 @@ def cascade_warning(table: str) -> str:
 
 def check_table(connection: sa.Connection, table: sa.Table, logs_cascades: bool) -> sa.Table:
     """A table with the columns that its log has. Raises ConnectException if its changes cannot be followed."""
-    statement = _create_statement(connection, table)
+    statement = create_statement(connection, table)
     if (row_end := _ROW_END.search(statement)) and row_end[3] != "timestamp":
         raise ConnectException(
             f"{table.fullname} is system-versioned by transaction ids, so MariaDB logs its changes as statements. "
@@ -120,13 +120,8 @@ def _unlogged(connection: sa.Connection, table: sa.Table) -> tuple[str, ...]:
     return tuple(connection.scalars(sa.text(_GENERATED), {"schema": table.schema, "name": str(table.name)}))
 
 
-def _create_statement(connection: sa.Connection, table: sa.Table) -> str:
-    name = connection.dialect.identifier_preparer.format_table(table)
-    return str(connection.exec_driver_sql(f"SHOW CREATE TABLE {name}").one()[1])
-
-
 def _definition(connection: sa.Connection, table: sa.Table) -> Definition:
-    found = _ROW_END.search(_create_statement(connection, table))
+    found = _ROW_END.search(create_statement(connection, table))
     return Definition(
         {str(column.name): column.type for column in table.columns},
         tuple(str(column.name) for column in table.primary_key),

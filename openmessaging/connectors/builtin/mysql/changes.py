@@ -232,13 +232,9 @@ class Changes:
                 if step.event.end > self.offset.event:
                     yield self._statement(step.event, commit, progress, removed), 0
             elif needed := [name for name in self._tables if self._is_needed(name, commit)]:
-                is_incident = step.event.type == INCIDENT
-                what = (
-                    "an incident: changes are missing"
-                    if is_incident
-                    else f"an event of the unknown type {step.event.type}"
-                )
-                raise self._lost(step.event, what, needed)
+                if step.event.type == INCIDENT:
+                    raise self._lost(step.event, "an incident: changes are missing", needed)
+                raise self._lost(step.event, f"an event of the unknown type {step.event.type}", needed)
 
     def _rows(self, step: Step, progress: _Progress) -> Piece:
         event, table = step.event, step.table

@@ -33,12 +33,9 @@ SKIPPED = -1
 QUERIES = frozenset({_QUERY, _LOAD_DATA, _COMPRESSED_QUERY})
 BEGINNINGS = frozenset({_GTID, _ANONYMOUS_GTID, _TAGGED_GTID, _MARIADB_GTID})
 """One of these starts each transaction, also on a server that does not use GTIDs."""
-_HARMLESS = frozenset({3, 5, 9, 11, 13, 14, 17, 28, 29, 36, 37, 160, 161, 163}) | {
-    FORMAT_DESCRIPTION,
-    HEARTBEAT,
-    PREVIOUS_GTIDS,
-    SKIPPED,
-}
+_HARMLESS = frozenset(
+    {3, 5, 9, 11, 13, 14, 17, 28, 29, 36, 37, 160, 161, 163, FORMAT_DESCRIPTION, HEARTBEAT, PREVIOUS_GTIDS, SKIPPED}
+)
 """The server's own bookkeeping, the text of statements whose rows follow, and the variables and files of others."""
 _ARTIFICIAL, _IGNORABLE = 0x20, 0x80
 _HEADER = struct.Struct("<IBIIIH")

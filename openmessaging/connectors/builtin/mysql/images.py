@@ -63,15 +63,11 @@ class RowDecoder:
             self._row_end = _IMPLICIT_PERIOD[1]
         if table.key == ["my_row_id"] and "my_row_id" in undeclared and not today.key:
             self._hidden += table.key  # a key that MySQL generated, and is set not to show
-        self._fields = fields = {
-            column.name: field_of(
-                column,
-                today.types.get(column.name),
-                decoders.get(column.collation),
-                Losses(f"{table.label}.{column.name}"),
-            )
-            for column in table.columns
-        }
+        fields = {}
+        for column in table.columns:
+            declared, losses = today.types.get(column.name), Losses(f"{table.label}.{column.name}")
+            fields[column.name] = field_of(column, declared, decoders.get(column.collation), losses)
+        self._fields = fields
         self._layouts: dict[bytes, _Layout] = {}
         self._documents = [column.name for column in table.columns if column.type is Type.JSON]
         columns = {name: (each.schema, each.convert) for name, each in fields.items() if name not in self._hidden}

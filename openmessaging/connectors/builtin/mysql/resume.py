@@ -182,10 +182,8 @@ def _obstacle(server: Server, gtids: str) -> str:
         is_kept = MySqlGtids(gtids).includes(server.value("@@global.gtid_purged"))
         return "" if is_kept else "this server's log no longer has all transactions since"
     # MariaDB checks a position itself, but passes over the domains that it has never seen.
-    logged, applied = server.value("@@global.gtid_binlog_pos"), server.value("@@global.gtid_slave_pos")
-    if not all(
-        each in MariaDbGtids(logged) or each in MariaDbGtids(applied) for each in MariaDbGtids(gtids).domains.values()
-    ):
+    logged, applied = (MariaDbGtids(server.value(f"@@global.gtid_{kind}_pos")) for kind in ("binlog", "slave"))
+    if not all(each in logged or each in applied for each in MariaDbGtids(gtids).domains.values()):
         return lacking
     try:
         with closing(server.read_after(gtids)) as events:

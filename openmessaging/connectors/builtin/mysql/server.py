@@ -13,7 +13,7 @@ import sqlalchemy as sa
 from openmessaging.connectors.builtin.mysql.events import FIRST_POSITION, Event, Unavailable, parse, skip_to
 from openmessaging.connectors.builtin.mysql.gtids import Gtids, MariaDbGtids, MySqlGtids
 from openmessaging.connectors.builtin.mysql.offsets import Position
-from openmessaging.connectors.builtin.sql.database import Database
+from openmessaging.connectors.builtin.sql.database import Database, error_code
 from openmessaging.connectors.interface import ConnectException, RetriableException
 
 log = logging.getLogger(__name__)
@@ -175,7 +175,7 @@ class Server:
             try:
                 return bool(connection.exec_driver_sql("SHOW ALL SLAVES STATUS").all())
             except sa.exc.OperationalError as cause:
-                if cause.orig is None or cause.orig.args[0] != _ACCESS_DENIED:
+                if error_code(cause.orig) != _ACCESS_DENIED:
                     raise
             # Without the right SLAVE MONITOR, it can be seen only while it replicates.
             return bool(connection.exec_driver_sql("SHOW GLOBAL STATUS LIKE 'Slaves_running'").one()[1] != "0")

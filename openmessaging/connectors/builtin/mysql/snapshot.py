@@ -11,6 +11,7 @@ from openmessaging.connectors.builtin.mysql.offsets import Offset, Position
 from openmessaging.connectors.builtin.mysql.resume import identified
 from openmessaging.connectors.builtin.mysql.server import Server
 from openmessaging.connectors.builtin.sql.cdc import Snapshot
+from openmessaging.connectors.builtin.sql.database import error_code
 from openmessaging.connectors.builtin.sql.reader import table_reader
 from openmessaging.connectors.interface import RetriableException
 
@@ -44,7 +45,7 @@ def open_snapshot(
         try:
             yield Snapshot(position.stored(), {name: table_reader(connection, tables[name]) for name in names})
         except sa.exc.DBAPIError as cause:
-            if _code(cause) == _DEFINITION_CHANGED:
+            if error_code(cause.orig) == _DEFINITION_CHANGED:
                 raise RetriableException("A table was altered while its snapshot began") from None
             raise
 
@@ -73,7 +74,7 @@ def _locked(server: Server, tables: list[sa.Table]) -> Iterator[None]:
                 try:
                     lockers.append(stack.enter_context(server.database.engine.connect()))
                 except sa.exc.OperationalError as cause:
-                    if not lockers or _code(cause) not in _NO_CONNECTION_LEFT:
+                    if not lockers or error_code(cause.orig) not in _NO_CONNECTION_LEFT:
                         raise
                     break
                 server.check_identity(lockers[-1])
@@ -98,13 +99,9 @@ def _lock(shares: Sequence[tuple[sa.Connection, Sequence[sa.Table]]]) -> int | N
         try:
             locker.exec_driver_sql("LOCK TABLES " + ", ".join(f"{quote(table)} READ" for table in tables))
         except sa.exc.OperationalError as cause:
-            if _code(cause) != _TIMED_OUT:
+            if error_code(cause.orig) != _TIMED_OUT:
                 raise
             for holder, _ in shares[:number]:
                 holder.exec_driver_sql("UNLOCK TABLES")
             return number
     return None
-
-
-def _code(cause: sa.exc.DBAPIError) -> object:
-    return cause.orig.args[0] if cause.orig and cause.orig.args else None

@@ -125,12 +125,8 @@ class Cursor:
 def table_of(body: bytes) -> tuple[int, str, str]:
     """The table id, database and table of an event, which is given without its common header and its checksum."""
     second = 10 + body[8]
-    name = body[second + 1 : second + 1 + body[second]]
-    return (
-        int.from_bytes(body[:6], "little"),
-        body[9 : second - 1].decode(errors="replace"),
-        name.decode(errors="replace"),
-    )
+    database, name = body[9 : second - 1], body[second + 1 : second + 1 + body[second]]
+    return int.from_bytes(body[:6], "little"), database.decode(errors="replace"), name.decode(errors="replace")
 
 
 def parse(body: bytes, is_mariadb: bool) -> TableMap:

@@ -72,7 +72,7 @@ class _Reader(BytesIO):
 
 
 def decode(payload: bytes) -> list[Begin | Commit | Relation | Change]:
-    """What a message says. A truncate may name several tables; types and origins are of no use here."""
+    """Parse a message. A truncate may name several tables; types and origins are of no use here."""
     reader = _Reader(payload)
     number, name = reader.number, reader.name
     match kind := reader.read(1):

@@ -9,11 +9,11 @@ import sqlalchemy as sa
 from psycopg2 import extensions
 from sqlalchemy.dialects.postgresql.base import PGDialect
 
+from openmessaging.connectors.builtin.postgres.tables import AS_TEXT
 from openmessaging.connectors.builtin.sql.order import POSTGRES_ORDERS, Mark, column_named
 from openmessaging.connectors.builtin.sql.reader import Rows, TableReader, padded, without_padding
 from openmessaging.connectors.builtin.sql.rows import BATCH, RowFormat
 
-_AS_TEXT = extensions.new_type(tuple(extensions.string_types), "TEXT", lambda text, _: text)
 _DIALECT = PGDialect(paramstyle="named")  # type: ignore[no-untyped-call]  # which leaves a % as it is
 
 
@@ -28,7 +28,7 @@ def table_reader(cursor: Any, table: str, oid: int, form: RowFormat, condition: 
 
     def read(after: Mark | None) -> Generator[Rows]:
         rows = cursor.connection.cursor()
-        extensions.register_type(_AS_TEXT, rows)
+        extensions.register_type(AS_TEXT, rows)
         values = [column_named(name).label(f"oms_{number}") for number, name in enumerate(form.columns)]
         # A colon would start a parameter.
         statement = sa.select(*values).select_from(sa.text(table.replace(":", r"\:")))

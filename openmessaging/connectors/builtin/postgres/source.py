@@ -131,12 +131,7 @@ def changes(
 
 
 def _backlog(
-    context: Context,
-    *,
-    url: str,
-    password: Secret | None = None,
-    slot: str | None = None,
-    **_: Any,
+    context: Context, *, url: str, password: Secret | None = None, slot: str | None = None, **_: Any
 ) -> Backlog:
     """The WAL after the committed offset, and the WAL that the slot keeps."""
     database = _database(url, password)

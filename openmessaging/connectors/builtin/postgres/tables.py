@@ -19,7 +19,7 @@ from openmessaging.connectors.captured import TEXT_TYPES
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.records.compact import pack
 
-_AS_TEXT = extensions.new_type(tuple(extensions.string_types), "TEXT", lambda text, _: text)
+AS_TEXT = extensions.new_type(tuple(extensions.string_types), "TEXT", lambda text, _: text)
 _TEXT_OIDS = 19, 25, 1043
 """name, text and varchar."""
 _ONE_CHARACTER = 1042, 5
@@ -85,7 +85,7 @@ def read_current(cursor: Any, table: Table, columns: Sequence[str], key: Row, xi
     """Read some columns of a row as they are now, after the transaction `xid`; nothing if the row is gone."""
     wait_until_visible(cursor, xid)
     rows = cursor.connection.cursor()
-    extensions.register_type(_AS_TEXT, rows)
+    extensions.register_type(AS_TEXT, rows)
     condition = " AND ".join(f"{quote(name)} = {rows.mogrify('%s', [value]).decode()}" for name, value in key.items())
     try:
         found = select(rows, _query(table, columns, condition))

@@ -194,8 +194,7 @@ class Watch:
         for name in [name for name, (end, _, _) in self._pending.items() if end <= lsn]:
             _, table, publication = self._pending.pop(name)
             old, new = self._known[name], define(table, publication)
-            new.truncated_by, new.differs = old.truncated_by, old.differs
-            new.first_width = old.first_width
+            new.truncated_by, new.differs, new.first_width = old.truncated_by, old.differs, old.first_width
             if new != old:
                 new.first_width = self.first_width(name)
                 self._known[name] = new

@@ -1,4 +1,4 @@
-"""What change data capture does alike on every database: snapshots that survive a crash, and changes as records."""
+"""Change data capture, as shared by all databases: snapshots that survive a crash, and changes as records."""
 
 from __future__ import annotations
 

@@ -11,6 +11,7 @@ from sqlalchemy.dialects import mysql
 from openmessaging.connectors.builtin.sql import pgtext
 from openmessaging.connectors.builtin.sql.database import MYSQL
 from openmessaging.connectors.builtin.sql.losses import Losses
+from openmessaging.connectors.builtin.sql.order import column_named
 from openmessaging.connectors.builtin.sql.types import (
     ColumnType,
     Vector,
@@ -47,7 +48,7 @@ def describe(
 
     With `only`, the user needs no right to read the other columns.
     """
-    named: list[Any] = [sa.column(sa.quoted_name(it.name, quote=True)) for it in source.c if it.name in (only or ())]
+    named: list[Any] = [column_named(it.name) for it in source.c if it.name in (only or ())]
     with connection.execute(sa.select(*named or [sa.text("*")]).select_from(source).where(sa.false())) as result:
         described: list[tuple[str, Any]] = list(zip(result.keys(), result.cursor.description, strict=True))
     if connection.dialect.name in MYSQL and isinstance(source, sa.Table):
@@ -59,7 +60,7 @@ def describe(
             raise ConnectException(f"The query has two columns named {name!r}. Rename one with AS")
         label = f"{source.fullname}.{name}" if isinstance(source, sa.Table) else f"The query's column {name}"
         # An expression without a type, so that a value that cannot be read fails its row instead of the fetch.
-        column: _Expression = sa.column(sa.quoted_name(name, quote=True))
+        column: _Expression = column_named(name)
         if connection.dialect.name == "postgresql":
             schema = schema_of_oid(description[1], description[4], description[5])
             expression, convert = _of_postgres(column, schema, label)

@@ -183,8 +183,9 @@ class Database:
         driver = self.engine.dialect.loaded_dbapi
         if isinstance(cause, driver.DataError | driver.IntegrityError) or not isinstance(cause, driver.Error):
             return "row"
+        code = error_code(cause)
         if self.dialect == "postgresql":
-            if isinstance(code := error_code(cause), str):
+            if isinstance(code, str):
                 if code.startswith(_POSTGRES_DOWN):
                     return "down"
                 return "row" if code.startswith(_POSTGRES_ROW) else "settings"
@@ -192,12 +193,10 @@ class Database:
                 return "settings"
             return "row" if isinstance(cause, driver.ProgrammingError) else "down"
         if self.dialect == "mysql":
-            code = error_code(cause)
             if re.search(r"\[SSL: \w*(CERTIFICATE|UNKNOWN_CA)", str(cause)):  # its code is that of a lost connection
                 return "settings"
             return "down" if code in _MYSQL_DOWN else "row" if code in _MYSQL_ROW or code is None else "settings"
         if self.dialect == "sqlite":
-            code = error_code(cause)
             return "row" if not isinstance(code, int) else "down" if code & 0xFF in _SQLITE_DOWN else "settings"
         return "down" if isinstance(cause, driver.OperationalError | driver.InterfaceError) else "settings"
 
@@ -242,6 +241,12 @@ def split_name(name: str) -> tuple[str | None, str]:
     return (schema, table) if dot else (None, name)
 
 
+def create_statement(connection: sa.Connection, table: sa.Table) -> str:
+    """The CREATE TABLE statement of a table in MySQL or MariaDB."""
+    name = connection.dialect.identifier_preparer.format_table(table)
+    return str(connection.exec_driver_sql(f"SHOW CREATE TABLE {name}").one()[1])
+
+
 def reflect(connection: sa.Connection, schema: str | None, name: str) -> sa.Table | None:
     """Read the definition of a table or view; None if there is none."""
     metadata = sa.MetaData()
@@ -254,8 +259,7 @@ def reflect(connection: sa.Connection, schema: str | None, name: str) -> sa.Tabl
         return None
     if getattr(connection.dialect, "is_mariadb", False):
         # MariaDB's JSON is text with a check.
-        quoted = connection.dialect.identifier_preparer.format_table(table)
-        definition = connection.exec_driver_sql(f"SHOW CREATE TABLE {quoted}").one()[1]
+        definition = create_statement(connection, table)
         for column in table.columns:
             if f"CHECK (json_valid(`{column.name}`))" in definition:
                 column.type = sa.JSON()

@@ -305,9 +305,9 @@ def _uuid(value: Any) -> str:
 
 
 def _vector(value: Any) -> bytes:
-    return (
-        b"".join(struct.pack("<f", to_float32(item)) for item in value) if isinstance(value, list) else to_bytes(value)
-    )
+    if isinstance(value, list):
+        return b"".join(struct.pack("<f", to_float32(item)) for item in value)
+    return to_bytes(value)
 
 
 def _duration(places: int, value: Any) -> str:

@@ -163,7 +163,7 @@ class SqlSink:
             self._tables.check_types(name, records[-1])
 
     def _statement(self, name: TableName, record: Record) -> tuple[TableName, str, Sequence[str], object]:
-        """What consecutive records must share to be written by one statement."""
+        """A record's grouping key. Consecutive records with the same one are written by one statement."""
         key = self._key_of(name, record)
         if key and self._is_keyless_change(record):
             return name, "change", key, None

@@ -9,7 +9,7 @@ from typing import Any
 from uuid import UUID
 
 from openmessaging.connectors.builtin.sql.definition import Definition
-from openmessaging.connectors.builtin.sql.naming import TableName
+from openmessaging.connectors.builtin.sql.naming import TableName, label
 from openmessaging.connectors.builtin.sql.sink import SqlSink
 from openmessaging.connectors.builtin.sql.types import schema_of_values
 from openmessaging.connectors.builtin.sql.values import Row
@@ -29,7 +29,7 @@ class Copy:
     def __init__(
         self, number: int, sink_name: str, sink: SqlSink, name: TableName, ignore: Collection[str], utc: bool
     ) -> None:
-        self.number, self.sink_name, self.label = number, sink_name, ".".join(filter(None, name))
+        self.number, self.sink_name, self.label = number, sink_name, label(name)
         self._sink, self._name, self._ignore, self._utc = sink, name, ignore, utc
         self.origins: list[Origin] = []
         self.counts = [0, 0]

@@ -29,10 +29,8 @@ _RANGE = re.compile(rb"""mergeCell\s+ref=["']([A-Z]{1,3})(\d{1,7}):([A-Z]{1,3})(
 _FORMATS = {
     **dict.fromkeys((14, 15, 16, 17, *range(27, 32), 34, 35, 36, *range(50, 59), 71, 72, 73, 74, 81), "d"),
     **dict.fromkeys((18, 19, 20, 21, 32, 33, 45, 47, 75, 76, 78, 80), "h"),
-    22: "d h",
-    77: "d h",
-    46: "[h]",
-    79: "[h]",
+    **dict.fromkeys((22, 77), "d h"),
+    **dict.fromkeys((46, 79), "[h]"),
 }
 """Excel's built-in number formats that affect a value, among them those of East Asia and Thailand."""
 Attributes = dict[str, str]

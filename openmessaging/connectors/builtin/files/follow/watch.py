@@ -69,11 +69,10 @@ class Watch:
     def __post_init__(self) -> None:
         self._context, self._location = self.reader.context, self.reader.location
         self._offsets = self.reader.offsets
-        self._offsets.update(
-            (name, offset) for name, offset in self._context.offsets.items() if isinstance(offset, dict)
-        )
-        for name in [name for name, offset in self._offsets.items() if not isinstance(offset.get("records"), int)]:
-            del self._offsets[name]  # the readers' own, or one that is refused when its file is listed
+        for name, offset in self._context.offsets.items():
+            # Any other is the readers' own, or is refused when its file is listed.
+            if isinstance(offset, dict) and isinstance(offset.get("records"), int):
+                self._offsets[name] = offset
         self._renames = Renames(self.reader, self._owns)
         self._root = re.split(r"/[^/]*[*?\[]", self._location.path)[0]
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from msgspec.structs import replace
@@ -13,29 +13,21 @@ from openmessaging.records.record import Field, FieldType, Schema
 _Convert = Callable[[Any], Any]
 
 
-class Intervals:
-    """The `schema` of a file's rows with text for intervals, and the function `convert` that gives a row this text.
+def with_text(schema: Schema, marks: Iterator[bool]) -> tuple[Schema, _Convert]:
+    """The schema with text for the bytes of intervals, and the function that gives a value this text.
 
-    Args:
-        stored: the schema in which they are bytes.
-        marks: for each of the file's columns, nested ones in their order, whether it is an interval.
+    `marks` says for each of the file's columns, nested ones in their order, whether it is an interval.
     """
-
-    def __init__(self, stored: Schema, marks: Iterable[bool]) -> None:
-        self.schema, self.convert = _with_text(stored, iter(marks))
-
-
-def _with_text(schema: Schema, marks: Iterator[bool]) -> tuple[Schema, _Convert]:
     if schema.fields:
-        parts = {field.name: _with_text(field.schema, marks) for field in schema.fields}
+        parts = {field.name: with_text(field.schema, marks) for field in schema.fields}
         fields = tuple(Field(name, part) for name, (part, _) in parts.items())
         return replace(schema, fields=fields), lambda row: row and {name: parts[name][1](row[name]) for name in row}
     if schema.key_schema and schema.value_schema:
-        (keys, key), (values, value) = _with_text(schema.key_schema, marks), _with_text(schema.value_schema, marks)
+        (keys, key), (values, value) = with_text(schema.key_schema, marks), with_text(schema.value_schema, marks)
         schema = replace(schema, key_schema=keys, value_schema=values)
         return schema, lambda pairs: pairs and {key(each): value(pairs[each]) for each in pairs}
     if schema.value_schema:
-        values, value = _with_text(schema.value_schema, marks)
+        values, value = with_text(schema.value_schema, marks)
         return replace(schema, value_schema=values), lambda items: items and list(map(value, items))
     if next(marks, False) and schema.field_type == "bytes":
         return Schema(FieldType.STRING), lambda stored: stored and _text(stored)

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import IO, Any
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 
 from openmessaging.connectors.builtin.files.formats import MAX_RECORD_BYTES, Entry, Unreadable, decompressed
-from openmessaging.connectors.builtin.files.parquet.intervals import Intervals
+from openmessaging.connectors.builtin.files.parquet.intervals import with_text
 from openmessaging.connectors.builtin.files.parquet.pages import weigh
 from openmessaging.connectors.interface import BadRecord, ConnectException
 from openmessaging.records.arrow import from_arrow, in_microseconds, needs_parsing, to_values
@@ -51,9 +51,9 @@ class _Reader:
         if twice := [each for each in stored.names if len(stored.get_all_field_indices(each)) > 1]:
             raise Unreadable(f"has two columns named {twice[0]!r}. Write it again with one of them renamed")
         self._schema = from_arrow(pa.struct(stored), null=NO_VALUES)
-        self._intervals = None
+        self._convert: Callable[[Any], Any] | None = None
         if any(marks := [column.converted_type == "INTERVAL" for column in self.parquet.schema]):
-            self._intervals = Intervals(self._schema, marks)
+            self._schema, self._convert = with_text(self._schema, iter(marks))
         self._texts = [field.name for field in stored if field.type == pa.json_()]
         self._parsed = [field.name for field in stored if needs_parsing(field.type)]
         self._fine = [field.name for field in stored if in_microseconds(field.type) != field.type]
@@ -84,12 +84,10 @@ class _Reader:
         """The batch size for a row group, in rows. Refuses one that cannot be read in bounded memory."""
         group, weights, stored = self.parquet.metadata.row_group(index), {}, 0
         for number in range(group.num_columns):
-            chunk = group.column(number)
+            chunk, column = group.column(number), self.parquet.schema.column(number)
             stored += chunk.total_compressed_size
             try:
-                weights[chunk.path_in_schema] = weigh(
-                    self._file, chunk, self.parquet.schema.column(number), group.num_rows
-                )
+                weights[chunk.path_in_schema] = weigh(self._file, chunk, column, group.num_rows)
             except ValueError as error:
                 raise self._damaged(chunk.path_in_schema, error) from None
         needs = {name: weight.pages + weight.total // max(group.num_rows, 1) for name, weight in weights.items()}
@@ -108,11 +106,8 @@ class _Reader:
         try:
             yield from self.parquet.iter_batches(size, [group], use_threads=False)
         except (pa.ArrowInvalid, OSError) as error:
-            if (
-                type(error) not in (pa.ArrowInvalid, OSError)
-                or getattr(error, "errno", None)
-                or not _DAMAGE.search(str(error))
-            ):
+            is_of_arrow = type(error) in (pa.ArrowInvalid, OSError) and not getattr(error, "errno", None)
+            if not (is_of_arrow and _DAMAGE.search(str(error))):
                 raise
             for name in self.parquet.schema_arrow.names:
                 try:
@@ -202,9 +197,7 @@ class _Reader:
 
     def _record(self, row: dict[str, Any]) -> Record:
         """The record of a row whose bytes for the checksum have been taken."""
-        if self._intervals:
-            return Record(self._intervals.convert(row), schema=self._intervals.schema)
-        return Record(row, schema=self._schema)
+        return Record(self._convert(row) if self._convert else row, schema=self._schema)
 
     def _place(self, index: int, column: str) -> str:
         return f"{self._name}, row {self._done + index + 1}, column {column}"
