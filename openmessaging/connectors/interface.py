@@ -1,4 +1,4 @@
-"""What a source, a transform and a sink are.
+"""The interfaces of sources, transforms and sinks.
 
 Each is a plain function or class. Its keyword-only parameters are its settings, checked by their annotations.
 
@@ -32,7 +32,7 @@ Secret = Annotated[str, "secret"]
 
 @dataclass(kw_only=True)
 class Context:
-    """What a source or sink knows about the task that runs it."""
+    """The state of the task that runs a source or sink."""
 
     pipeline: str = "test"
     task: int = 0

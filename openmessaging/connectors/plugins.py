@@ -270,9 +270,8 @@ def _import(module: str, directory: str | None) -> ModuleType:
         sys.path.append(directory)  # last, so that a user's queue.py does not replace Python's
     top = module.partition(".")[0]
     beside = PathFinder.find_spec(top, [directory])
-    if beside is None or beside.origin is None:
-        return _import_alone(module)
-    if getattr(importlib.util.find_spec(top), "origin", None) == beside.origin:
+    origin = beside.origin if beside else None
+    if origin is None or getattr(importlib.util.find_spec(top), "origin", None) == origin:
         return _import_alone(module)
     # The name is taken, perhaps by the steps.py of another pipeline, so the directory becomes a package.
     spec = ModuleSpec(f"_pipeline_{hashlib.sha256(ascii(directory).encode()).hexdigest()[:12]}", None)

@@ -57,11 +57,8 @@ def plan(
         _check_targets(pipeline, [name for name in known if offsets[prefix + name] or name in chosen], chosen, ordered)
     elif len(known) > 1 and not (ordered and len(chosen) == len(known)):
         step = "Name its file instead, which tells whether tables share a target"
-        raise error(
-            Code.DESTINATION_ALREADY_EXISTS,
-            f"{pipeline.name} was started by `oms connect run`, which stores no settings",
-            next_step=step,
-        )
+        reason = f"{pipeline.name} was started by `oms connect run`, which stores no settings"
+        raise error(Code.DESTINATION_ALREADY_EXISTS, reason, next_step=step)
     changes: dict[str, Any] = dict.fromkeys(offsets if tables is None else ())
     return chosen, changes | {prefix + name: {RECOPY: True} for name in chosen}
 

@@ -1,4 +1,4 @@
-"""What all converters share: how everything but a record's data becomes the key and properties of a message."""
+"""The base class of converters, which maps all of a record but its data to a message's key and properties."""
 
 from __future__ import annotations
 

@@ -152,9 +152,10 @@ class _Registered(Converter):
 
     async def _fetch_latest(self, queue: str) -> None:
         """Start inference from what is registered, so that a restart does not forget fields and their types."""
+        subject = self._subject_of(queue)
         with _registry_errors(of_record=False):
             try:
-                latest = await self._open(self._subject_of(queue))
+                latest = await self._open(subject)
             except schemas.RegistryError as failure:
                 if not failure.missing:
                     raise
@@ -162,14 +163,10 @@ class _Registered(Converter):
                 return
         parsed = latest.schema
         if parsed.format != self.format:
-            raise ConnectException(
-                f"{self._subject_of(queue)} holds {parsed.format}. Change `converter` or its `subject`"
-            )
+            raise ConnectException(f"{subject} holds {parsed.format}. Change `converter` or its `subject`")
         if parsed.flaws and self.format == "JSON":
             reason = next(iter(parsed.flaws.values())).reason
-            raise ConnectException(
-                f"no types can be taken from {self._subject_of(queue)}: {reason}. Set `schema: latest`"
-            )
+            raise ConnectException(f"no types can be taken from {subject}: {reason}. Set `schema: latest`")
         schema = _mapped(parsed).schema if self.format == "AVRO" else from_json_schema(json.loads(parsed.definition))
         self._inferred[queue] = schema
         self._serializers[queue, self._derive(schema)] = latest
@@ -216,11 +213,8 @@ def _mapped(schema: formats.Schema) -> Mapped:
 @per_schema
 def _for_changes(schema: Schema) -> Schema:
     """A schema whose fields are all optional, because a captured change may leave out any of them."""
-    return (
-        with_fields(schema, {field.name: nullable(field.schema) for field in schema.fields})
-        if schema.fields
-        else schema
-    )
+    fields = {field.name: nullable(field.schema) for field in schema.fields}
+    return with_fields(schema, fields) if fields else schema
 
 
 @contextmanager
@@ -232,9 +226,8 @@ def _registry_errors(*, of_record: bool) -> Iterator[None]:
         if cause.retryable:
             raise RetriableException(f"the schema registry is unavailable: {_reason(cause)}") from cause
         refused = isinstance(cause, OMSMessageFormatException) or getattr(cause, "error_code", 0) in (409, 40901)
-        raise (ValueError if of_record and refused else ConnectException)(
-            f"schema registry: {_reason(cause)}"
-        ) from cause
+        kind = ValueError if of_record and refused else ConnectException
+        raise kind(f"schema registry: {_reason(cause)}") from cause
 
 
 def _reason(error: OMSRuntimeException) -> str:

@@ -102,11 +102,8 @@ class SchemaBuilder:
     @classmethod
     def map(cls, key_schema: Schema, value_schema: Schema) -> Self:
         """A dict."""
-        return (
-            cls(FieldType.MAP)
-            ._set("key_schema", _require_schema(key_schema))
-            ._set("value_schema", _require_schema(value_schema))
-        )
+        keys, values = _require_schema(key_schema), _require_schema(value_schema)
+        return cls(FieldType.MAP)._set("key_schema", keys)._set("value_schema", values)
 
     def name(self, name: str) -> Self:
         """Set the name."""

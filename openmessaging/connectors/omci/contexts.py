@@ -1,4 +1,4 @@
-"""What the worker offers to OMCI's connectors and tasks. Every method may be called from any thread."""
+"""The contexts that the worker gives to OMCI's connectors and tasks. Every method may be called from any thread."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ class ErrorRecordReporter:
 
 
 class TaskContext:
-    """What source and sink tasks know about themselves."""
+    """The names and the configuration of a source or sink task."""
 
     def __init__(self, context: Context, config: KeyValue) -> None:
         self._context, self._config = context, config

@@ -130,9 +130,8 @@ def check_sink(
 
 def _bind(kind: Kind, target: Any, settings: Mapping[str, Any] | None) -> Any:
     name = getattr(target, "__name__", kind)
-    return (plugins.find(kind, target) if isinstance(target, str) else plugins.wrap(kind, name, target)).bind(
-        settings or {}
-    )
+    plugin = plugins.find(kind, target) if isinstance(target, str) else plugins.wrap(kind, name, target)
+    return plugin.bind(settings or {})
 
 
 def _batch(records: Iterable[Any]) -> list[Record]:

@@ -111,12 +111,7 @@ def _converter(config: Config, default: str | None, *, writes: bool) -> Settings
         own.refuse("auto.register.schemas", "the subject's latest version is written, not the one that matches")
     elif not latest and kind == "avro":
         config.notes.append("Avro records get other names. For a subject that exists, set `schema: latest`")
-    return given(
-        type=kind,
-        **_registry(own),
-        framing="confluent",
-        schema="latest" if latest or not registers else None,
-    )
+    return given(type=kind, **_registry(own), framing="confluent", schema="latest" if latest or not registers else None)
 
 
 def _registry(config: Config) -> Settings:

@@ -84,9 +84,8 @@ class Connect:
         if old is not None and not old.standalone:
             before = Pipeline.from_dict(old.definition)
             same = [task for task in config.revisions if _part(before, task) == _part(pipeline, task)]
-            config = Config(
-                config.definition, config.revisions | {task: old.revisions[task] for task in same}, old.paused
-            )
+            kept = {task: old.revisions[task] for task in same}
+            config = Config(config.definition, config.revisions | kept, old.paused)
         await self._save(pipeline.name, config)
         return before
 
@@ -144,11 +143,8 @@ class Connect:
         tasks = {each.id: each for each in (await self.status(name)).tasks}
         if task is not None and task not in tasks:
             raise error(Code.DESTINATION_NOT_FOUND, unknown("task", task, tasks))
-        chosen = [
-            key
-            for key, each in tasks.items()
-            if task in (None, key) and (each.state is State.FAILED or not only_failed)
-        ]
+        named = list(tasks) if task is None else [task]
+        chosen = [key for key in named if tasks[key].state is State.FAILED or not only_failed]
         await self._save(name, replace(config, revisions=config.revisions | _revised(chosen)))
         return chosen
 
@@ -272,11 +268,8 @@ class Connect:
         config = _find(self._store.pipelines(), name)
         if config.standalone:
             step = "Name its file, or hand it to the workers with `oms connect apply`"
-            raise error(
-                Code.DESTINATION_ALREADY_EXISTS,
-                f"{name} was started by `oms connect run`, and is not applied",
-                next_step=step,
-            )
+            reason = f"{name} was started by `oms connect run`, and is not applied"
+            raise error(Code.DESTINATION_ALREADY_EXISTS, reason, next_step=step)
         return config
 
     async def _save(self, name: str, config: Config) -> None:
@@ -319,16 +312,12 @@ class Connect:
         """Wait until the tasks of a paused pipeline have ended. Raises 1406 for one that is not paused."""
         config, attempts = store.pipelines().get(name), Attempts(2 * GRACE, longest=self._intervals.heartbeat / 10)
         if config is not None and not config.standalone and not config.paused:
-            raise error(
-                Code.DESTINATION_ALREADY_EXISTS,
-                f"{name} is not paused",
-                next_step=f"First run `oms connect pause {name}`",
-            )
+            step = f"First run `oms connect pause {name}`"
+            raise error(Code.DESTINATION_ALREADY_EXISTS, f"{name} is not paused", next_step=step)
         while owners := [worker for key, worker in self._owners(store).items() if key.startswith(f"{name}/")]:
             if (config is not None and config.standalone) or not await attempts.pause():
-                raise error(
-                    Code.DESTINATION_ALREADY_EXISTS, f"{name} is running in {owners[0]}", next_step="Stop it first"
-                )
+                step = "Stop it first"
+                raise error(Code.DESTINATION_ALREADY_EXISTS, f"{name} is running in {owners[0]}", next_step=step)
             await store.statuses.refresh()
 
     async def _has_one_partition(self, pipeline: Pipeline) -> bool:
@@ -358,18 +347,14 @@ class Connect:
             await store.offsets.put(offset_entries(name, offsets))
         config = store.pipelines().get(name)
         if config is not None and not config.standalone:  # a source that had finished has input again
-            await self._save(
-                name, replace(config, revisions=config.revisions | _revised(filter(queues.is_source, config.revisions)))
-            )
+            sources = filter(queues.is_source, config.revisions)
+            await self._save(name, replace(config, revisions=config.revisions | _revised(sources)))
 
 
 def _find(configs: dict[str, Config], name: str) -> Config:
     if name not in configs:
-        raise error(
-            Code.DESTINATION_NOT_FOUND,
-            f"there is no pipeline {name!r}",
-            next_step="`oms connect list` shows the pipelines",
-        )
+        step = "`oms connect list` shows the pipelines"
+        raise error(Code.DESTINATION_NOT_FOUND, f"there is no pipeline {name!r}", next_step=step)
     return configs[name]
 
 
@@ -377,9 +362,8 @@ def _check_parts(pipeline: Pipeline, names: list[str]) -> None:
     known = [*([queues.SOURCE] if pipeline.source else []), *pipeline.sinks]
     for name in names:
         if name not in known:
-            raise error(
-                Code.DESTINATION_NOT_FOUND, f"{pipeline.name} has no {name!r}", next_step=f"It has: {', '.join(known)}"
-            )
+            step = f"It has: {', '.join(known)}"
+            raise error(Code.DESTINATION_NOT_FOUND, f"{pipeline.name} has no {name!r}", next_step=step)
 
 
 def _revised(tasks: Iterable[str]) -> dict[str, str]:
@@ -387,7 +371,7 @@ def _revised(tasks: Iterable[str]) -> dict[str, str]:
 
 
 def _part(pipeline: Pipeline, task: str) -> bytes:
-    """What a task depends on."""
+    """The parts of a pipeline whose change restarts a task, as JSON."""
     if queues.is_source(task):
         own: object = (pipeline.source, pipeline.transforms, pipeline.queue)
     else:

@@ -8,6 +8,7 @@ import logging
 import random
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import TypeVar
 
 from openmessaging.connectors import plugins
@@ -39,33 +40,25 @@ class RecordError(Exception):
         self.cause = cause
 
 
+@dataclass(eq=False)
 class ErrorHandler:
     """Applies a pipeline's `errors` for one task, and shows the outcome in its status and the log."""
 
-    def __init__(
-        self,
-        name: str,
-        errors: Errors,
-        status: TaskStatus,
-        stopping: asyncio.Event,
-        backoff: Backoff,
-        draw: Callable[[], float] = random.random,
-    ) -> None:
-        self._name = name
-        self._errors = errors
-        self._status = status
-        self._stopping = stopping
-        self._backoff = backoff
-        self._draw = draw
-        self._waits = 0
+    name: str
+    errors: Errors
+    status: TaskStatus
+    stopping: asyncio.Event
+    backoff: Backoff
+    draw: Callable[[], float] = random.random
+    _waits: int = field(default=0, init=False)
 
     def tolerates(self, stage: Stage) -> bool:
         """Whether a bad record becomes a dead letter."""
-        return self._errors.at(stage).tolerance == "all"
+        return self.errors.at(stage).tolerance == "all"
 
     def may_retry(self, stage: Stage, retried: int) -> bool:
         """Whether a record that was retried so many times gets another try."""
-        retries = self._errors.at(stage).retries
+        retries = self.errors.at(stage).retries
         return retries == "forever" or retried < retries
 
     def check(self, failure: RecordError, place: str) -> None:
@@ -78,20 +71,20 @@ class ErrorHandler:
     async def wait(self, failure: Exception) -> None:
         """Back off after a failure, for longer each time until `recovered`. Raises Stopped."""
         self._waits += 1
-        delay = self._backoff.delay(self._waits, self._draw())
-        self._status.state, self._status.error = State.RETRYING, describe(failure)
-        if not self._stopping.is_set():
-            logger.warning("%s: %s. Trying again in %.1f s", self._name, self._status.error.rstrip("."), delay)
-            await wait_for(self._stopping, delay)
-        if self._stopping.is_set():
+        delay = self.backoff.delay(self._waits, self.draw())
+        self.status.state, self.status.error = State.RETRYING, describe(failure)
+        if not self.stopping.is_set():
+            logger.warning("%s: %s. Trying again in %.1f s", self.name, self.status.error.rstrip("."), delay)
+            await wait_for(self.stopping, delay)
+        if self.stopping.is_set():
             raise Stopped
-        self._status.retries += 1
+        self.status.retries += 1
 
     def recovered(self) -> None:
         """Note that the task makes progress again."""
         if self._waits:
             self._waits = 0
-            self._status.state, self._status.error = State.RUNNING, None
+            self.status.state, self.status.error = State.RUNNING, None
 
     async def persist(self, call: Callable[[], Awaitable[T]]) -> T:
         """Repeat a call for as long as its system is down."""

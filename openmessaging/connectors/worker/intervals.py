@@ -1,4 +1,4 @@
-"""How often a worker does things, and how long it waits."""
+"""The intervals and timeouts of a worker."""
 
 from __future__ import annotations
 

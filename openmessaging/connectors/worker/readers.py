@@ -200,9 +200,8 @@ class PartitionReader:
         self._positions = {place: offset for place, offset in self._positions.items() if place[0] in names}
         for queue in names:
             first = partition_of_key(queue, task.context.tasks)  # or task 0 would get every queue of one partition
-            for partition, floor in enumerate(
-                (await self._manager.describe_group(queue, self._group)).committed_offsets
-            ):
+            info = await self._manager.describe_group(queue, self._group)
+            for partition, floor in enumerate(info.committed_offsets):
                 if (first + partition) % task.context.tasks == task.context.task:
                     self._positions.setdefault((queue, partition), floor)
         self._discovered_at = monotonic()

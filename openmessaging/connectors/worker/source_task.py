@@ -120,9 +120,8 @@ class SourceTask(Task):
                             raise Stopped
                         return None
                     size = await self._process(items)
-                    source.limit = max(
-                        1, min(COMMIT_RECORDS, 8 * source.limit, len(items) * COMMIT_BYTES // (size + 1))
-                    )
+                    fitting = len(items) * COMMIT_BYTES // (size + 1)
+                    source.limit = max(1, min(COMMIT_RECORDS, 8 * source.limit, fitting))
         finally:
             stopper.cancel()
             quiet.cancel()
@@ -193,13 +192,11 @@ class SourceTask(Task):
                 try:
                     message = self._message(queue, body, key, properties)
                 except OMSRuntimeException as failure:
-                    message = await self.errors.retry(
-                        "produce", failure, partial(self._message, queue, body, key, properties)
-                    )
+                    remake = partial(self._message, queue, body, key, properties)
+                    message = await self.errors.retry("produce", failure, remake)
             except RecordError as failure:
-                entries.append(
-                    self._letter(failure, Original(body, key, properties, queue, each.partition, each.offset))
-                )
+                original = Original(body, key, properties, queue, each.partition, each.offset)
+                entries.append(self._letter(failure, original))
                 continue
             if each.operation is not None:
                 # A truncate has no key, so all changes of a table share a partition.

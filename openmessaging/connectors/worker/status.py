@@ -1,4 +1,4 @@
-"""What workers report about pipelines and their tasks."""
+"""The statuses that workers report for pipelines and their tasks."""
 
 from __future__ import annotations
 

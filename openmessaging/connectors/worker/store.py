@@ -167,9 +167,6 @@ def _entries(table: Table, prefix: str, kind: type) -> dict[str, Any]:
                 entries[key.removeprefix(prefix)] = msgspec.json.decode(body, type=kind)
             except msgspec.DecodeError as cause:
                 step = "Delete it by sending an empty message with that key"
-                raise error(
-                    Code.STORAGE_SERVICE_ERROR,
-                    f"cannot read the entry {key!r} of {table.queue}: {cause}",
-                    next_step=step,
-                ) from None
+                reason = f"cannot read the entry {key!r} of {table.queue}: {cause}"
+                raise error(Code.STORAGE_SERVICE_ERROR, reason, next_step=step) from None
     return entries

@@ -152,11 +152,8 @@ class Table:
         await self.refresh()
         while self._last < end:
             if not await attempts.pause():
-                raise error(
-                    Code.REQUEST_TIMEOUT,
-                    f"{self.queue} does not return what was written to it",
-                    next_step="Check the broker",
-                )
+                reason = f"{self.queue} does not return what was written to it"
+                raise error(Code.REQUEST_TIMEOUT, reason, next_step="Check the broker")
             await self.refresh()
 
     async def _read_on(self) -> bool:

@@ -1,4 +1,4 @@
-"""What source and sink tasks share: their life cycle, plugins and status."""
+"""The base class of source and sink tasks: their life cycle, plugins and status."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ GRACE = 30.0
 
 @dataclass
 class SourceProgress:
-    """What the source has sent, for sinks in the same process, which end when they have all of it."""
+    """Message counts by which sinks in the same process as the source tell that they have all it has sent."""
 
     sent: int = 0
     """The number of messages in the queues that the sinks read."""
