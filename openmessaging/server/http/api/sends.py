@@ -31,6 +31,8 @@ RECORDS = "application/vnd.openmessaging.records+msgpack"
 """Messages as the records of a batch, in MessagePack: [[data, messageKey, properties, headers], …]."""
 MAX_SEND_BYTES = 8 << 20
 _FIELD_PATH = re.compile(r"`\$\.(?:messages\[(?:\d+|\.\.\.)\]\.)?([\w.]+)")
+_LIST = re.compile(rb"[^a-z]{0,256}messages")
+"""The start of a JSON or MessagePack document whose first field is `messages`."""
 _UNKNOWN = re.compile(r"unknown field `([^`]+)`")
 """Patterns that find the field name in a msgspec error."""
 _MESSAGE_HEADERS = frozenset(("idempotency-key", "traceparent"))
@@ -140,7 +142,7 @@ async def _send_one(request: Request, message: Message) -> Sent:
 async def _send_documents(request: Request, kind: str) -> Sent | SentMany:
     data = await request.read_body(MAX_SEND_BYTES)
     name = queue_of(request)
-    texts = _texts(data, kind) if b"messages" in data[:64] and _MESSAGE_HEADERS.isdisjoint(request.headers) else None
+    texts = _texts(data, kind) if _LIST.match(data) and _MESSAGE_HEADERS.isdisjoint(request.headers) else None
     if texts is not None:
         return await _send_texts(request, name, texts)
     document = read_documents(data, kind)
@@ -226,7 +228,7 @@ async def _send_batch(request: Request) -> StoredRun:
 def read_documents(data: bytes, kind: str) -> NewMessage | NewMessages:
     """One message or many. Raises OMSMessageFormatException 1400."""
     try:
-        if b"messages" in data[:64]:
+        if _LIST.match(data):
             return (_JSON_MANY if kind == JSON else _PACK_MANY).decode(data)
         return (_JSON_ONE if kind == JSON else _PACK_ONE).decode(data)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as cause:

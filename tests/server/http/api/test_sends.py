@@ -158,3 +158,11 @@ def test_a_priority_out_of_range_is_ignored() -> None:
     new = read_documents(b'{"text": "x", "priority": 42}', JSON_TYPE)
     assert isinstance(new, NewMessage)
     assert to_message(new, "q").get_header("priority") is None
+
+
+@pytest.mark.parametrize("kind", ["json", "msgpack"])
+@pytest.mark.parametrize("document", [{"text": "two messages"}, {"json": {"messages": []}}])
+def test_the_word_messages_in_a_body_makes_no_list(client: httpx.Client, queue: str, kind: str, document: dict) -> None:
+    content, headers = getattr(msgspec, kind).encode(document), {"content-type": f"application/{kind}"}
+    answer = client.post(f"/v1/queues/{queue}/messages", content=content, headers=headers)
+    assert answer.json().get("offset") == 0, answer.text
