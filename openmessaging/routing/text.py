@@ -10,6 +10,7 @@ call enrich
 from __future__ import annotations
 
 import re
+from decimal import Decimal
 from typing import cast
 
 from openmessaging.model.driver.routing import Assign, By, Deduplicate, Filter, Operator, Sample, Transform
@@ -28,14 +29,18 @@ def show_operator(operator: Operator) -> str:
         case Filter():
             return f"filter {operator.condition}"
         case Deduplicate():
-            return f"deduplicate by {operator.by} within {operator.window:g}"
+            return f"deduplicate by {operator.by} within {_digits(operator.window)}"
         case Sample():
-            return f"sample {operator.share * 100:.6g}% by {operator.by}"
+            return f"sample {_digits(operator.share * 100)}% by {operator.by}"
         case Assign():
             pairs = [f"{_shown(name)} = {value.strip()}" for name, value in operator.values.items()]
             return f"set {'; '.join(pairs)}"
         case Transform():
             return f"call {operator.function}"
+
+
+def _digits(number: float) -> str:
+    return f"{Decimal(f'{number:.15g}'):f}"  # without an exponent, which would not be read
 
 
 def _shown(name: str) -> str:

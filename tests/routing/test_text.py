@@ -57,3 +57,8 @@ OPERATORS = st.one_of(
 @given(OPERATORS)
 def test_what_is_shown_is_read_again(operator):
     assert read_operator(show_operator(operator)) == operator
+
+
+@pytest.mark.parametrize("text", ["deduplicate by id within 2592001", "sample 0.00001% by id", "sample 7% by key"])
+def test_numbers_are_shown_as_they_were_written(text):
+    assert show_operator(read_operator(text)) == text
