@@ -261,6 +261,6 @@ def reflect(connection: sa.Connection, schema: str | None, name: str) -> sa.Tabl
         # MariaDB's JSON is text with a check.
         definition = create_statement(connection, table)
         for column in table.columns:
-            if f"CHECK (json_valid(`{column.name}`))" in definition:
+            if f"CHECK (json_valid(`{column.name.replace('`', '``')}`))" in definition:
                 column.type = sa.JSON()
     return table
