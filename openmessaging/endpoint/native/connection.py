@@ -235,7 +235,7 @@ class Connection(FramedConnection):
             self._take(early)
         except ProtocolError as cause:
             self._hang_up(error(Code.BAD_REQUEST, str(cause)))
-        if self._reading and not self._transport.is_closing():
+        if self._reading and not self._backlog and not self._transport.is_closing():
             self._transport.resume_reading()
 
     def _welcome(self, request: int, identity: Identity, channel: str) -> None:
