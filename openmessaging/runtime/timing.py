@@ -13,6 +13,7 @@ from openmessaging.model.message import Message, Record
 from openmessaging.model.spi import Capability, Timing, missing_capability
 from openmessaging.model.timing import NEVER, Seconds, due_ms, expires_ms, pack_times, seconds
 from openmessaging.runtime import clock
+from openmessaging.system.clock import timestamp_of
 
 DELIVER_AT = "deliverAt"
 """Temporary header of an unsent message: its due time in ms since the epoch. Becomes `delayTime` on sending."""
@@ -28,7 +29,7 @@ MAX_DELAYED_BATCH = 512
 def ms_of(moment: datetime | float, field: str) -> int:
     """A time (a naive one is local; a number is seconds since the epoch) as ms. Raises OMSRuntimeException 1418."""
     try:
-        at_ms: int = round((moment.timestamp() if isinstance(moment, datetime) else as_float(moment)) * 1000)
+        at_ms: int = round((timestamp_of(moment) if isinstance(moment, datetime) else as_float(moment)) * 1000)
         if LONG_MIN < at_ms < LONG_MAX:
             return at_ms
     except (TypeError, ValueError, OverflowError):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from datetime import UTC, datetime, timedelta
+from datetime import datetime
 from functools import partial
 from typing import Any
 
@@ -30,6 +30,7 @@ from openmessaging.streaming.capture.replay import NoChange
 from openmessaging.streaming.chunks import Chunk, Range
 from openmessaging.streaming.columns import NotInSample
 from openmessaging.streaming.rows import unreadable
+from openmessaging.system.clock import timestamp_of
 
 _OFFSETS_FROM_ZERO = ("kafka", "rocketmq")
 """Beside our own store, the systems on which a partition's first offset tells whether messages were deleted."""
@@ -166,8 +167,7 @@ class Scan:
         if self._is_compacted:
             text = f"{self.queue} is compacted, so it does not keep the rows of an earlier time"
             raise bad_argument(text, next_step='Use a queue with retention="keep" for that', field="as_of")
-        moment = as_of if as_of.tzinfo else as_of.astimezone()
-        return (moment - datetime.fromtimestamp(0, UTC)) // timedelta(milliseconds=1)
+        return round(timestamp_of(as_of) * 1_000_000) // 1000
 
     def _is_cut(self, info: QueueInfo) -> bool | None:
         if self._is_compacted:

@@ -24,6 +24,12 @@ _PAGE = 4096
 """Size in bytes of a one-page pipe, which is writable again only once it has been read."""
 
 
+def require_stdout() -> None:
+    """Raise BrokenPipeError under pythonw, where messages written to standard output would be lost."""
+    if sys.__stdout__ is None and getattr(sys.stdout, "name", None) == os.devnull:
+        raise BrokenPipeError(errno.EPIPE, "there is no console")
+
+
 @contextmanager
 def outlet() -> Iterator[Callable[[], None]]:
     """Yields a function that waits until all output has been consumed.
@@ -31,8 +37,7 @@ def outlet() -> Iterator[Callable[[], None]]:
     It waits for a pipe's reader, so `oms receive … | head -1` acknowledges one message. It raises BrokenPipeError if
     the reader has exited.
     """
-    if sys.__stdout__ is None and getattr(sys.stdout, "name", None) == os.devnull:
-        raise BrokenPipeError  # under pythonw nobody reads, and nobody has asked to discard messages
+    require_stdout()
     try:
         descriptor = sys.stdout.fileno()
         is_pipe = stat.S_ISFIFO(os.fstat(descriptor).st_mode)

@@ -23,7 +23,7 @@ _FAULTS = (
 )
 PORTABLE = {
     "store": "--part test tests/storage tests/broker",
-    "runtime": "--part test tests/runtime",
+    "runtime": "--part test tests/runtime tests/system/test_desktops.py",
     "app": "--part test tests/app",
     "cli": "--part test tests/cli tests/test_docs.py tests/testing/servers/test_server.py "
     "tests/server/kafka/test_clients.py",

@@ -15,6 +15,7 @@ import msgspec
 from openmessaging.connectors.builtin.files.text import Text, encode_lines, read_lines
 from openmessaging.connectors.interface import BadRecord, ConnectException, Context
 from openmessaging.records.record import Record
+from openmessaging.system.pipes import require_stdout
 
 _WAIT = 0.25
 
@@ -86,6 +87,7 @@ def write_stdout(records: list[Record], *, format: Literal["jsonl", "text", "rec
     values = [_record_as_dict(record) if format == "record" else record.data for record in records]
     content = encode_lines(values, as_json=format != "text")
     try:
+        require_stdout()
         sys.stdout.flush()
         sys.stdout.buffer.write(content)
         sys.stdout.buffer.flush()
