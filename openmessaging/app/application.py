@@ -391,11 +391,8 @@ class App(Declared, Declarations):
         pid = os.getpid()  # a forked child inherits neither connection
         if self._started_in == pid:
             if self._running is None:
-                raise error(
-                    Code.SERVICE_NOT_AVAILABLE,
-                    "the app has stopped",
-                    next_step="Start it again, or enter `app.sending()`",
-                )
+                step = "Start it again, or enter `app.sending()`"
+                raise error(Code.SERVICE_NOT_AVAILABLE, "the app has stopped", next_step=step)
             return self._running
         if self._child_imports == "script":
             step = 'Put that under `if __name__ == "__main__":`'

@@ -107,10 +107,8 @@ class Adapter:
         """Send `task_started`, and return the arguments of the function."""
         result = self.result(job)
         task_started.send(type(task_backends[self._alias]), task_result=result)
-        return [
-            TaskContext(task_result=result),
-            *result.args,
-        ] if self.task.takes_context else result.args, result.kwargs
+        args = [TaskContext(task_result=result), *result.args] if self.task.takes_context else result.args
+        return args, result.kwargs
 
     def _fail(self, job: Job[Any], failure: BaseException) -> None:
         """Send `task_finished` unless another attempt follows."""

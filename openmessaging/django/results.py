@@ -96,7 +96,7 @@ def _as_sent(task: Task, sent: Sent, alias: str) -> Task:
 
 
 def _errors(job: Job[Any]) -> list[TaskError]:
-    """One for each failed attempt, and one for an end that no attempt explains."""
+    """A job's errors: one for each failed attempt, and one for an end that no attempt explains."""
     found = [(each.exception, each.traceback or each.error) for each in job.attempts if each.exception or each.error]
     if job.state is JobState.CANCELLED:
         found.append(("asyncio.CancelledError", "the job was cancelled"))

@@ -14,7 +14,7 @@ from openmessaging.app.sender import Sender
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.formats.codec import Codec, Decode, JsonCodec, MessagePackCodec, decoder
 from openmessaging.model.message import Message
-from openmessaging.runtime.listener import ListenerContext, Reject, Retry, yields
+from openmessaging.runtime.listener import ListenerContext, Refusal, Reject, Retry, yields
 
 BODY, MESSAGE, CONTEXT, APP = range(4)
 Call = Callable[[Any, Any, Any], Awaitable[Any]]
@@ -77,8 +77,8 @@ class Callee(msgspec.Struct, frozen=True, eq=False):
         return fields.kind_of(bodies[0]) if bodies else None
 
     def refusal(self, why: str) -> Exception:
-        """The exception to raise for a body that cannot be decoded."""
-        raise NotImplementedError
+        """The exception to raise for a body that cannot be decoded. By default, it makes a dead letter."""
+        return Refusal(why)
 
 
 def decoder_of(of: Callee) -> Decode:

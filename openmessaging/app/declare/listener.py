@@ -18,7 +18,7 @@ from openmessaging.model.formats.codec import decoder
 from openmessaging.model.spi import Backoff
 from openmessaging.model.timing import Seconds, seconds
 from openmessaging.runtime.aio.consuming.consumer import is_pattern
-from openmessaging.runtime.listener import Refusal, function_of
+from openmessaging.runtime.listener import function_of
 
 _MAX_KEEP = 100 * 365 * 86_400.0
 
@@ -63,10 +63,6 @@ class Listener(Callee, frozen=True, eq=False):
         """The type of one body that goes to `sends_to`."""
         kind = without_none(self.signature.result)
         return kind.__args__[0] if self.batch is not None and hasattr(kind, "__args__") else kind
-
-    def refusal(self, why: str) -> Exception:
-        """Dead-letter the message."""
-        return Refusal(why)
 
 
 def queues_of(given: str | Iterable[str], what: str) -> tuple[str, ...]:

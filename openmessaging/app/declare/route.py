@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from openmessaging.app.declare.callee import Callee, decoder_of
 from openmessaging.app.declare.signature import bad, signature
@@ -12,10 +12,7 @@ from openmessaging.model.errors import Code, OMSDestinationException, error
 from openmessaging.model.spi import Backoff
 from openmessaging.routing.text import read_operator
 from openmessaging.runtime.aio.access_point import AccessPoint
-from openmessaging.runtime.listener import ListenerContext, Refusal
-
-if TYPE_CHECKING:
-    pass
+from openmessaging.runtime.listener import ListenerContext
 
 
 class AppRoute(Callee, frozen=True, eq=False):
@@ -29,14 +26,10 @@ class AppRoute(Callee, frozen=True, eq=False):
     trace: bool
     retry: Backoff
 
-    def refusal(self, why: str) -> Exception:
-        """Dead-letter the message."""
-        return Refusal(why)
-
     async def provide(self, access_point: AccessPoint) -> None:
         """Create the route if missing. Raises OMSDestinationException 1406 if it exists with different settings."""
         manager = access_point.resource_manager()
-        operators = [*(read_operator(each) if isinstance(each, str) else each for each in self.operators)]
+        operators = [read_operator(each) if isinstance(each, str) else each for each in self.operators]
         operators.append(Transform(self.title))
         (source,) = self.queues
         try:

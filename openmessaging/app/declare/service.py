@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, get_args
+from typing import Any, get_args
 
 from openmessaging.app.declare.callee import Callee, decoder_of
 from openmessaging.app.declare.signature import bad, signature
 from openmessaging.model.errors import Code, error
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.listener import ListenerContext, yields
-
-if TYPE_CHECKING:
-    pass
 
 
 class Service(Callee, frozen=True, eq=False):

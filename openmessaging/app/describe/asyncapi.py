@@ -23,6 +23,7 @@ from openmessaging.routing.text import show_operator
 from openmessaging.runtime.drivers import resolve
 
 if TYPE_CHECKING:
+    from openmessaging.app.declare.callee import Callee
     from openmessaging.app.declare.declared import Declared
     from openmessaging.app.declare.listener import Listener
     from openmessaging.app.declare.route import AppRoute
@@ -90,12 +91,17 @@ class _Writer:
             for number, host in enumerate(hosts, 1)
         }
 
+    def _receiving(self, callee: Callee, queue: str) -> dict[str, Any]:
+        return {
+            "action": "receive",
+            "summary": callee.name,
+            **_described(inspect.getdoc(callee.function) or ""),
+            **self._exchange(queue, Any if callee.body is None else callee.body, callee.codec),
+        }
+
     def _listener(self, listener: Listener, queue: str) -> None:
         operation = {
-            "action": "receive",
-            "summary": listener.name,
-            **_described(inspect.getdoc(listener.function) or ""),
-            **self._exchange(queue, Any if listener.body is None else listener.body, listener.codec),
+            **self._receiving(listener, queue),
             "x-oms-group": listener.group,
             "x-oms-order": listener.order,
             "x-oms-max-delivery": listener.retry.max_delivery,
@@ -124,10 +130,7 @@ class _Writer:
     def _service(self, service: Service) -> None:
         """A request with its reply; the requester's mailbox is known from the request only."""
         operation = {
-            "action": "receive",
-            "summary": service.name,
-            **_described(inspect.getdoc(service.function) or ""),
-            **self._exchange(service.queue, Any if service.body is None else service.body, service.codec),
+            **self._receiving(service, service.queue),
             "x-oms-group": service.group,
             "reply": {
                 "address": {"location": f"$message.header#/{REPLY_TO}"},
@@ -143,13 +146,7 @@ class _Writer:
         result = without_none(route.signature.result)
         kind = Any if result is Message or get_args(result) == (Message,) else result
         (source,) = route.queues
-        operation = {
-            "action": "receive",
-            "summary": route.name,
-            **_described(inspect.getdoc(route.function) or ""),
-            **self._exchange(source, Any if route.body is None else route.body, route.codec),
-            "x-oms-route": route.title,
-        }
+        operation = {**self._receiving(route, source), "x-oms-route": route.title}
         if route.operators:
             operation["x-oms-operators"] = [
                 each if isinstance(each, str) else show_operator(each) for each in route.operators

@@ -379,15 +379,8 @@ def _take_record(entries: dict[str, Entry], message: Message) -> None:
 def _take_letter(entries: dict[str, Entry], message: Message) -> None:
     count = message.properties.get(f"{dead_letter.PREFIX}delivery-count")
     attempt = count if isinstance(count, int) else 0
-    entry = Entry(
-        JobState.FAILED,
-        message.offset or 0,
-        stored_ms(message),
-        0,
-        redrives_of(message),
-        attempt,
-        task=_shared(task_of(message)),
-    )
+    task = _shared(task_of(message))
+    entry = Entry(JobState.FAILED, message.offset or 0, stored_ms(message), 0, redrives_of(message), attempt, task=task)
     _put(entries, job_id_of(message), entry)
 
 
@@ -395,10 +388,9 @@ def _shared(task: str | None) -> str | None:
     return task and sys.intern(task)
 
 
-def _put(entries: dict[str, Entry], job_id: str | None, entry: Entry) -> None:
-    if job_id is not None:
-        entries.pop(job_id, None)
-        entries[job_id] = entry
+def _put(entries: dict[str, Entry], job_id: str, entry: Entry) -> None:
+    entries.pop(job_id, None)
+    entries[job_id] = entry
 
 
 def now_ms() -> int:

@@ -1,4 +1,4 @@
-"""Which workers there are.
+"""Lists the workers that run jobs.
 
 Every system shows those that have begun a job. On our own brokers a worker of tasks also holds a mailbox under its
 name, which writes nothing to the store and ends with its connection. So idle workers are seen there too.

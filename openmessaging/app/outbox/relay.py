@@ -219,16 +219,13 @@ class Relay:
                     await self._recover()
                     certain = True
                 sent = await self.send_pending()
-            except OMSRuntimeException as failure:
-                sent, certain = 0, False
-                if failure.code == Code.PRODUCER_ID_ALREADY_EXISTS:
+            except Exception as failure:
+                sent, certain = 0, False  # it may still have been stored
+                if isinstance(failure, OMSRuntimeException) and failure.code == Code.PRODUCER_ID_ALREADY_EXISTS:
                     logger.info("another relay has taken over %s", self.queue)
                     await self._stand_by()
                 else:
                     logger.warning("the outbox could not be sent, trying again: %s", failure)
-            except Exception as failure:
-                logger.warning("the outbox could not be sent, trying again: %s", failure)
-                sent, certain = 0, False  # it may still have been stored
             if sent < self._batch and not self._stopping:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(self._interval):

@@ -133,7 +133,7 @@ class SqlOutbox:
 
 
 def _properties(text: str) -> Any:
-    """Damaged properties stay a text, so that the relay refuses that row alone."""
+    """Parse stored properties. Damaged ones stay a text, so that the relay refuses that row alone."""
     try:
         return json.loads(text)
     except ValueError:

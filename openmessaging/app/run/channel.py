@@ -18,7 +18,7 @@ class _Tagged(msgspec.Struct, frozen=True, tag=True):
 
 
 class Welcome(_Tagged, frozen=True):
-    """The supervisor's first word: its client name, and where the worker's `Board` is."""
+    """The supervisor's first message: its client name, and where the worker's `Board` is."""
 
     name: str
     board: str

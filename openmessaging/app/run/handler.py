@@ -35,12 +35,9 @@ def handler(of: Callee, app: Declared, overrides: Overrides, watch: Watch) -> Ha
     for parameter in of.signature.parameters:
         if is_body(parameter):
             at = BODY if len(bodies) == 1 else planner.add(partial(field_of, name=parameter.name), ("body", BODY))
-        else:
-            found = planner.slot(of.function, parameter)
-            if found is None:
-                continue
-            at = found
-        arguments.append((parameter.name, at))
+            arguments.append((parameter.name, at))
+        elif (slot := planner.slot(of.function, parameter)) is not None:
+            arguments.append((parameter.name, slot))
     call = planner.call(of.invoked, tuple(arguments), app)
     call = watch(of, call if waits(of.function) else _without_repeated_requests(call, of))
     decode = decoder_of(of)

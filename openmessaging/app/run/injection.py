@@ -35,7 +35,7 @@ own_thread: ContextVar[Callable[[Job], object] | None] = ContextVar("own_thread"
 
 class _Step(NamedTuple):
     function: Callable[..., Any]
-    arguments: tuple[tuple[str, int], ...]
+    arguments: Arguments
     waits: bool
     """Whether the result is awaited."""
     cleans: bool
@@ -90,7 +90,7 @@ class Planner:
             self._cached[function] = slot
         return slot
 
-    def call(self, function: Callable[..., Any], arguments: tuple[tuple[str, int], ...], app: object) -> Call:
+    def call(self, function: Callable[..., Any], arguments: Arguments, app: object) -> Call:
         """The planned call of a listener. A plain function runs in a thread, so that it may block; and so do its plain
         dependencies, unless a coroutine needs them or one of them asks for the event loop."""
         steps = tuple(self._steps)
@@ -195,9 +195,7 @@ async def _fill(values: list[Any], steps: Sequence[_Step], stack: AsyncExitStack
         values.append(await value if step.waits else value)
 
 
-def _streaming(
-    function: Callable[..., Any], steps: Sequence[_Step], arguments: tuple[tuple[str, int], ...], app: object
-) -> Call:
+def _streaming(function: Callable[..., Any], steps: Sequence[_Step], arguments: Arguments, app: object) -> Call:
     """Plan the call of a generator, whose dependencies stay open until the stream ends."""
 
     async def items(body: Any, message: Any, context: Any) -> AsyncIterator[Any]:
@@ -239,7 +237,7 @@ def waits(function: Callable[..., Any]) -> bool:
     return inspect.iscoroutinefunction(function_of(function))
 
 
-def _step(function: Callable[..., Any], arguments: tuple[tuple[str, int], ...]) -> _Step:
+def _step(function: Callable[..., Any], arguments: Arguments) -> _Step:
     if inspect.isasyncgenfunction(function_of(function)):
         return _Step(asynccontextmanager(function), arguments, waits=True, cleans=True)
     if inspect.isgeneratorfunction(function_of(function)):

@@ -19,13 +19,7 @@ from openmessaging.app.run import channel
 from openmessaging.app.run.board import Board
 from openmessaging.app.run.watchdog import LAST_WORDS, Watchdog, cpu_of_threads
 from openmessaging.drivers.embedded.endpoint import client_name
-from openmessaging.system.processes import (
-    OWN_GROUP,
-    SIGKILL,
-    Tether,
-    signal_group,
-    spawn_with_socket,
-)
+from openmessaging.system.processes import OWN_GROUP, SIGKILL, Tether, signal_group, spawn_with_socket
 from openmessaging.system.signals import BLOCKED
 from openmessaging.system.threads import in_thread
 

@@ -223,8 +223,6 @@ class Supervisor:
                 for name in files:
                     if name.endswith(".py"):
                         path = os.path.join(folder, name)
-                        try:
+                        with suppress(OSError):  # gone meanwhile
                             found[path] = os.stat(path).st_mtime_ns
-                        except OSError:  # gone meanwhile
-                            continue
         return found

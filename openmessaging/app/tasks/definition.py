@@ -17,7 +17,6 @@ from openmessaging.app.tasks.parameters import Parameters
 from openmessaging.model.arguments.conversion import shown
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.spi import Backoff
-from openmessaging.runtime.listener import Refusal
 
 NO_SIGNATURE = Signature((), Any)
 """Nothing is injected into a task."""
@@ -38,10 +37,6 @@ class Definition(Callee, frozen=True, eq=False):
     def name(self) -> str:
         """Its name in messages."""
         return self.title
-
-    def refusal(self, why: str) -> Exception:
-        """Dead-letter the message."""
-        return Refusal(why)
 
 
 class TaskQueue(Listener, frozen=True, eq=False):

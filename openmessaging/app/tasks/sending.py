@@ -121,12 +121,8 @@ async def check_ids(out: Outgoing, order: Order) -> None:
                 state = "over, but still on record"
             if state is not JobState.UNKNOWN:
                 step = "Choose another id. To send a job only while no such job waits or runs, use unique="
-                raise error(
-                    Code.DESTINATION_ALREADY_EXISTS,
-                    f"there is a job {each.id}, which is {state}",
-                    next_step=step,
-                    field="job_id",
-                )
+                text = f"there is a job {each.id}, which is {state}"
+                raise error(Code.DESTINATION_ALREADY_EXISTS, text, next_step=step, field="job_id")
             if queue == each.queue and await jobs.cancellations.has(each.id):  # of an earlier job that was purged
                 await out.connection.producer.send(jobs.cancellations.queue, b"", key=each.id)
 

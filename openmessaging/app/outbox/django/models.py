@@ -14,7 +14,7 @@ class OutboxMessage(models.Model):
     body = models.BinaryField()
 
     class Meta:
-        """In the order of writing."""
+        """Sorts rows in the order of writing."""
 
         ordering = ("number",)
 
@@ -30,7 +30,7 @@ class HandledMessage(models.Model):
     handled = models.DateTimeField(auto_now_add=True, db_index=True)
 
     class Meta:
-        """Once for each handler."""
+        """Allows one row per message and handler."""
 
         constraints = (models.UniqueConstraint(fields=("message_id", "handler"), name="openmessaging_handled_once"),)
 
