@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from openmessaging.drivers.consuming import ForeignSubscription, Received
 from openmessaging.drivers.emulation.layer import Layer, LayerSubscription
+from openmessaging.drivers.emulation.lookup import partitions_of
 from openmessaging.model.batch import HOLE, encode_own, with_own
 from openmessaging.model.driver.replay import Delivery, contents
 from openmessaging.model.driver.transaction import Settlement
@@ -56,9 +57,7 @@ async def create_missing(driver: Driver, queue: str, partitions: int, settings: 
 async def store_copies(driver: Driver, queue: str, records: list[Record]) -> None:
     """Store dead letters or expired messages, without their delay and expiry. Creates the queue if it is missing."""
     try:
-        count = driver.partition_count(queue)
-        if not isinstance(count, int):
-            await count
+        await partitions_of(driver, queue)
     except OMSRuntimeException as failure:
         if failure.code != Code.DESTINATION_NOT_FOUND:
             raise

@@ -13,7 +13,7 @@ from openmessaging.drivers.emulation.holding import HoldingSubscription
 from openmessaging.drivers.emulation.layer import Layer, LayerSubscription
 from openmessaging.model.driver.replay import Delivery, Refused
 from openmessaging.model.driver.transaction import Settlement
-from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.spi import Subscription
 
@@ -245,7 +245,7 @@ class PrioritySubscription(LayerSubscription):
         if not 0 < priority <= OTHER_PRIORITIES[-1]:
             return self.inner, lease_id
         if priority not in self.lanes:
-            raise error(Code.BAD_PARAMETER, f"the side queue of priority {priority} was deleted", field="receipt")
+            raise bad_argument(f"the side queue of priority {priority} was deleted", field="receipt")
         return self.lanes[priority].subscription, lease_id & ((1 << _LANE_BITS) - 1)
 
     @contextmanager

@@ -28,7 +28,7 @@ from openmessaging.model import dead_letter
 from openmessaging.model.batch import HOLE, with_own
 from openmessaging.model.driver.replay import Delivery, Refused, contents
 from openmessaging.model.driver.transaction import Settlement
-from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Subscription, SubscriptionSpec
 from openmessaging.model.timing import NEVER, due_ms, expires_ms
@@ -297,12 +297,7 @@ class EmulatingSubscription(LayerSubscription):
         lease = self._leases.get(lease_id)
         if lease is None:
             step = "Settle within the invisible time, or extend it"
-            raise error(
-                Code.BAD_PARAMETER,
-                f"lease {lease_id} of group {self._spec.group} is over",
-                next_step=step,
-                field="receipt",
-            )
+            raise bad_argument(f"lease {lease_id} of group {self._spec.group} is over", next_step=step, field="receipt")
         chosen = sorted(lease.left if offsets is None else lease.left.intersection(offsets))
         return lease, chosen
 

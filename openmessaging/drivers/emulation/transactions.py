@@ -27,7 +27,7 @@ from openmessaging.model.batch import HOLE, encode_own, with_own
 from openmessaging.model.driver.checking import Problem, Unanswered, Use
 from openmessaging.model.driver.replay import Delivery, Refused, contents
 from openmessaging.model.driver.transaction import Settlement
-from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 from openmessaging.model.spi import Capability, Driver, OutgoingBatch, Placement, Subscription, SubscriptionSpec
 
 KEEP_ACKNOWLEDGED = 300.0
@@ -151,7 +151,7 @@ class TransactionLayer(Layer):
             text = (
                 f"{len(repeated)} of the messages were acknowledged by an earlier transaction, so this one is dropped"
             )
-            raise error(Code.BAD_PARAMETER, text, next_step="Handle the others when they come again", field="receipt")
+            raise bad_argument(text, next_step="Handle the others when they come again", field="receipt")
         for subscription, messages in held.items():
             subscription.acknowledge(messages)
         return [placements[first] for first in accumulate(map(len, parts), initial=0) if first < len(placements)]
@@ -169,9 +169,7 @@ class TransactionLayer(Layer):
             subscription = each.subscription
             if not isinstance(subscription, TransactionalSubscription) or subscription.layer is not self:
                 step = "Receive it through the access point of the producer"
-                raise error(
-                    Code.BAD_PARAMETER, "a message comes from another access point", next_step=step, field="receipt"
-                )
+                raise bad_argument("a message comes from another access point", next_step=step, field="receipt")
             held.setdefault(subscription, []).extend(subscription.held(each.lease_id, each.offsets))
         return held
 
@@ -327,12 +325,7 @@ class TransactionalSubscription(LayerSubscription):
         lease = self._leases.get(lease_id)
         if lease is None or not lease.left.issuperset(offsets):
             text = f"lease {lease_id} of group {self._spec.group} is over, or a message of it is settled already"
-            raise error(
-                Code.BAD_PARAMETER,
-                text,
-                next_step="Acknowledge it in the transaction only, and in time",
-                field="receipt",
-            )
+            raise bad_argument(text, next_step="Acknowledge it in the transaction only, and in time", field="receipt")
         return lease
 
     def acknowledge(self, messages: Sequence[_Held]) -> None:

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from openmessaging.drivers.emulation.holding import MAX_BYTES, create_missing, never_dead, records_of
 from openmessaging.drivers.emulation.layer import LayerSubscription
+from openmessaging.drivers.emulation.lookup import partitions_of
 from openmessaging.drivers.emulation.parked import Parked
 from openmessaging.drivers.emulation.side_queues import SideQueueLayer, described
 from openmessaging.drivers.mapping import unpacked
@@ -106,9 +107,7 @@ class WaitingLayer(SideQueueLayer):
         if await self.is_exchange(batch.destination):  # the consumers of its queues would not move them
             what = f"a delay of {1.5 * self._periods[0]:g} s or more to the exchange {batch.destination}"
             raise unsupported(what, next_step="Send the message to a queue that is bound to it")
-        count = self.inner.partition_count(batch.destination)  # creates it on first use, or raises
-        if not isinstance(count, int):
-            await count
+        await partitions_of(self.inner, batch.destination)  # creates it on first use, or raises
         partition = -1 if batch.partition is None else batch.partition
         try:
             return await self._routed(batch.destination, [(partition, record) for record in unpacked(batch)])

@@ -25,7 +25,7 @@ from openmessaging.drivers.nats.failures import (
     unreachable,
 )
 from openmessaging.drivers.nats.wire import Incoming, Outgoing, Wire, frame, header_lines
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, closed_error, error
 from openmessaging.system.alarm import Alarm
 from openmessaging.system.attempts import Attempts
 
@@ -138,7 +138,7 @@ class Connection:
         """Record that the client has stopped reconnecting, for example because the user's credentials were revoked."""
         reason = f"the connection to NATS is closed: {self.client.last_error or 'on request'}"
         step = "Connect again, with credentials that are valid"
-        self.ended = self.ended or error(Code.SERVICE_NOT_AVAILABLE, reason, next_step=step, kind=ErrorKind.CLOSED)
+        self.ended = self.ended or closed_error(reason, next_step=step)
         await self.on_disconnect()
 
     def on_error(self, failure: Exception) -> None:

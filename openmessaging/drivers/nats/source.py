@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import dataclass
 
 import msgspec
 
@@ -25,7 +26,7 @@ from openmessaging.drivers.nats.puller import GONE, Puller, fields_of
 from openmessaging.drivers.nats.releases import Releases
 from openmessaging.drivers.nats.trimmer import Trimmer
 from openmessaging.drivers.nats.wire import Incoming
-from openmessaging.model.errors import Code, error
+from openmessaging.model.errors import bad_argument
 from openmessaging.system.attempts import Attempts
 
 _ACK, _PROGRESS = b"+ACK", b"+WPI"
@@ -37,29 +38,21 @@ _ACK_TIMEOUT = 1.0
 """Seconds to wait for the reply to an ack before checking the consumer and resending. Doubles with each try."""
 
 
+@dataclass(eq=False, repr=False)
 class NatsSource:
     """A `Source` on one JetStream consumer. A `lease` that is longer than its `ack_wait` is kept up by renewals."""
 
-    def __init__(
-        self,
-        connection: Connection,
-        stream: Stream,
-        puller: Puller,
-        releases: Releases,
-        trimmer: Trimmer,
-        ack_wait: float,
-        lease: float,
-        leave: Callable[[], Awaitable[object]] | None,
-    ) -> None:
-        self._connection = connection
-        self._stream = stream
-        self._puller = puller
-        self._releases = releases
-        self._trimmer = trimmer
-        self._ack_wait = ack_wait
-        self._lease = lease
-        self._on_close = leave
-        """Deletes a broadcast consumer's group on close."""
+    _connection: Connection
+    _stream: Stream
+    _puller: Puller
+    _releases: Releases
+    _trimmer: Trimmer
+    _ack_wait: float
+    _lease: float
+    _on_close: Callable[[], Awaitable[object]] | None
+    """Deletes a broadcast consumer's group on close."""
+
+    def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._extended: dict[str, float] = {}
         """Ack subject -> deadline, for leases extended beyond `ack_wait`."""
@@ -136,7 +129,7 @@ class NatsSource:
         if forgotten:
             reason = f"NATS has forgotten the delivery of {forgotten} acknowledged message(s) of {self._stream.queue}"
             step = "They come again: the server was killed, or the group was moved"
-            raise error(Code.BAD_PARAMETER, reason, next_step=step, field="receipt")
+            raise bad_argument(reason, next_step=step, field="receipt")
 
     async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
         """Nack messages."""

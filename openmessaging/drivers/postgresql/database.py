@@ -11,7 +11,7 @@ import msgspec
 from openmessaging.drivers.postgresql import migrations
 from openmessaging.drivers.postgresql.connection import Dial
 from openmessaging.drivers.postgresql.failures import FAILURES, translate_error
-from openmessaging.model.errors import Code, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import Durability
 
 OLDEST = 13
@@ -55,26 +55,18 @@ async def open_database(dial: Dial, schema: str, timeout: float) -> Database:
     except FAILURES as cause:
         failure = translate_error(cause)
         if failure.code >= Code.SERVER_ERROR:
-            failure = error(Code.CANNOT_BUILD_AN_ACCESS_POINT, failure.reason, next_step=failure.next_step)
+            failure = _unusable(failure.reason, next_step=failure.next_step)
         raise failure from cause
 
 
 async def _prepare(connection: asyncpg.Connection, dial: Dial, schema: str) -> Database:
     facts = await connection.fetchrow(_FACTS, schema)
     if facts["version"] < OLDEST:
-        raise error(
-            Code.CANNOT_BUILD_AN_ACCESS_POINT,
-            f"the server is PostgreSQL {facts['version']}",
-            next_step=f"Use {OLDEST} or newer",
-        )
+        raise _unusable(f"the server is PostgreSQL {facts['version']}", next_step=f"Use {OLDEST} or newer")
     if facts["is_read_only"]:
-        raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, "the database is read-only", next_step="Connect to the primary")
+        raise _unusable("the database is read-only", next_step="Connect to the primary")
     if facts["encoding"] not in ("UTF8", "SQL_ASCII"):
-        raise error(
-            Code.CANNOT_BUILD_AN_ACCESS_POINT,
-            f"the database's encoding is {facts['encoding']}",
-            next_step="Use one in UTF8",
-        )
+        raise _unusable(f"the database's encoding is {facts['encoding']}", next_step="Use one in UTF8")
     is_pooled = facts["pid"] != connection.get_server_pid()  # a pooler makes up the id that it announces
     if not is_pooled:
         dial = partial(dial, server_settings={"default_transaction_isolation": _ISOLATION})
@@ -82,11 +74,7 @@ async def _prepare(connection: asyncpg.Connection, dial: Dial, schema: str) -> D
         dial = partial(dial, statement_cache_size=0)
     else:
         step = f"Use a role of its own, with ALTER ROLE … SET default_transaction_isolation = '{_ISOLATION}'"
-        raise error(
-            Code.CANNOT_BUILD_AN_ACCESS_POINT,
-            f"transactions are {facts['isolation']} by default, behind a pooler",
-            next_step=step,
-        )
+        raise _unusable(f"transactions are {facts['isolation']} by default, behind a pooler", next_step=step)
     select = f'SELECT * FROM "{schema}".installation'  # noqa: S608 - a checked name
     try:
         found = await connection.fetchrow(select) if facts["is_installed"] else None
@@ -99,10 +87,10 @@ async def _prepare(connection: asyncpg.Connection, dial: Dial, schema: str) -> D
             Code.FORBIDDEN, f"the schema {schema} cannot be set up or used: {cause.message}", next_step=step
         ) from cause
     if found["min_client_version"] > migrations.VERSION:
-        raise error(
-            Code.CANNOT_BUILD_AN_ACCESS_POINT,
-            f"a newer release has changed the schema {schema}",
-            next_step="Upgrade this library",
-        )
+        raise _unusable(f"a newer release has changed the schema {schema}", next_step="Upgrade this library")
     durability = Durability.FSYNC if facts["syncs"] else Durability.MEMORY
     return Database(dial, facts["name"], schema, str(found["id"]), is_pooled, durability)
+
+
+def _unusable(reason: str, *, next_step: str) -> OMSRuntimeException:
+    return error(Code.CANNOT_BUILD_AN_ACCESS_POINT, reason, next_step=next_step)

@@ -30,7 +30,7 @@ from openmessaging.model.batch import PRODUCER_BITS
 from openmessaging.model.dead_letter import PREFIX
 from openmessaging.model.driver.checking import Problem, Use
 from openmessaging.model.driver.transaction import Settlement
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, error
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, bad_argument
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Capability, GroupConfig, OutgoingBatch, Placement, ProducerEpoch, SubscriptionSpec
 
@@ -120,12 +120,7 @@ class PostgresDriver(Admin, PartialDriver):
                 subscription = each.subscription
                 if not isinstance(subscription, ForeignSubscription) or subscription not in self._subscriptions:
                     step = "Receive and commit through one access point"
-                    raise error(
-                        Code.BAD_PARAMETER,
-                        "the message came through another access point",
-                        next_step=step,
-                        field="receipt",
-                    )
+                    raise bad_argument("the message came through another access point", next_step=step, field="receipt")
                 messages = stack.enter_context(subscription.committing(each.lease_id, each.offsets))
                 acks += [message.receipt for message in messages]
             return await self._sender.commit(batches, acks, self._default_partitions)

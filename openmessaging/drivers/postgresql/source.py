@@ -14,7 +14,7 @@ from openmessaging.drivers.mapping import is_expired
 from openmessaging.drivers.polling import Poller
 from openmessaging.drivers.postgresql.codec import Receipt, to_json, to_record, to_runs
 from openmessaging.drivers.postgresql.connection import Pool
-from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.model.spi import SubscriptionSpec
 
 MAX_LEASED = 1_000
@@ -110,9 +110,7 @@ class Source:
         self._changed(self._spec.destination)
         if not in_time:
             reason = f"a lease of group {self._spec.group} was over before its acknowledgement arrived"
-            raise error(
-                Code.BAD_PARAMETER, reason, next_step="Settle within the invisible time, or extend it", field="receipt"
-            )
+            raise bad_argument(reason, next_step="Settle within the invisible time, or extend it", field="receipt")
 
     async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
         """Make messages visible again after `delay` seconds."""

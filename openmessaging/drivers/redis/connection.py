@@ -10,6 +10,7 @@ from functools import cache
 from hashlib import sha1
 from typing import Any
 
+import msgspec
 from redis.exceptions import AskError, MovedError, NoScriptError, ResponseError, TryAgainError
 
 from openmessaging.drivers.redis.failures import is_passing, translate_error
@@ -58,33 +59,25 @@ class _Line:
             await opened[0].close()
 
 
-class _Call:
+class _Call(msgspec.Struct, eq=False):
     """A pipeline and the replies that it has got so far."""
 
-    __slots__ = (
-        "answers",
-        "asking",
-        "commands",
-        "confirmed",
-        "durability",
-        "fixed",
-        "left",
-        "loading",
-        "target",
-        "wait",
-    )
+    commands: Sequence[Command]
+    wait: float = 0.0
+    confirmed: bool = False
+    fixed: Address | None = None
+    target: Address | None = None
+    answers: list[Any] = []
+    left: Sequence[int] = ()
+    """The places of the commands that must still run."""
+    durability: Durability = Durability.MEMORY
+    asking: bool = False
+    loading: list[Command] = []
 
-    def __init__(
-        self, commands: Sequence[Command], wait: float = 0.0, confirmed: bool = False, at: Address | None = None
-    ) -> None:
-        self.commands, self.wait, self.confirmed = commands, wait, confirmed
-        self.answers: list[Any] = [None] * len(commands)
-        self.left: Sequence[int] = range(len(commands))
-        """The places of the commands that must still run."""
-        self.durability = Durability.MEMORY
-        self.fixed = self.target = at
-        self.asking = False
-        self.loading: list[Command] = []
+    def __post_init__(self) -> None:
+        self.target = self.fixed
+        self.answers = [None] * len(self.commands)
+        self.left = range(len(self.commands))
 
 
 class Connection:
@@ -112,11 +105,11 @@ class Connection:
 
         `at` names the server for commands without a key. Raises as `Outage.wait`, and OMSSecurityException.
         """
-        return (await self._persist(_Call(commands, at=at))).answers
+        return (await self._persist(_Call(commands, fixed=at))).answers
 
     async def execute(self, *commands: Command, at: Address | None = None) -> list[Any]:
         """As `replies`, but raise the first error reply."""
-        return checked(commands, (await self._persist(_Call(commands, at=at))).answers)
+        return checked(commands, (await self._persist(_Call(commands, fixed=at))).answers)
 
     async def try_write(self, *commands: Command) -> tuple[list[Any], Durability]:
         """As `replies`, and wait until the replicas have the changes. Also returns the durability reached."""

@@ -23,7 +23,7 @@ from openmessaging.drivers.redis.sender import Sender
 from openmessaging.drivers.redis.source import RedisSource
 from openmessaging.drivers.redis.topology import Sentinels, Topology, UnknownMaster
 from openmessaging.model.driver.checking import Problem, Use
-from openmessaging.model.errors import Code, error, unsupported
+from openmessaging.model.errors import Code, bad_argument, error, unsupported
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Capability, GroupInfo, OutgoingBatch, Placement, ProducerEpoch, SubscriptionSpec
 
@@ -67,8 +67,6 @@ class RedisDriver(Admin):
     ) -> None:
         catalog = (Catalog if scripted else PlainCatalog)(Connection(topology, wait_replicas), default_partitions)
         super().__init__(catalog)
-        self.connection = catalog.connection
-        """The connections for everything but sending and receiving."""
         self.scripted = scripted
         if not scripted or topology.sharded:
             self.capabilities = _SCRIPTED if scripted else _PLAIN
@@ -135,9 +133,7 @@ class RedisDriver(Admin):
         source = self._sources.get(subscription) if isinstance(subscription, ForeignSubscription) else None
         if source is None:
             step = "Receive and commit through one access point"
-            raise error(
-                Code.BAD_PARAMETER, "the message came through another access point", next_step=step, field="receipt"
-            )
+            raise bad_argument("the message came through another access point", next_step=step, field="receipt")
         return source
 
     def _check_scripted(self, what: str) -> None:

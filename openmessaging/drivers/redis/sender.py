@@ -335,7 +335,7 @@ def _refusal(step: Step, answer: str) -> OMSRuntimeException:
         return bad_argument(f"the numbers of a batch for {queues} were stored in part", next_step=advice)
     if answer == "OMSLEASE":
         advice = "Nothing was done: handle the message when it comes again, or ask for a longer invisible time"
-        return error(Code.BAD_PARAMETER, "a lease of the transaction has ended", next_step=advice, field="receipt")
+        return bad_argument("a lease of the transaction has ended", next_step=advice, field="receipt")
     return translate_error("WRONGTYPE" if answer == "OMSTYPE" else answer, queues)
 
 
