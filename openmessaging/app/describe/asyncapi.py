@@ -9,6 +9,7 @@ are in fields that begin with `x-oms-`. A task receives a message of its own fro
 from __future__ import annotations
 
 import inspect
+import itertools
 import re
 from typing import TYPE_CHECKING, Any, get_args
 
@@ -187,8 +188,8 @@ class _Writer:
     def _free(self, name: str) -> str:
         """An unused operation id."""
         wanted = _identifier(name)
-        number = sum(re.fullmatch(rf"{re.escape(wanted)}(-\d+)?", each) is not None for each in self._operations)
-        return f"{wanted}-{number + 1}" if number else wanted
+        numbered = (f"{wanted}-{number}" if number > 1 else wanted for number in itertools.count(1))
+        return next(each for each in numbered if each not in self._operations)
 
 
 def _name(taken: dict[str, Any], wanted: str, thing: object) -> str:

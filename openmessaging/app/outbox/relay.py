@@ -125,7 +125,7 @@ class Relay:
 
     async def start(self) -> None:
         """Become the active relay and start polling."""
-        self._loop = asyncio.get_running_loop()
+        self._loop, self._awake = asyncio.get_running_loop(), asyncio.Event()  # an event serves only one loop
         self._stopping = False
         await self._take_over()
         self._task = asyncio.ensure_future(self._run())

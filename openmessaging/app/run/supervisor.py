@@ -139,7 +139,8 @@ class Supervisor:
             return 0.0
         sys.stderr.write(worker.refusal or "")
         code = 128 - status if status < 0 else status  # the shell's convention
-        how = f"was ended by {signal.Signals(-status).name}" if status < 0 else f"ended with exit code {code}"
+        named = -status in list(signal.Signals)  # most real-time signals have no name
+        how = f"was ended by {signal.Signals(-status).name}" if named else f"ended with exit code {code}"
         if self._is_sole or (worker.refusal and not self._was_loaded and len(self._workers) > 1):
             self._end(status)
         elif self._folder is not None and failures:

@@ -173,3 +173,10 @@ def test_a_task_has_a_message_that_its_calls_fit() -> None:
     html = page(found)
     assert "mail(ids: list[int], /, day: datetime.date | None = …, *, token" in html
     assert ("Sends mails." in html, "secret" in html) == (True, False)
+
+
+def test_a_name_that_ends_in_a_number_keeps_its_operation() -> None:
+    numbered = oms.App("oms:memory:never-opened")
+    numbered.publisher("a-2")
+    numbered.publisher("a")
+    assert list(document(numbered)["operations"]) == ["send-a-2", "send-a"]

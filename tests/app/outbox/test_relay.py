@@ -1,5 +1,6 @@
 """The relay: killed after commits, it loses nothing and sends nothing twice."""
 
+import asyncio
 import subprocess
 import sys
 from collections import Counter
@@ -142,3 +143,18 @@ async def test_a_batch_that_is_too_large_for_a_transaction_is_sent_in_parts(capl
         assert (await describe("orders")).messages == 24
         assert (await describe("outbox.outbox")).messages > 1
     assert "outbox" not in caplog.text
+
+
+def test_it_runs_again_in_another_event_loop() -> None:
+    app, rows = oms.App("oms:memory:relay-twice"), Rows(0)
+    app.relay(rows, interval=0.01)
+
+    async def run(some: list[OutboxRow]) -> None:
+        async with app:
+            for row in some:
+                rows.rows.append(row)
+                await until_async(lambda: not rows.rows)
+
+    asyncio.run(run(Rows(6).rows[:3]))
+    asyncio.run(run(Rows(6).rows[3:]))
+    assert rows.rows == []
