@@ -166,3 +166,13 @@ def test_short_scripts_end_quietly_and_lose_nothing(tmp_path: Path, name: str, s
             bodies.append(message.json())
             message.ack()
         assert sorted(bodies) == [1, 2, 3, 4]
+
+
+def test_a_list_that_the_end_of_the_event_loop_cancels_is_reported(tmp_path: Path) -> None:
+    script = """
+async def main():
+    producer = oms.connect(sys.argv[1]).create_producer(); await producer.start()
+    producer.send_async([producer.create_message("jobs", b"x")] * 9)
+asyncio.run(main())
+"""
+    assert "a send was cancelled before `flush`" in ended(str(tmp_path), script)

@@ -25,13 +25,18 @@ async def send_whole(
     checked: Checked,
     timeout: float,
     settlements: Sequence[Settlement] | None = None,
+    counts: dict[str, int] | None = None,
 ) -> SendResults:
     """Store validated messages and set their ids and offsets; with `settlements`, in one commit with those.
+
+    With the `counts` of `partition_counts`, the driver gets the messages before anything is awaited.
 
     Raises what `Producer.send` raises; OMSUnsupportException where the list needs several batches and the driver
     cannot store them as one.
     """
-    batches, places = await _pack(driver, packer, messages, checked)
+    batches, places = _pack(
+        packer, messages, checked, counts or await partition_counts(driver, packer, messages, checked)
+    )
     if settlements is None and len(batches) > 1 and Capability.ATOMIC_BATCH not in driver.capabilities:
         if Capability.TRANSACTIONS not in driver.capabilities and not packer.once:
             step = "Send one list per queue and partition, or allow an emulation, connect(…, emulate=['transactions'])"
@@ -48,18 +53,27 @@ async def statement_for(
     driver: Driver, packer: Packer, messages: Sequence[Message], checked: Checked
 ) -> tuple[SendResults, tuple[str, str]]:
     """Set the ids of validated messages; return their results and `Driver.send_statement`. Raises as that does."""
-    batches, places = await _pack(driver, packer, messages, checked)
+    batches, places = _pack(packer, messages, checked, await partition_counts(driver, packer, messages, checked))
     statement = await call(driver.send_statement, batches)
     return _results(messages, places, [origin.placement for origin, _ in places]), statement
 
 
-async def _pack(
+async def partition_counts(
     driver: Driver, packer: Packer, messages: Sequence[Message], checked: Checked
+) -> dict[str, int]:
+    """The number of partitions of each destination; 0 where the driver chooses the partition."""
+    destinations = {message.destination for message in messages}
+    if len(destinations) == 1 and (not checked.directed or checked.delays is not None):
+        return {destinations.pop(): 0}
+    return {each: await call(driver.partition_count, packer.full(each)) for each in sorted(destinations)}
+
+
+def _pack(
+    packer: Packer, messages: Sequence[Message], checked: Checked, counts: dict[str, int]
 ) -> tuple[list[OutgoingBatch], _Places]:
     batches: list[OutgoingBatch] = []
     places: _Places = []
-    records = checked.records
-    destinations = {message.destination for message in messages}
+    records, destinations = checked.records, list(counts)
     if len(destinations) == 1 and not checked.directed:
         outgoing, origin = packer.pack(
             packer.full(destinations.pop()), None, records, checked.attributes, checked.timed
@@ -76,9 +90,7 @@ async def _pack(
             batches.append(outgoing)
             places.append((origin, members))
     else:
-        for (name, (partition, delayed, priority)), group in (
-            await _group(driver, packer, messages, destinations)
-        ).items():
+        for (name, (partition, delayed, priority)), group in _group(packer, messages, counts).items():
             for members in in_parts(group, records) if delayed else (group,):
                 theirs = [records[index] for index in members]
                 outgoing, origin = packer.pack(name, partition, theirs, attributes_of(theirs), checked.timed, priority)
@@ -98,13 +110,10 @@ def _results(messages: Sequence[Message], places: _Places, placements: Sequence[
     return SendResults(places, len(messages))
 
 
-async def _group(
-    driver: Driver, packer: Packer, messages: Sequence[Message], destinations: set[str]
-) -> dict[tuple[str, Route], list[int]]:
+def _group(packer: Packer, messages: Sequence[Message], counts: dict[str, int]) -> dict[tuple[str, Route], list[int]]:
     groups: dict[tuple[str, Route], list[int]] = {}
-    for destination in sorted(destinations):
+    for destination, count in counts.items():
         name = packer.full(destination)
-        count: int = await call(driver.partition_count, name)
         members = [index for index, message in enumerate(messages) if message.destination == destination]
         for route, found in spread([messages[index] for index in members], count).items():
             groups.setdefault((name, route), []).extend([members[place] for place in found])

@@ -12,7 +12,7 @@ import types
 from collections import deque
 from collections.abc import Awaitable, Generator, Iterable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakSet
 
 from openmessaging.model.driver.transaction import Settlement
@@ -22,11 +22,12 @@ from openmessaging.model.limits import GATHERED_BYTES
 from openmessaging.model.message import Message, partition_of_key
 from openmessaging.model.spi import Driver, OutgoingBatch, Placement
 from openmessaging.runtime.aio.primitives import Future
-from openmessaging.runtime.aio.producing.atomic_send import send_whole
+from openmessaging.runtime.aio.producing.atomic_send import partition_counts, send_whole
 from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.packer import (
     ANYWHERE,
     MAY_BE_STORED,
+    Checked,
     OpenBatch,
     Packer,
     Route,
@@ -72,12 +73,12 @@ class Outbox:
         self._counting: set[asyncio.Task[None]] = set()
         """The tasks that fetch those counts."""
         self._lists_in_order = asyncio.Lock()
-        self._lists: set[asyncio.Task[None]] = set()
-        """The tasks of unfinished lists that were submitted after `_held`."""
-        self._held: asyncio.Task[None] | None = None
-        """The task of the last batch that had to wait for such lists."""
-        self._in_tasks = 0
-        """The number of messages in unfinished lists and in the batches that wait for them."""
+        self._line: deque[OpenBatch | _List] = deque()
+        """The lists of `submit_many`, and all that is sent while one is unanswered."""
+        self._line_task: asyncio.Task[None] | None = None
+        self._line_moved = asyncio.Event()
+        self._lists = self._list_bytes = self._list_kind = 0
+        """The number, size and kind of those lists that are in flight."""
         self._in_flight: dict[_Batch, float] = {}
         """Submitted batches, oldest first, with their deadlines in loop time."""
         self._flush_waiters: list[_FlushWaiter] = []
@@ -97,8 +98,7 @@ class Outbox:
         if not self._driver.in_process:  # an in-process store already has the submitted ones
             left += self._in_flight
         self._open, self._waiting, self._in_flight = {}, {}, {}
-        in_tasks, self._in_tasks = self._in_tasks, 0
-        if count := in_tasks + sum(not future.done() for batch in left for future in batch.futures):
+        if count := sum(not future.done() for batch in left for future in batch.futures):
             text = "%d message(s) are lost, or may be: the event loop ended before they were stored. "
             logger.warning(text + "End with `await producer.flush()`, or use `async with`", count)
 
@@ -156,24 +156,72 @@ class Outbox:
             future.set_exception(failure)
         return future
 
-    def submit_many(self, messages: Sequence[Message]) -> Future[SendResults]:
-        """Store a list in the background. Later single messages wait for it, to keep the order."""
+    def submit_many(
+        self, messages: Sequence[Message], settlements: Sequence[Settlement] | None = None
+    ) -> Future[SendResults]:
+        """Store a list in the background, in order with the sends before and after it."""
         future: Future[SendResults] = Future(loop=self._loop)
         self._flush_open()
-        self._in_tasks += len(messages)
-        task = self._spawn(self._put_for(tuple(messages), future, self._held))
-        self._lists.add(task)
-        task.add_done_callback(self._lists.discard)
+        try:
+            checked = checked_records(messages, self._max_body, self._packer.once)
+        except Exception as failure:
+            future.set_exception(failure)
+            return future
+        self._line.append(_List(tuple(messages), checked, settlements, future))
+        self._line_moved.set()
+        if self._line_task is None:
+            self._line_task = self._spawn(self._send_line())
+            self._line_task.add_done_callback(self._fail_line)
         return future
 
-    async def _put_for(
-        self, messages: Sequence[Message], future: Future[SendResults], after: asyncio.Task[None] | None
-    ) -> None:
-        try:
-            settle(future, await self._put_whole(messages, None, after), None)
-        except Exception as failure:
-            settle(future, None, failure)
-        self._in_tasks -= len(messages)
+    async def _send_line(self) -> None:
+        """Submit the lists and batches of `_line` in order, until all lists have their answers."""
+        while self._line or self._lists:
+            item = self._line[0] if self._line else None
+            joins = isinstance(item, _List) and item.kind == self._list_kind and self._list_bytes < self._buffer_bytes
+            if item is None or (self._lists and not joins):
+                self._line_moved.clear()
+                await self._line_moved.wait()
+                continue
+            if isinstance(item, OpenBatch):
+                self._route(item)
+            elif not item.kind:
+                settle(item.future, SendResults((), 0), None)
+            else:
+                await self._wait_for_batches()
+                try:
+                    counts = await partition_counts(self._driver, self._packer, item.messages, item.checked)
+                    self._start_list(item, counts)
+                except Exception as failure:
+                    settle(item.future, None, failure)
+            self._line.popleft()
+        self._line_task = None
+
+    def _start_list(self, item: _List, counts: dict[str, int]) -> None:
+        messages, checked, settlements, future = item
+
+        def ended(task: asyncio.Task[Any]) -> None:
+            failure = _cancelled() if task.cancelled() else task.exception()
+            settle(future, None if failure else task.result(), failure)
+            self._lists -= 1
+            self._list_bytes -= checked.size
+            self._line_moved.set()
+
+        self._lists += 1
+        self._list_bytes += checked.size
+        self._list_kind = item.kind
+        sending = send_whole(self._driver, self._packer, messages, checked, self._timeout, settlements, counts)
+        self._spawn(sending).add_done_callback(ended)
+
+    def _fail_line(self, task: asyncio.Task[None]) -> None:
+        """Fail the rest of `_line` if its task was cancelled, as at the end of the event loop."""
+        if task is self._line_task:
+            self._line_task, line, self._line = None, self._line, deque()
+            for item in line:
+                if isinstance(item, _List):
+                    settle(item.future, None, _cancelled())
+                else:
+                    self._fail(item, _cancelled())
 
     def _append(self, message: Message, future: asyncio.Future[SendResult]) -> asyncio.Future[SendResult]:
         record = message.record
@@ -205,7 +253,7 @@ class Outbox:
         """The fast path: send a message without header fields at once, since batching gains nothing for a single
         sequential sender. Returns None if it needs the general path."""
         record = message.record
-        if self._used or self._open or self._waiting or self._in_tasks:
+        if self._used or self._open or self._waiting or self._line_task:
             self._alone = 0
             return None
         if record.headers or len(record.data) > self._max_body:
@@ -274,22 +322,10 @@ class Outbox:
                 self._dispatch(batch)
 
     def _dispatch(self, batch: OpenBatch) -> None:
-        """Submit a batch, after the lists that were submitted before it."""
-        if not self._in_tasks:
+        if self._line_task:
+            self._line.append(batch)
+        else:
             self._route(batch)
-            return
-        self._in_tasks += len(batch.messages)
-        self._release(batch.size)  # or a list could wait for the space of a batch that waits for it
-        self._held, self._lists = self._spawn(self._route_after(self._earlier(), batch)), set()
-
-    def _earlier(self) -> list[asyncio.Task[None]]:
-        return [task for task in (*self._lists, self._held) if task is not None]
-
-    async def _route_after(self, earlier: list[asyncio.Task[None]], batch: OpenBatch) -> None:
-        await asyncio.gather(*earlier)
-        self._in_tasks -= len(batch.messages)
-        self._used += batch.size
-        self._route(batch)
 
     def _route(self, batch: OpenBatch) -> None:
         """Submit a batch, after any earlier ones that still wait for the queue's partition count."""
@@ -402,18 +438,11 @@ class Outbox:
         self, messages: Sequence[Message], settlements: Sequence[Settlement] | None = None
     ) -> SendResults:
         """Store a list atomically, after earlier sends; with `settlements`, in one commit with those."""
+        if self._line_task:
+            return await self.submit_many(messages, settlements)
         self._flush_open()
-        if self._in_tasks and (earlier := self._earlier()):
-            await asyncio.wait(earlier)
-        return await self._put_whole(messages, settlements, None)
-
-    async def _put_whole(
-        self, messages: Sequence[Message], settlements: Sequence[Settlement] | None, after: asyncio.Task[None] | None
-    ) -> SendResults:
         checked = checked_records(messages, self._max_body, self._packer.once)
         async with self._lists_in_order:
-            if after is not None:
-                await after
             if self._counting:
                 await asyncio.wait(self._counting)
         size = checked.size
@@ -428,9 +457,12 @@ class Outbox:
     async def flush(self) -> None:
         """Wait until all earlier sends are stored or have failed."""
         self._flush_open()
-        if self._tasks:
-            await asyncio.wait(set(self._tasks))
-        if self._counting:  # for batches that waited for a list
+        if self._line_task:  # an empty list marks this place, since others may keep the line going
+            await asyncio.wait([self.submit_many(())])
+        await self._wait_for_batches()
+
+    async def _wait_for_batches(self) -> None:
+        if self._counting:
             await asyncio.wait(self._counting)
         now = self._loop.time()
         flights = [batch for batch, late in self._in_flight.items() if late > now]
@@ -461,6 +493,24 @@ def _yield_once(result: SendResult) -> Generator[None, None, SendResult]:
     """Yield to the event loop once, so that a send loop does not starve other tasks."""
     yield
     return result
+
+
+class _List(NamedTuple):
+    """A list of messages that is stored in the background."""
+
+    messages: Sequence[Message]
+    checked: Checked
+    settlements: Sequence[Settlement] | None
+    future: Future[SendResults]
+
+    @property
+    def kind(self) -> int:
+        """0 if empty, 1 for one message, else 2. Kinds can overtake each other: on Kafka, 2 is a transaction."""
+        return min(len(self.messages), 2) if self.settlements is None else 2
+
+
+def _cancelled() -> OMSRuntimeException:
+    return error(Code.REQUEST_TIMEOUT, "a send was cancelled before `flush`", next_step=MAY_BE_STORED)
 
 
 def _is_one_message(opened: dict[str, OpenBatch]) -> bool:

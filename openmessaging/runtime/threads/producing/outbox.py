@@ -15,7 +15,7 @@ import threading
 from collections.abc import Sequence
 from functools import partial
 from itertools import pairwise
-from threading import get_ident
+from threading import Event, get_ident
 from time import monotonic
 from typing import Any
 from weakref import WeakSet
@@ -195,11 +195,11 @@ class Outbox:
         """Messages that were submitted and have no answer yet; `_used` are their bytes."""
         self._changed = threading.Condition()
         self._dispatching = threading.RLock()
-        self._full = threading.Event()
+        self._full = Event()
         self._collector: Task | None = None
         self._closed = False
-        self._listing: set[int | None] = set()
-        """The threads that have submitted a list which has no answer yet."""
+        self._last_list = threading.local()
+        """Its event `answered` belongs to the last list that a thread submitted."""
         _flushed_at_exit.add(self)
 
     def put(self, message: Message) -> SendResult:
@@ -272,19 +272,22 @@ class Outbox:
         size = sum([len(message.record.data) for message in messages])
         self._wait_for_list()
         self._flush_open()
-        sender = None if in_callback.get() else get_ident()
+        earlier, answered = getattr(self._last_list, "answered", None), Event()
         with self._changed:
             self._used += size
             self._left += len(messages)
-            self._listing.add(sender)
-        Task(self._put_for, tuple(messages), future, size, sender)
+        try:
+            Task(self._put_for, tuple(messages), future, size, earlier, answered)
+        except RuntimeError:  # no thread has started, and `flush` would wait for it
+            self._release(size, len(messages))
+            raise
+        self._last_list.answered = answered
         return future
 
     def _wait_for_list(self) -> None:
         """Wait for the answer to this thread's last list, which the next send could overtake."""
-        if get_ident() in self._listing:
-            with self._changed:
-                self._changed.wait_for(lambda: get_ident() not in self._listing)
+        if (answered := getattr(self._last_list, "answered", None)) and not in_callback.get():
+            answered.wait()
 
     def flush(self) -> None:
         """Return when all that was submitted has been stored or has failed."""
@@ -298,14 +301,21 @@ class Outbox:
             self._closed = True
             self._changed.notify_all()
 
-    def _put_for(self, messages: Sequence[Message], future: Future[SendResults], size: int, sender: int | None) -> None:
+    def _put_for(
+        self,
+        messages: Sequence[Message],
+        future: Future[SendResults],
+        size: int,
+        earlier: Event | None,
+        answered: Event,
+    ) -> None:
+        if earlier is not None:  # a callback has not waited for it
+            earlier.wait()
         try:
             complete = partial(future.set_result, self._put_whole(messages))
         except Exception as failure:
             complete = partial(future.set_exception, failure)
-        with self._changed:  # before the callbacks, which may wait for the sender
-            self._listing.discard(sender)
-            self._changed.notify_all()
+        answered.set()  # before the callbacks, which may wait for the sender
         complete()
         self._release(size, len(messages))
 

@@ -233,3 +233,36 @@ async def test_lone_senders_let_others_have_their_turn(memory: str) -> None:
             await producer.send(message())
         other.cancel()
         assert turns >= 99
+
+
+async def test_lists_keep_their_order_while_one_waits_for_its_partitions_or_for_room(memory: str) -> None:
+    async with Case(memory, buffer_bytes=100) as case:
+        lists = [[message(80, messageKey="k")], [message(80)], [message(80)], [message(1)]]
+        futures = [case.outbox.submit_many(each) for each in lists]
+        await case.outbox.flush()
+        assert [future.result()[0].offset for future in futures] == [0, 1, 2, 3]
+
+
+async def test_messages_behind_a_list_count_against_the_buffer(memory: str) -> None:
+    async with Case(memory) as case:
+        case.outbox.submit_many([message()])
+        futures = [case.outbox.submit(message(100)) for _ in range(30)]
+        await case.outbox.flush()
+        assert [future.exception() is None for future in futures] == [True] * 10 + [False] * 20
+
+
+@pytest.mark.parametrize("iterations", [0, 1, 3])
+async def test_cancelling_all_tasks_fails_a_list_and_what_waits_behind_it(memory: str, iterations: int) -> None:
+    async with Case(memory) as case:
+        case.driver.gate.clear()
+        others = asyncio.all_tasks()
+        futures = [case.outbox.submit_many([message()]), case.outbox.submit(message(400))]
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        for task in asyncio.all_tasks() - others:
+            task.cancel()
+        for future in futures:
+            with pytest.raises(OMSTimeOutException, match="cancelled"):
+                await future
+        case.driver.gate.set()
+        assert (await case.outbox.put(message())).offset == 0
