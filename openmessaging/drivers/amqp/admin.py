@@ -79,9 +79,8 @@ class AmqpAdmin(PartialDriver):
             raise bad_argument(reason, next_step="Spread the messages over several queues", field="partitions")
         await self._check_namespace(name)
         if await self._topology.count(name) is not None or not await self._topology.create(name, partitions):
-            raise error(
-                Code.DESTINATION_ALREADY_EXISTS, f"queue {name} already exists", next_step="Use it, or delete it first"
-            )
+            step = "Use it, or delete it first"
+            raise error(Code.DESTINATION_ALREADY_EXISTS, f"queue {name} already exists", next_step=step)
         self._counts[name] = partitions
 
     async def update_queue(self, name: str, config: dict[str, Any]) -> None:

@@ -34,11 +34,8 @@ class AmqpFactory(FactoryDefaults):
         if product and _BROKER not in product.lower():
             await link.close()
             step = "Use the driver of that system, such as oms:rabbitmq://, or an Artemis"
-            raise error(
-                Code.CANNOT_BUILD_AN_ACCESS_POINT,
-                f"{access_point.url} is {product}, not ActiveMQ Artemis",
-                next_step=step,
-            )
+            reason = f"{access_point.url} is {product}, not ActiveMQ Artemis"
+            raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, reason, next_step=step)
         return AmqpDriver(link, partitions, operation_timeout(attributes))
 
 

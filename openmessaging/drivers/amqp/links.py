@@ -118,11 +118,7 @@ class Receiver(Endpoint):
     """A receiving link with explicit credit."""
 
     def __init__(
-        self,
-        link: Any,
-        flush: Callable[[], None],
-        take: Callable[[Delivery, bytes], None],
-        gone: Callable[[], object],
+        self, link: Any, flush: Callable[[], None], take: Callable[[Delivery, bytes], None], gone: Callable[[], object]
     ) -> None:
         super().__init__(link, flush)
         self._take = take

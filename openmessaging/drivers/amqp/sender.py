@@ -109,6 +109,5 @@ def refused(state: int, condition: object) -> OMSRuntimeException:
 def _in_doubt(failure: OMSRuntimeException) -> OMSRuntimeException:
     """The error for a message that was sent before the connection was lost, and may be stored."""
     step = "It may have been stored anyway; resend it if a duplicate is acceptable"
-    return error(
-        Code.REQUEST_TIMEOUT, f"the connection was lost before the broker answered: {failure.reason}", next_step=step
-    )
+    reason = f"the connection was lost before the broker answered: {failure.reason}"
+    return error(Code.REQUEST_TIMEOUT, reason, next_step=step)

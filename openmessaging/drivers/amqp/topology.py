@@ -190,9 +190,8 @@ class Topology:
             await self._management.call(_SERVER, operation, native, *how)
         except Refused as refusal:
             if not str(refusal).startswith(_MISSING):
-                raise error(
-                    Code.SERVER_ERROR, f"{operation} {native}: {refusal}", next_step="Check Artemis' log"
-                ) from refusal
+                reason = f"{operation} {native}: {refusal}"
+                raise error(Code.SERVER_ERROR, reason, next_step="Check Artemis' log") from refusal
 
     async def _listed(self, field: str, value: str) -> list[NativeQueue]:
         """List the native queues whose `field` equals `value`."""

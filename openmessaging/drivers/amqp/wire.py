@@ -168,10 +168,7 @@ class Wire(asyncio.Protocol):
         return sender
 
     async def receiver(
-        self,
-        address: str | None,
-        take: Callable[[Delivery, bytes], None],
-        gone: Callable[[], object] = lambda: None,
+        self, address: str | None, take: Callable[[Delivery, bytes], None], gone: Callable[[], object] = lambda: None
     ) -> Receiver:
         """Attach a receiver to an address, or to a dynamic one for None. `take` is called with each message, `gone`
         when the link ends. Raises LinkEnded if the peer refuses."""

@@ -43,7 +43,7 @@ from openmessaging.drivers.partial import PartialDriver, check_partition, check_
 from openmessaging.model.batch import PRODUCER_BITS, encode_own
 from openmessaging.model.driver.checking import Problem, Use
 from openmessaging.model.driver.transaction import Settlement
-from openmessaging.model.errors import Code, OMSRuntimeException, error, unsupported
+from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error, unsupported
 from openmessaging.model.keys import partition_of_key
 from openmessaging.model.message import Record
 from openmessaging.model.spi import (
@@ -315,9 +315,7 @@ class KafkaDriver(PartialDriver):
                 subscription = each.subscription
                 if not isinstance(subscription, KafkaSubscription) or subscription not in self._subscriptions:
                     step = "Receive and send through the same access point"
-                    raise error(
-                        Code.BAD_PARAMETER, "a message came from another connection", next_step=step, field="receipt"
-                    )
+                    raise bad_argument("a message came from another connection", next_step=step, field="receipt")
                 messages = leases.enter_context(subscription.committing(each.lease_id, each.offsets))
                 taken.append((subscription.member, messages))
                 if isinstance(group := subscription.member.group, Membership):

@@ -38,9 +38,8 @@ class RepeatFilter(logging.Filter):
         now = time.monotonic()
         if now < self._muted_until.get(text, now):
             return False
-        self._muted_until = {each: until for each, until in self._muted_until.items() if until > now} | {
-            text: now + _REPEAT_AFTER
-        }
+        muted = {each: until for each, until in self._muted_until.items() if until > now}
+        self._muted_until = muted | {text: now + _REPEAT_AFTER}
         return True
 
 
@@ -94,8 +93,7 @@ def settings_of(access_point: AccessPoint, attributes: Mapping[str, Any]) -> dic
     }
     key = key_of(attributes)()
     if key:
-        user = {"sasl.mechanism": "PLAIN", "sasl.username": access_point.account_id or "", "sasl.password": key}
-        settings.update(user)
+        settings |= {"sasl.mechanism": "PLAIN", "sasl.username": access_point.account_id or "", "sasl.password": key}
     settings["security.protocol"] = f"{'SASL_' if key else ''}{'SSL' if tls else 'PLAINTEXT'}"
     settings.update({name: str(path) for name, path in files.items() if path})
     more = attributes.get(SETTINGS) or {}

@@ -256,12 +256,10 @@ class Topics:
         try:
             await self.awaited(self.admin.create_topics([topic], **options)[native], native, "CREATE")
         except OMSRuntimeException as failure:
-            if failure.code in (Code.FORBIDDEN, Code.BAD_PARAMETER) and await self._exists(
-                native
-            ):  # Kafka checks these first
-                raise error(
-                    Code.DESTINATION_ALREADY_EXISTS, f"topic {native!r} exists", next_step="Use another name"
-                ) from failure
+            # Kafka checks these first.
+            if failure.code in (Code.FORBIDDEN, Code.BAD_PARAMETER) and await self._exists(native):
+                reason = f"topic {native!r} exists"
+                raise error(Code.DESTINATION_ALREADY_EXISTS, reason, next_step="Use another name") from failure
             raise
         if not dry_run:
             await self._await_propagation(native, True)
@@ -336,9 +334,8 @@ class Topics:
                 raise
             if any(each.offset == OFFSET_INVALID for each in found):  # the only sign of a broken connection
                 step = "Try again when Kafka answers"
-                raise error(
-                    Code.SERVICE_NOT_AVAILABLE, f"{wanted[0][0].topic}: the broker returned no offsets", next_step=step
-                )
+                reason = f"{wanted[0][0].topic}: the broker returned no offsets"
+                raise error(Code.SERVICE_NOT_AVAILABLE, reason, next_step=step)
             return [each.offset for each in found]
 
         return await self._retry(ask)

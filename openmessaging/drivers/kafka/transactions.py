@@ -243,9 +243,8 @@ class Transactor:
             for group, trackers in settled.items():
                 group.doubt(trackers)
             step = "It may have been committed. If not, its received messages are delivered again"
-            raise error(
-                Code.REQUEST_TIMEOUT, f"the transaction did not end: {failure.str()}", next_step=step
-            ) from cause
+            reason = f"the transaction did not end: {failure.str()}"
+            raise error(Code.REQUEST_TIMEOUT, reason, next_step=step) from cause
         return None
 
     def _abort(self, producer: Producer, failure: KafkaError) -> _Aborted:

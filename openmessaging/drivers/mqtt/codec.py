@@ -55,11 +55,8 @@ def to_properties(record: Record, now_ms: int) -> Properties:
             step = "Use letters, digits and punctuation"
             raise bad_format(name, "a name in MQTT holds no control characters", next_step=step)
         if max(len(name), len(value)) * 4 > _LONGEST and max(len(name.encode()), len(value.encode())) > _LONGEST:
-            raise error(
-                Code.MESSAGE_ATTRIBUTES_TOO_LARGE,
-                f"{name[:80]}: an MQTT string has at most {_LONGEST:,} bytes",
-                field=name,
-            )
+            reason = f"{name[:80]}: an MQTT string has at most {_LONGEST:,} bytes"
+            raise error(Code.MESSAGE_ATTRIBUTES_TOO_LARGE, reason, field=name)
     properties.UserProperty = [
         (_ENCODED + name, write_binary(value.encode())) if _REFUSED.search(value) else (name, value)
         for name, value in fields

@@ -102,9 +102,8 @@ class Session:
         maximum packet size, 1502 if too many publishes are pending."""
         if len(self._waiting) + len(packets) > MAX_PENDING:
             reason = f"{len(packets):,} messages, and {len(self._waiting):,} have no answer yet"
-            raise error(
-                Code.STORAGE_SERVICE_BUSY, reason, next_step="Send less at once, or see what holds up the broker"
-            )
+            step = "Send less at once, or see what holds up the broker"
+            raise error(Code.STORAGE_SERVICE_BUSY, reason, next_step=step)
         if self.largest is None:
             return
         for payload, properties in packets:

@@ -95,10 +95,9 @@ class MqttDriver(PartialDriver):
         """A consumer's client id and session expiry. With `CLIENT_ID`, the ids are the same after a restart."""
         if self._client_id is None or spec.broadcast:
             return f"oms-{secrets.token_hex(8)}", ANONYMOUS_EXPIRY_S
+        prefix = f"{self._client_id}/{NAMING.group(spec.group)}/{topic_of(spec.destination)}"
         number = 0
-        while (
-            name := f"{self._client_id}/{NAMING.group(spec.group)}/{topic_of(spec.destination)}/{number}"
-        ) in self._names:
+        while (name := f"{prefix}/{number}") in self._names:
             number += 1
         self._names.add(name)
         return name, CONSUMER_EXPIRY_S

@@ -29,9 +29,8 @@ class MqttFactory(FactoryDefaults):
             raise
         except OSError as cause:
             text = f"{access_point.url}: {cause or 'no answer'}"
-            raise error(
-                Code.CANNOT_BUILD_AN_ACCESS_POINT, text, next_step="Start the broker, or check host and port"
-            ) from cause
+            step = "Start the broker, or check host and port"
+            raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, text, next_step=step) from cause
         return opened
 
 

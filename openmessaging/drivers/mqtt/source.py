@@ -54,9 +54,8 @@ class MqttSource:
     async def probe(self) -> None:
         """Raise OMSRuntimeException 1503 while there is no connection. The keep-alive ends one to a silent broker."""
         if self._session is not None and not self._session.client.is_connected():
-            raise error(
-                Code.SERVICE_NOT_AVAILABLE, "there is no connection to the broker", next_step="Check whether it runs"
-            )
+            reason = "there is no connection to the broker"
+            raise error(Code.SERVICE_NOT_AVAILABLE, reason, next_step="Check whether it runs")
 
     def resume(self, present: bool) -> None:
         """Handle a reconnect. If the session is `present`, the broker resends unacknowledged messages."""

@@ -191,9 +191,8 @@ class Connection:
         try:
             return json.loads(text) if text else None
         except ValueError as cause:
-            raise error(
-                Code.SERVICE_NOT_AVAILABLE, f"{url.partition('/admin/v2/')[0]}: {cause}", next_step=step
-            ) from cause
+            reason = f"{url.partition('/admin/v2/')[0]}: {cause}"
+            raise error(Code.SERVICE_NOT_AVAILABLE, reason, next_step=step) from cause
 
     async def close(self) -> None:
         """Disconnect."""

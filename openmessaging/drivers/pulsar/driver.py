@@ -153,9 +153,8 @@ class PulsarDriver(PartialDriver):
         except OMSRuntimeException as failure:
             if failure.code != Code.DESTINATION_ALREADY_EXISTS:
                 raise
-            raise error(
-                Code.NAMESPACE_ALREADY_EXISTS, f"the namespace {name} already exists", next_step="Use another name"
-            ) from failure
+            reason = f"the namespace {name} already exists"
+            raise error(Code.NAMESPACE_ALREADY_EXISTS, reason, next_step="Use another name") from failure
 
     async def delete_namespace(self, name: str) -> None:
         """Raises 1405 when missing, 1400 when it has queues."""
@@ -256,9 +255,8 @@ async def open_link(address: Address, arguments: dict[str, Any]) -> Connection:
             raise
         missing = failure.code == Code.DESTINATION_NOT_FOUND
         step = f"Check the URL and the attribute{'s tenant and' if missing else ''} admin, and that the brokers run"
-        raise error(
-            Code.CANNOT_BUILD_AN_ACCESS_POINT, f"pulsar://{address.brokers}: {failure.reason}", next_step=step
-        ) from failure
+        reason = f"pulsar://{address.brokers}: {failure.reason}"
+        raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, reason, next_step=step) from failure
     return connection
 
 

@@ -67,9 +67,8 @@ class Tokens:
             raise
         except (OSError, KeyError, TypeError, ValueError) as failure:
             reason = f"{self._issuer} gives no token: {type(failure).__name__}: {failure}"  # a repr may hold the secret
-            raise error(
-                Code.SERVICE_NOT_AVAILABLE, reason, next_step="Check issuer_url in the attribute OAUTH2"
-            ) from failure
+            step = "Check issuer_url in the attribute OAUTH2"
+            raise error(Code.SERVICE_NOT_AVAILABLE, reason, next_step=step) from failure
 
     def _ask(self, url: str, form: bytes | None) -> Any:
         parts = urlsplit(url)
@@ -79,11 +78,8 @@ class Tokens:
         status, body, _ = self._client.request(method, url, form, content_type=kind)
         if status >= 300:
             reason = f"{self._issuer} gives no token: {status} {body[:200].decode(errors='replace')}"
-            raise error(
-                Code.UNAUTHORIZED if status < 500 else Code.SERVICE_NOT_AVAILABLE,
-                reason,
-                next_step="Check the attribute OAUTH2",
-            )
+            step = "Check the attribute OAUTH2"
+            raise error(Code.UNAUTHORIZED if status < 500 else Code.SERVICE_NOT_AVAILABLE, reason, next_step=step)
         return json.loads(body)
 
 

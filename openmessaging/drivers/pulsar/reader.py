@@ -105,11 +105,8 @@ class Reader:
                     return _arrived(reader, maximum, self._checks_decryption)
                 if overdue > FAILOVER_TIMEOUT:
                     step = "Check the brokers' log"
-                    raise error(
-                        Code.FLUSH_TO_DISK_TIMED_OUT,
-                        f"{reader.topic.path} does not deliver its next message",
-                        next_step=step,
-                    )
+                    reason = f"{reader.topic.path} does not deliver its next message"
+                    raise error(Code.FLUSH_TO_DISK_TIMED_OUT, reason, next_step=step)
                 if overdue > stalled:  # after a reconnect, `has_message_available` may stay true for ever
                     stalled *= 4
                     await self._reopen(reader)

@@ -179,11 +179,8 @@ class Sender:
                 await self.drop(topic.names[partition : partition + 1])
             return failure
         if not await self._topics.owns(topic, partition, batch.last_ledger):
-            return error(
-                Code.DESTINATION_NOT_FOUND,
-                f"the queue {topic.queue} was deleted",
-                next_step="Create it, and send again",
-            )
+            reason = f"the queue {topic.queue} was deleted"
+            return error(Code.DESTINATION_NOT_FOUND, reason, next_step="Create it, and send again")
         offset = batch.base_offset(topic.layouts[partition])
         return Placement(partition, offset, time.time_ns() // 1_000_000, self._settings.durability)
 

@@ -392,9 +392,8 @@ class PulsarSource:
         for partition in self._partitions.values():
             if not partition.is_connected():
                 reason = f"no broker serves partition {partition.number} of {self._spec.destination}"
-                raise error(
-                    Code.SERVICE_NOT_AVAILABLE, reason, next_step="Check that the brokers run and can be reached"
-                )
+                step = "Check that the brokers run and can be reached"
+                raise error(Code.SERVICE_NOT_AVAILABLE, reason, next_step=step)
 
     async def extend(self, messages: Sequence[Received], seconds: float) -> None:
         """Do nothing: unacked messages stay with their consumer while it is connected."""

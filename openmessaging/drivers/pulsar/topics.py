@@ -149,11 +149,8 @@ class Topics:
         if found is None:
             topic.deleted = True
             self.forget(queue)
-            raise error(
-                Code.DESTINATION_NOT_FOUND,
-                f"there is no topic persistent://{topic.path}",
-                next_step="Create the queue first",
-            )
+            reason = f"there is no topic persistent://{topic.path}"
+            raise error(Code.DESTINATION_NOT_FOUND, reason, next_step="Create the queue first")
         properties = found.get("properties")
         if not found["partitions"]:
             properties = await self._connection.find(f"{topic.admin()}/properties", Code.FORBIDDEN)
@@ -202,9 +199,8 @@ class Topics:
         admin = f"{topic.admin()}/partitions"
         # Asked first, because an account that may not create topics would be told 1403.
         if await self._connection.find(admin) is not None:
-            raise error(
-                Code.DESTINATION_ALREADY_EXISTS, f"the queue {queue} already exists", next_step="Use another name"
-            )
+            reason = f"the queue {queue} already exists"
+            raise error(Code.DESTINATION_ALREADY_EXISTS, reason, next_step="Use another name")
         body = {
             "partitions": partitions,
             "properties": policies.properties(config, self._settings.partitioner or DEFAULT),
@@ -214,9 +210,8 @@ class Topics:
         except OMSRuntimeException as failure:
             if failure.code == Code.FORBIDDEN:
                 step = "Have an admin of the tenant create it, with a retention policy"
-                raise error(
-                    Code.FORBIDDEN, f"the account may not create persistent://{topic.path}", next_step=step
-                ) from failure
+                reason = f"the account may not create persistent://{topic.path}"
+                raise error(Code.FORBIDDEN, reason, next_step=step) from failure
             if failure.code == Code.DESTINATION_NOT_FOUND:
                 raise no_namespace(split_name(queue)[0]) from failure
             raise

@@ -105,11 +105,8 @@ class RabbitmqAdmin(PartialDriver):
         layout, new = await self._topology.create(name, plan_of(partitions, config, self._options.streams))
         if not new:
             exists = "already exists" if layout.queues else "already exists, as an exchange without a queue of its name"
-            raise error(
-                Code.DESTINATION_ALREADY_EXISTS,
-                f"queue {name} {exists}",
-                next_step="Use it, or delete it first (`oms queue delete`)",
-            )
+            step = "Use it, or delete it first (`oms queue delete`)"
+            raise error(Code.DESTINATION_ALREADY_EXISTS, f"queue {name} {exists}", next_step=step)
 
     async def update_queue(self, name: str, config: dict[str, Any]) -> None:
         """Add the bindings and the streams that a queue lacks. Raises 1418 for any other change, and as `plan_of`."""
@@ -127,11 +124,8 @@ class RabbitmqAdmin(PartialDriver):
         """Raise OMSRuntimeException 1418 unless an existing queue has its settings, or can be given them."""
         step = "Declare it as it is, or use another name"
         if plan.exchange or not layout.queues:
-            if (
-                layout.queues
-                or plan.stream
-                or layout.exchange not in (plan.exchange or layout.exchange, probes.UNKNOWN)
-            ):
+            is_other_type = layout.exchange not in (plan.exchange or layout.exchange, probes.UNKNOWN)
+            if layout.queues or plan.stream or is_other_type:
                 exists = "a queue" if layout.queues else f"a {layout.exchange} exchange"
                 raise bad_argument(f"{layout.name} exists as {exists}", next_step=step, field="rabbitmq")
             return
@@ -205,11 +199,8 @@ class RabbitmqAdmin(PartialDriver):
         """List a namespace's queues, without exchanges that have none. Needs the management API."""
         found = sorted(name for name in await self._names("listing queues") if split_name(name)[0] == namespace)
         if not found and namespace != DEFAULT_NAMESPACE:
-            raise error(
-                Code.NAMESPACE_NOT_FOUND,
-                f"there is no namespace {namespace}",
-                next_step="It begins with its first queue",
-            )
+            reason = f"there is no namespace {namespace}"
+            raise error(Code.NAMESPACE_NOT_FOUND, reason, next_step="It begins with its first queue")
         return found
 
     async def list_namespaces(self) -> list[str]:

@@ -113,12 +113,8 @@ def _move_own_fields(fields: dict[str, Any], properties: Properties, user: str) 
         if name != _PRIORITY:
             short_text(name, value)
         elif type(value) is not int or not 0 <= value <= 255:
-            raise error(
-                Code.MESSAGE_ATTRIBUTES_TOO_LARGE,
-                f"{name}: {value!r}",
-                next_step="Give a whole number from 0 to 255",
-                field=name,
-            )
+            step = "Give a whole number from 0 to 255"
+            raise error(Code.MESSAGE_ATTRIBUTES_TOO_LARGE, f"{name}: {value!r}", next_step=step, field=name)
         setattr(properties, field, value)
         if value and value != _IMPLIED.get(field):
             del fields[name]
@@ -128,9 +124,8 @@ def short_text(name: str, value: object) -> str:
     """Check the value of a routing key or a property of RabbitMQ's own. Raises OMSRuntimeException 1411."""
     if not isinstance(value, str) or len(value.encode() if name == ROUTING_KEY else bytes_of_key(value)) > 255:
         step = f"Give text of at most {MAX_SHORT_BYTES} bytes"
-        raise error(
-            Code.MESSAGE_ATTRIBUTES_TOO_LARGE, f"{name}: RabbitMQ cannot take {value!r:.60}", next_step=step, field=name
-        )
+        reason = f"{name}: RabbitMQ cannot take {value!r:.60}"
+        raise error(Code.MESSAGE_ATTRIBUTES_TOO_LARGE, reason, next_step=step, field=name)
     return value
 
 

@@ -35,9 +35,8 @@ class Rejected(Exception):
 
 def refused(name: str) -> OMSRuntimeException:
     """The error for a failed login."""
-    return error(
-        Code.UNAUTHORIZED, f"RabbitMQ refuses {name}", next_step="Check the account and the attribute ACCOUNT_KEY"
-    )
+    reason = f"RabbitMQ refuses {name}"
+    return error(Code.UNAUTHORIZED, reason, next_step="Check the account and the attribute ACCOUNT_KEY")
 
 
 def is_login_failure(failure: BaseException) -> bool:

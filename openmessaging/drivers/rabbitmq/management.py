@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any
 from urllib.parse import SplitResult, quote, urlsplit
@@ -77,11 +78,9 @@ class Management:
 
 
 def _node(url: str) -> SplitResult:
-    try:
+    with suppress(ValueError):
         parts = urlsplit(url)
         if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0 and parts.username is None:
             return parts
-    except ValueError:
-        pass
     reason = "management: not an http or https URL without an account"
     raise bad_argument(reason, next_step=f"Write {_EXAMPLE}", field="management")

@@ -242,6 +242,5 @@ def _unreachable(publication: Publication, failure: OMSRuntimeException) -> OMSR
     if not publication.tried:
         return failure
     step = "It may have been stored anyway; resend it if a duplicate is acceptable"
-    return error(
-        Code.REQUEST_TIMEOUT, f"the connection was lost before RabbitMQ confirmed: {failure.reason}", next_step=step
-    )
+    reason = f"the connection was lost before RabbitMQ confirmed: {failure.reason}"
+    return error(Code.REQUEST_TIMEOUT, reason, next_step=step)

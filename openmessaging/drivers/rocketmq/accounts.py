@@ -45,6 +45,5 @@ def refusal(about: str, text: str) -> OMSRuntimeException:
     if any(part in text for part in _NOT_AUTHENTICATED):
         step = "Give the access key in the URL, rocketmq://NAME@HOST, and the secret key as ACCOUNT_KEY"
         return error(Code.UNAUTHORIZED, f"{about}: {text}", next_step=step)
-    return error(
-        Code.FORBIDDEN, f"{about}: {text}", next_step="Grant it with mqadmin updateAcl; see docs/how-to/rocketmq.md"
-    )
+    reason = f"{about}: {text}"
+    return error(Code.FORBIDDEN, reason, next_step="Grant it with mqadmin updateAcl; see docs/how-to/rocketmq.md")

@@ -160,9 +160,8 @@ class TopicAdmin:
         configs = await self.configs(native)
         if configs.keys() != await self._brokers.holding(native) or not await self.may_create(native):
             step = "Try again when all its brokers run, with the rights Get, Create and Delete on it"
-            raise error(
-                Code.SERVICE_NOT_AVAILABLE, f"the topic {native} could not be created again as it is", next_step=step
-            )
+            reason = f"the topic {native} could not be created again as it is"
+            raise error(Code.SERVICE_NOT_AVAILABLE, reason, next_step=step)
         await self.delete(native)
         await self._write(native, configs)
 

@@ -109,11 +109,8 @@ class Delayed:
         _, end = await self._reader.span(_TIMER, timer)
         if end - offset > _MOST_SCANNED:
             what = f"the timer of {broker} has {end - offset} entries, and at most {_MOST_SCANNED} are searched"
-            raise error(
-                Code.STORAGE_SERVICE_BUSY,
-                what,
-                next_step="Cancel or reschedule messages by the ids that their sends returned",
-            )
+            step = "Cancel or reschedule messages by the ids that their sends returned"
+            raise error(Code.STORAGE_SERVICE_BUSY, what, next_step=step)
         entries: list[_Entry] = []
         while offset < end and (messages := await self._reader.pull(_TIMER, timer, offset, end - offset)):
             entries += [each for each in _entries_of(broker, topic, messages) if each.tick_ms > _now_ms()]

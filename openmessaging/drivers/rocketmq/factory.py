@@ -77,9 +77,8 @@ class RocketmqFactory(FactoryDefaults):
                 brokers.close()
             if not isinstance(cause, ConnectionLost):
                 raise
-            raise error(
-                Code.CANNOT_BUILD_AN_ACCESS_POINT, f"{access_point.url}: {cause}", next_step=_step_for(cause, servers)
-            ) from cause
+            reason = f"{access_point.url}: {cause}"
+            raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, reason, next_step=_step_for(cause, servers)) from cause
         if brokers is not None:
             brokers.patience = patience
         return RocketmqDriver(proxy, brokers, settings, options, largest)

@@ -72,11 +72,8 @@ class ProxyError(Exception):
         if self.code == DENIED:
             return refusal(about, text)
         if self.unreachable:
-            return error(
-                Code.SERVICE_NOT_AVAILABLE,
-                f"{about}: {text}",
-                next_step="Check whether the brokers run, then try again",
-            )
+            reason = f"{about}: {text}"
+            return error(Code.SERVICE_NOT_AVAILABLE, reason, next_step="Check whether the brokers run, then try again")
         code = _CODES.get(self.code, Code.BAD_PARAMETER if self.code < 50000 else Code.SERVER_ERROR)
         step = _OWN_STEPS.get(self.code) or _STEPS.get(code, "Check the proxy's log")
         return error(code, f"{about}: {text} ({self.code})", next_step=step)

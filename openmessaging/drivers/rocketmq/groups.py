@@ -179,9 +179,8 @@ class Groups:
         for native in NAMES.group_spellings(group):
             if native in natives:
                 return native
-        raise error(
-            Code.DESTINATION_NOT_FOUND, f"group {group!r} of {queue!r} does not exist", next_step="List the groups"
-        )
+        reason = f"group {group!r} of {queue!r} does not exist"
+        raise error(Code.DESTINATION_NOT_FOUND, reason, next_step="List the groups")
 
     async def describe(self, queue: str, topic: Topic, group: str) -> GroupInfo:
         """Describe a group. Raises 1404 when missing."""

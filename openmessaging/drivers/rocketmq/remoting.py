@@ -208,9 +208,8 @@ class Brokers:
                 return await self._lines[address].ask(code, texts, body)
         except ssl.SSLCertVerificationError as cause:
             step = "Give TLS_AUTHORITY; or broker_tls=False, if only the proxies have certificates"
-            raise error(
-                Code.CANNOT_BUILD_AN_ACCESS_POINT, f"{address}: {cause}", next_step=step, field="TLS"
-            ) from cause
+            reason = f"{address}: {cause}"
+            raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, reason, next_step=step, field="TLS") from cause
         except OSError as cause:  # TimeoutError is one
             raise _Unreachable(f"{address}: {str(cause) or 'no answer'}") from cause
 
@@ -315,9 +314,8 @@ def failure_of(answer: Answer) -> OMSRuntimeException:
     if answer.code == DENIED:
         return refusal("the broker", answer.remark)
     if answer.code in (NO_TOPIC, NO_GROUP):
-        return error(
-            Code.DESTINATION_NOT_FOUND, f"the broker: {answer.remark}", next_step="Create it, or check the spelling"
-        )
+        reason = f"the broker: {answer.remark}"
+        return error(Code.DESTINATION_NOT_FOUND, reason, next_step="Create it, or check the spelling")
     if answer.code == _INVALID:
         return bad_argument(f"the broker: {answer.remark}", next_step="Give another value")
     return error(Code.SERVER_ERROR, f"the broker: {answer.remark} ({answer.code})", next_step="Check the broker's log")

@@ -152,9 +152,8 @@ class RocketmqSource:
                 return await proxy.ping(CALL_TIMEOUT)
             except ConnectionLost as cause:
                 reason = str(cause)
-        raise error(
-            Code.SERVICE_NOT_AVAILABLE, f"{self._about}: {reason}", next_step="Check whether proxy and brokers run"
-        )
+        step = "Check whether proxy and brokers run"
+        raise error(Code.SERVICE_NOT_AVAILABLE, f"{self._about}: {reason}", next_step=step)
 
     def _restart_idle_timer(self) -> None:
         if self._idle_timer is not None:

@@ -114,9 +114,8 @@ class Topics:
                 if self._admin is None or not await self._admin.exists(native):
                     raise self.missing(queue)
                 step = "Start its brokers; if they are gone for good, delete the queue and create it again"
-                raise error(
-                    Code.SERVICE_NOT_AVAILABLE, f"no running broker has a message queue of {queue}", next_step=step
-                )
+                reason = f"no running broker has a message queue of {queue}"
+                raise error(Code.SERVICE_NOT_AVAILABLE, reason, next_step=step)
         return await self._partitioner.applied(Topic(native, self._kind(queues), self._shares(queues, None)))
 
     async def _route(self, native: str) -> list[Any]:
@@ -189,11 +188,8 @@ class Topics:
         async with self._locks.setdefault(queue, asyncio.Lock()):
             native = await self.native(queue)
             if await self.exists(native):
-                raise error(
-                    Code.DESTINATION_ALREADY_EXISTS,
-                    f"the queue {queue} already exists",
-                    next_step="Use it, or another name",
-                )
+                reason = f"the queue {queue} already exists"
+                raise error(Code.DESTINATION_ALREADY_EXISTS, reason, next_step="Use it, or another name")
             self.forget(queue)
             await self.admin.make(
                 native, count, settings._replace(kind=settings.kind or (MIXED if self.mixed else FIFO))
