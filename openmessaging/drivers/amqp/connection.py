@@ -30,7 +30,7 @@ class Link:
             raise
         except OSError as cause:
             hosts = ", ".join(f"{host}:{port}" for host, port in self._servers.addresses)
-            reason = f"no broker that speaks AMQP 1.0 answers at {hosts}: {cause or 'no answer'}"
+            reason = f"no broker that speaks AMQP 1.0 answers at {hosts}: {str(cause) or 'no answer'}"
             step = "Start it, and check host and port. For RabbitMQ, write rabbitmq:// instead"
             raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, reason, next_step=step) from cause
 

@@ -31,6 +31,6 @@ def translate_error(failure: BaseException, what: str) -> OMSRuntimeException:
         code, step = Code.SERVICE_NOT_AVAILABLE, "Start the broker; unconfirmed operations may have succeeded"
     else:
         code, step = Code.SERVER_ERROR, "Check the broker's log"
-    translated = error(code, f"{what}: {failure or 'no answer'}", next_step=step)
+    translated = error(code, f"{what}: {str(failure) or 'no answer'}", next_step=step)
     translated.__cause__ = failure
     return translated

@@ -28,7 +28,7 @@ class MqttFactory(FactoryDefaults):
         except OMSRuntimeException:  # OMSTimeOutException is an OSError too
             raise
         except OSError as cause:
-            text = f"{access_point.url}: {cause or 'no answer'}"
+            text = f"{access_point.url}: {str(cause) or 'no answer'}"
             step = "Start the broker, or check host and port"
             raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, text, next_step=step) from cause
         return opened
