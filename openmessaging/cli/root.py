@@ -13,6 +13,8 @@ from typing import Any
 
 import click
 
+from openmessaging.system.pipes import discard_without_console
+
 _SECTIONS = {
     "Everyday commands": {
         "demo": "Run a demo: send real flights, kill a process halfway, lose nothing.",
@@ -130,7 +132,7 @@ class Root(click.Group):
 
     def main(self, args: Any = None, *rest: Any, **options: Any) -> Any:  # noqa: ARG002 - click's signature
         """Run the command line and exit with its code."""
-        _discard_without_console()
+        discard_without_console()
         _write_utf8()
         arguments = list(sys.argv[1:] if args is None else args)
         sys.exit(run(self, arguments))
@@ -144,13 +146,6 @@ def _meant(word: str) -> str:
     if step := other_words.advice(other_words.COMMANDS, word):
         return f"{step}."
     return "".join(f"Did you mean {near!r}?" for near in get_close_matches(word, COMMANDS, 1))
-
-
-def _discard_without_console() -> None:
-    """Send output to the null device under pythonw, which has no standard streams."""
-    for name in ("stdout", "stderr"):
-        if getattr(sys, name) is None and os.name == "nt":
-            setattr(sys, name, open(os.devnull, "w", encoding="utf-8"))  # noqa: SIM115 - open until the exit
 
 
 def _write_utf8() -> None:

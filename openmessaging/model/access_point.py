@@ -18,9 +18,9 @@ project's.
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Mapping
 from datetime import timedelta
+from os.path import splitdrive
 from typing import Any, Protocol
 
 import msgspec
@@ -377,7 +377,7 @@ def _is_ipv6(text: str) -> bool:
 
 def _has_slash_before_drive(path: str) -> bool:
     """Whether a path is Windows' `C:/x` as URLs write it. On other systems `/C:` is an ordinary directory."""
-    return bool(re.match(r"/[A-Za-z]:[/\\]", path)) and sys.platform == "win32"
+    return bool(re.match(r"/[A-Za-z]:[/\\]", path)) and bool(splitdrive(path[1:])[0])
 
 
 def _directory(url: str, text: str) -> str:

@@ -24,6 +24,13 @@ _PAGE = 4096
 """Size in bytes of a one-page pipe, which is writable again only once it has been read."""
 
 
+def discard_without_console() -> None:
+    """Send output to the null device under pythonw, which has no standard streams."""
+    for name in ("stdout", "stderr"):
+        if getattr(sys, name) is None and os.name == "nt":
+            setattr(sys, name, open(os.devnull, "w", encoding="utf-8"))  # noqa: SIM115 - open until the exit
+
+
 def require_stdout() -> None:
     """Raise BrokenPipeError under pythonw, where messages written to standard output would be lost."""
     if sys.__stdout__ is None and getattr(sys.stdout, "name", None) == os.devnull:

@@ -1,7 +1,9 @@
 """What users of Windows and macOS meet: their paths, streams, folders and event loop."""
 
 import asyncio
+import ntpath
 import os
+import posixpath
 import socket
 import subprocess
 import sys
@@ -84,7 +86,8 @@ def test_a_spawned_child_prints_utf8(tmp_path: Path) -> None:
 )
 def test_a_drive_in_a_url(platform: str, url: str, path: str) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(sys, "platform", platform)
+        paths = ntpath if platform == "win32" else posixpath
+        patch.setattr("openmessaging.model.access_point.splitdrive", paths.splitdrive)
         assert resolve(url).path == path
 
 
