@@ -5,7 +5,9 @@ from importlib.util import find_spec
 from openmessaging.model.errors import unsupported
 
 if not (find_spec("duckdb") and find_spec("pyarrow")):
-    raise unsupported("reading queues as tables", next_step='Install it: pip install "openmessaging[sql]"')
+    raise unsupported(
+        "reading queues as tables without DuckDB and PyArrow", next_step='Install it: pip install "openmessaging[sql]"'
+    )
 
 from openmessaging.streaming.query import Query, sql
 from openmessaging.streaming.scanning import Scan
