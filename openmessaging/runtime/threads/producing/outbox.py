@@ -169,6 +169,12 @@ def _for_others(failure: BaseException) -> BaseException:
     return error(Code.REQUEST_TIMEOUT, "the thread that sent this message with its own was interrupted", next_step=step)
 
 
+class _LastList(threading.local):
+    """The last list that the current thread has submitted."""
+
+    answered: Event | None = None
+
+
 _flushed_at_exit: WeakSet[Outbox] = WeakSet()
 
 
@@ -198,8 +204,7 @@ class Outbox:
         self._full = Event()
         self._collector: Task | None = None
         self._closed = False
-        self._last_list = threading.local()
-        """Its event `answered` belongs to the last list that a thread submitted."""
+        self._last_list = _LastList()
         _flushed_at_exit.add(self)
 
     def put(self, message: Message) -> SendResult:
@@ -272,7 +277,7 @@ class Outbox:
         size = sum([len(message.record.data) for message in messages])
         self._wait_for_list()
         self._flush_open()
-        earlier, answered = getattr(self._last_list, "answered", None), Event()
+        earlier, answered = self._last_list.answered, Event()
         with self._changed:
             self._used += size
             self._left += len(messages)
@@ -286,7 +291,7 @@ class Outbox:
 
     def _wait_for_list(self) -> None:
         """Wait for the answer to this thread's last list, which the next send could overtake."""
-        if (answered := getattr(self._last_list, "answered", None)) and not in_callback.get():
+        if (answered := self._last_list.answered) and not in_callback.get():
             answered.wait()
 
     def flush(self) -> None:
