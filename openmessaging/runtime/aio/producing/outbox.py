@@ -79,6 +79,7 @@ class Outbox:
         self._line_moved = asyncio.Event()
         self._lists = self._list_bytes = self._list_kind = 0
         """The number, size and kind of those lists that are in flight."""
+        self._list_stored_at = 0.0
         self._in_flight: dict[_Batch, float] = {}
         """Submitted batches, oldest first, with their deadlines in loop time."""
         self._flush_waiters: list[_FlushWaiter] = []
@@ -167,7 +168,7 @@ class Outbox:
         except Exception as failure:
             future.set_exception(failure)
             return future
-        self._line.append(_List(tuple(messages), checked, settlements, future))
+        self._line.append(_List(tuple(messages), checked, settlements, future, self._loop.time()))
         self._line_moved.set()
         if self._line_task is None:
             self._line_task = self._spawn(self._send_line())
@@ -187,6 +188,9 @@ class Outbox:
                 self._route(item)
             elif not item.kind:
                 settle(item.future, SendResults((), 0), None)
+            elif self._loop.time() >= max(item.since, self._list_stored_at) + self._timeout:  # or timeouts would add up
+                reason = f"a list was not sent, since earlier sends had no answer within {self._timeout:g} s"
+                settle(item.future, None, error(Code.REQUEST_TIMEOUT, reason, next_step="Send it again later"))
             else:
                 await self._wait_for_batches()
                 try:
@@ -198,11 +202,13 @@ class Outbox:
         self._line_task = None
 
     def _start_list(self, item: _List, counts: dict[str, int]) -> None:
-        messages, checked, settlements, future = item
+        messages, checked, settlements, future, _ = item
 
         def ended(task: asyncio.Task[Any]) -> None:
             failure = _cancelled() if task.cancelled() else task.exception()
             settle(future, None if failure else task.result(), failure)
+            if failure is None:
+                self._list_stored_at = self._loop.time()
             self._lists -= 1
             self._list_bytes -= checked.size
             self._line_moved.set()
@@ -445,6 +451,10 @@ class Outbox:
         async with self._lists_in_order:
             if self._counting:
                 await asyncio.wait(self._counting)
+        if self._in_flight and not self._driver.in_process:  # a system may store lists on another path than batches
+            names = {self._packer.full(message.destination) for message in messages}
+            same = [each for each in self._in_flight if isinstance(each, OpenBatch) and each.name in names]
+            await self._wait_for([each for each in same if Future in map(type, each.futures)])  # those of `submit`
         size = checked.size
         while self._used and self._used + size > self._buffer_bytes:
             await self._wait_for_room(size)
@@ -464,9 +474,11 @@ class Outbox:
     async def _wait_for_batches(self) -> None:
         if self._counting:
             await asyncio.wait(self._counting)
+        await self._wait_for(self._in_flight)
+
+    async def _wait_for(self, batches: Iterable[_Batch]) -> None:
         now = self._loop.time()
-        flights = [batch for batch, late in self._in_flight.items() if late > now]
-        if flights:
+        if flights := [batch for batch in batches if self._in_flight[batch] > now]:
             waiter = _FlushWaiter(flights, self._loop.create_future())
             self._flush_waiters.append(waiter)
             try:
@@ -502,6 +514,7 @@ class _List(NamedTuple):
     checked: Checked
     settlements: Sequence[Settlement] | None
     future: Future[SendResults]
+    since: float
 
     @property
     def kind(self) -> int:

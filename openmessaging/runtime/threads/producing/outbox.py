@@ -205,13 +205,13 @@ class Outbox:
         self._collector: Task | None = None
         self._closed = False
         self._last_list = _LastList()
+        self._in_flight: set[OpenBatch] = set()
         _flushed_at_exit.add(self)
 
     def put(self, message: Message) -> SendResult:
         """Store one message, in order after what this thread submitted."""
         if self._left:
-            self._wait_for_list()
-            self._flush_open()
+            self._wait_for_earlier((message,))
         record = message.record
         if record.headers or len(record.data) > self._max_body:
             return self._put_whole((message,))[0]
@@ -232,8 +232,7 @@ class Outbox:
     def put_many(self, messages: Sequence[Message], settlements: Sequence[Settlement] | None = None) -> SendResults:
         """Store a list atomically, after this thread's earlier sends; with `settlements`, in one commit with those."""
         if self._left:
-            self._wait_for_list()
-            self._flush_open()
+            self._wait_for_earlier(messages)
         return self._put_whole(messages, settlements)
 
     def _put_whole(self, messages: Sequence[Message], settlements: Sequence[Settlement] | None = None) -> SendResults:
@@ -294,6 +293,19 @@ class Outbox:
         if (answered := self._last_list.answered) and not in_callback.get():
             answered.wait()
 
+    def _wait_for_earlier(self, messages: Sequence[Message]) -> None:
+        self._wait_for_list()
+        self._flush_open()
+        self._wait_for_batches(messages)
+
+    def _wait_for_batches(self, messages: Sequence[Message]) -> None:
+        """Wait for the batches in flight to the same queues. A system may store those on another path."""
+        if self._in_flight and not (self._driver.in_process or in_callback.get()):
+            names = {self._packer.full(message.destination) for message in messages}
+            with self._changed:
+                earlier = [batch for batch in list(self._in_flight) if batch.name in names]
+                self._changed.wait_for(lambda: self._in_flight.isdisjoint(earlier), self._timeout)
+
     def flush(self) -> None:
         """Return when all that was submitted has been stored or has failed."""
         self._flush_open()
@@ -317,6 +329,7 @@ class Outbox:
         if earlier is not None:  # a callback has not waited for it
             earlier.wait()
         try:
+            self._wait_for_batches(messages)
             complete = partial(future.set_result, self._put_whole(messages))
         except Exception as failure:
             complete = partial(future.set_exception, failure)
@@ -365,6 +378,7 @@ class Outbox:
                 for half in batch.halves():
                     self._submit(route, half)
                 return
+            self._in_flight.add(batch)
             self._driver.submit(outgoing, partial(self._arrived, batch, origin))
         except Exception as failure:
             self._fail(batch, failure)
@@ -373,12 +387,14 @@ class Outbox:
         self, batch: OpenBatch, origin: SentOrigin, placement: Placement | None, failure: BaseException | None
     ) -> None:
         if placement is not None:
+            self._in_flight.discard(batch)
             batch.stored(origin, placement)
             self._release(batch.size, len(batch.messages))
         elif failure is not None:
             self._fail(batch, failure)
 
     def _fail(self, batch: OpenBatch, failure: BaseException) -> None:
+        self._in_flight.discard(batch)
         batch.fail(failure)
         self._release(batch.size, len(batch.messages))
 

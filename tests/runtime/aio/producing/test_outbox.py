@@ -266,3 +266,12 @@ async def test_cancelling_all_tasks_fails_a_list_and_what_waits_behind_it(memory
                 await future
         case.driver.gate.set()
         assert (await case.outbox.put(message())).offset == 0
+
+
+async def test_in_an_outage_waiting_lists_fail_together(memory: str) -> None:
+    async with Case(memory, timeout=0.05) as case:
+        case.driver.gate.clear()
+        futures = [case.outbox.submit_many([message()] * (1 + number % 2)) for number in range(20)]
+        await case.outbox.flush()
+        assert all(isinstance(future.exception(), OMSTimeOutException) for future in futures)
+        assert sum("was not sent" in str(future.exception()) for future in futures) >= 18
