@@ -24,6 +24,7 @@ from openmessaging.storage.files import failed
 from openmessaging.storage.inspect import Finding
 from openmessaging.storage.interface import EntryKind
 from openmessaging.system import SystemDisk
+from openmessaging.system.pipes import is_broken
 
 if TYPE_CHECKING:
     from openmessaging.ledger.proofs.heads import Head
@@ -226,9 +227,9 @@ def _read_proof(path: str) -> Proof:
 def _disk_errors(what: str) -> Iterator[None]:
     try:
         yield
-    except BrokenPipeError:
-        raise  # the reader of the output has gone
     except OSError as failure:
+        if is_broken(failure):
+            raise  # the reader of the output has gone
         raise failed(f"{what} ({failure.filename})" if failure.filename else what, failure) from failure
 
 

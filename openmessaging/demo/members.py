@@ -93,7 +93,7 @@ async def _main(plan: Plan) -> None:
     try:
         await _run(plan)
     except Exception as failure:
-        with suppress(BrokenPipeError):
+        with suppress(OSError):
             _report(failed(failure))
     os._exit(0)  # the thread that reads standard input may never end
 

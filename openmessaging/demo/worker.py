@@ -76,7 +76,7 @@ class Worker:
             try:
                 while line:
                     line = line[os.write(self._pipe, line) :]
-            except BrokenPipeError:
+            except OSError:  # on Windows, a closed pipe raises no BrokenPipeError
                 os._exit(1)
 
     @property

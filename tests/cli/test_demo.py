@@ -1,4 +1,5 @@
 import json
+import subprocess
 import sys
 from collections import Counter
 from pathlib import Path
@@ -8,7 +9,7 @@ import pytest
 
 from openmessaging.cli.demo import showing
 from openmessaging.demo.data import Flight, read
-from openmessaging.demo.job import Outcome
+from openmessaging.demo.job import Job, Outcome
 from openmessaging.demo.report import Begun, Drained, Finished, Killed, Opened, Plan, Received, Sent, Step
 from openmessaging.demo.table import FlightCounts
 from tests.cli.conftest import Oms, Terminal
@@ -17,7 +18,7 @@ from tests.platforms import (
     alive,
     press_ctrl_c,
 )
-from tests.waiting import until
+from tests.waiting import PATIENCE, until
 
 
 @pytest.fixture
@@ -147,3 +148,14 @@ def test_bars_on_a_terminal(terminal: Terminal, monkeypatch: pytest.MonkeyPatch)
     assert all(text in shown for text in SAID)
     assert "400/400" in shown
     assert "1/400" in shown
+
+
+def test_the_worker_ends_when_nobody_reads_its_reports(tmp_path: Path) -> None:
+    plan = msgspec.json.encode(Job(str(tmp_path), None, print).outcome.plan).decode()
+    with subprocess.Popen([sys.executable, "-m", "openmessaging.demo.worker", plan], stdout=subprocess.PIPE) as worker:
+        try:
+            assert all(worker.stdout.readline() for _ in range(5_000))  # by now the sender waits for the consumers
+            worker.stdout.close()
+            assert worker.wait(PATIENCE) == 1
+        finally:
+            worker.kill()

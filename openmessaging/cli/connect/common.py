@@ -25,6 +25,7 @@ from openmessaging.connectors.secrets import redact
 from openmessaging.connectors.validation import InvalidPipeline
 from openmessaging.model.errors import CODES, Code, OMSRuntimeException, bad_argument, error
 from openmessaging.runtime.aio.access_point import AccessPoint, connect
+from openmessaging.system.pipes import is_broken
 
 if TYPE_CHECKING:
     from openmessaging.connectors.worker import TaskStatus
@@ -50,10 +51,10 @@ class Command(click.Command):
             with _logging():
                 result = super().invoke(ctx)
                 return asyncio.run(result) if inspect.iscoroutine(result) else result
-        except (click.ClickException, click.Abort, click.exceptions.Exit, BrokenPipeError):
+        except (click.ClickException, click.Abort, click.exceptions.Exit):
             raise
         except Exception as failure:
-            if os.environ.get("OMS_DEBUG"):
+            if os.environ.get("OMS_DEBUG") or (isinstance(failure, OSError) and is_broken(failure)):
                 raise
             _report(failure, ctx.params["as_json"])
             return FAILED
