@@ -495,7 +495,8 @@ class Requests:
         """Release the connection's resources. Leases in transit are released now; those that the client received stay,
         because it may reconnect."""
         self._draining = True  # suppresses responses
-        for number, task in enumerate(list(self._tasks.values()), 1):
+        # Newest first, because asyncio removes all cancelled timers at the head of its heap in one iteration.
+        for number, task in enumerate(list(reversed(self._tasks.values())), 1):
             task.cancel()
             if not number % _PER_ITERATION:
                 await asyncio.sleep(0)  # yield to other tasks
