@@ -13,9 +13,9 @@ ATTRIBUTES = {"DRIVER_IMPL": f"{__name__}:driver"}
 class Lesser:
     """A driver that says it can do less; it is never asked for what it does not say."""
 
-    def __init__(self, inner: Any) -> None:
+    def __init__(self, inner: Any, taken: frozenset[Capability] = TAKEN) -> None:
         self._inner = inner
-        self.capabilities = inner.capabilities - TAKEN
+        self.capabilities = inner.capabilities - taken
         self.max_body_bytes = inner.max_body_bytes
 
     def __getattr__(self, name: str) -> Any:
@@ -27,16 +27,20 @@ class Lesser:
 
 
 class Factory:
+    def __init__(self, taken: frozenset[Capability] = TAKEN) -> None:
+        self.taken = taken
+
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> Any:
-        return Lesser(await embedded.open(access_point, attributes))
+        return Lesser(await embedded.open(access_point, attributes), self.taken)
 
 
 driver = Factory()
+without_priority = Factory(frozenset([Capability.PRIORITY]))
 
 
 class Straight(Factory):
     def open_blocking(self, access_point: AccessPoint, attributes: dict[str, Any]) -> Any:
-        return Lesser(embedded.open_blocking(access_point, attributes))
+        return Lesser(embedded.open_blocking(access_point, attributes), self.taken)
 
 
 straight = Straight()
