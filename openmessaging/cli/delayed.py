@@ -24,7 +24,7 @@ def command() -> None:
 )
 @store_options
 def list_delayed(queue: str, maximum: int, url: str | None, as_json: bool) -> None:
-    """List messages of QUEUE that are not due yet, in the order of sending."""
+    """List messages of QUEUE that are not due yet."""
     with connected(url) as access_point:
         found = access_point.resource_manager().list_delayed(queue, maximum)
     if as_json:

@@ -197,7 +197,10 @@ class ResourceManager:
         return await driver.limit_group(self._access_point.full(queue), group, rate)
 
     async def list_delayed(self, queue: str, maximum: Limit = 100) -> list[DelayedInfo]:
-        """Delayed messages of a queue that are not due yet, at most `maximum`, in the order of sending per partition.
+        """Delayed messages of a queue that are not due yet, at most `maximum`.
+
+        They are ordered by due time on PostgreSQL, on RocketMQ and with emulated priorities; elsewhere as they were
+        sent, per partition.
 
         Raises OMSDestinationException 1404 when the queue is missing, OMSUnsupportException.
         """
