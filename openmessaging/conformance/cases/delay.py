@@ -38,7 +38,8 @@ async def others_first(kit: Kit) -> None:
 async def by_time(kit: Kit) -> None:
     """Delayed messages are delivered by due time, not in send order."""
     queue, producer, consumer = await kit.set_up_pull()
-    delays = {"third": 3000, "first": 1000, "second": 2000}
+    # Several ticks apart: Pulsar releases what is due once a second, and does so in send order.
+    delays = {"third": 7000, "first": 1000, "second": 4000}
     for name, delay in delays.items():
         await producer.send(queue, name, delay_time=delay)
     got = [await consumer.one() for _ in delays]
