@@ -455,8 +455,8 @@ class AccessPoint(Openable):
             batch: maximum messages per commit.
             batch_size: an alias of `batch`.
         """
-        batch = either("batch", batch, "batch_size", batch_size, 100)
-        return Router(self, functions, concurrency=concurrency, batch_size=batch)
+        size = either("batch", count_of(batch, "batch", 1), "batch_size", count_of(batch_size, "batch_size", 1), 100)
+        return Router(self, functions, concurrency=concurrency, batch_size=size)
 
     def table(self, queue: str) -> Table:
         """View a queue as a table of the newest message per key. Raises OMSRuntimeException 1418 for a bad name."""

@@ -176,6 +176,14 @@ async def test_the_words_of_an_app_and_their_aliases(memory: str, retry: str, ba
         assert push.batch_size == mq.create_router({}, **{batch: 7})._batch_size == 7
 
 
+@pytest.mark.parametrize("name", ["concurrency", "batch", "batch_size"])
+async def test_a_router_names_the_argument_that_is_too_small(memory: str, name: str) -> None:
+    async with connect(memory) as mq:
+        with pytest.raises(OMSRuntimeException, match=f"{name}: 0 is not at least 1") as refusal:
+            mq.create_router({}, **{name: 0})
+        assert refusal.value.field == name
+
+
 async def test_an_argument_and_its_alias_are_one(memory: str) -> None:
     async with connect(memory) as mq, mq.create_producer() as producer:
         await mq.resource_manager().create_queue("q", deduplication_window=3600)

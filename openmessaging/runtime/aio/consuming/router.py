@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from openmessaging.model.driver.routing import Route, Transform
 from openmessaging.model.driver.transaction import Settlement
-from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, bad_argument
+from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability, GroupConfig
 from openmessaging.routing.steps import Step, behind_filter, step_of
@@ -24,6 +24,7 @@ from openmessaging.runtime.aio.consuming.push import PushConsumer
 from openmessaging.runtime.aio.consuming.results import send_result
 from openmessaging.runtime.aio.lifecycle import Service
 from openmessaging.runtime.aio.primitives import Driver, Event, Task, call, is_failure, isolated
+from openmessaging.runtime.arguments import count_of
 from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.membership import Membership
 from openmessaging.runtime.requirements import require
@@ -44,12 +45,10 @@ class Router(Service):
         self, access_point: AccessPoint, functions: Mapping[str, Function], *, concurrency: int, batch_size: int
     ) -> None:
         super().__init__()
-        if concurrency < 1 or batch_size < 1:
-            raise bad_argument("concurrency and batch are at least 1", field="concurrency")
         self._access_point = access_point
         self._functions = dict(functions)
-        self._concurrency = concurrency
-        self._batch_size = batch_size
+        self._concurrency = count_of(concurrency, "concurrency", 1)
+        self._batch_size = count_of(batch_size, "batch_size", 1)
         self._running: dict[str, tuple[Route, PushConsumer]] = {}
         self._stopping = Event()
         self._watcher: Task
