@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, TypeVar
 
@@ -14,6 +14,7 @@ from confluent_kafka.admin import OffsetSpec
 from openmessaging.drivers.kafka.failures import is_retriable, translate_error
 from openmessaging.drivers.kafka.offsets import NOTHING_OPEN, Progress, decode_metadata, is_ours
 from openmessaging.drivers.kafka.reader import Reader
+from openmessaging.drivers.kafka.survey import survey
 from openmessaging.drivers.kafka.topics import NAMING, UNSEEN, Topic, Topics
 from openmessaging.drivers.naming import Naming, in_use
 from openmessaging.model.dead_letter import queue_of
@@ -39,6 +40,8 @@ _COUNTED = 100
 """Up to this lag, a partition's messages are read for an exact count."""
 _MAX_CONCURRENT = 32
 """The limit of concurrent group clients, which mostly wait for coordinators."""
+_FEW = 8
+"""Up to this many groups, a client for each costs less than `survey`."""
 _CACHE_TTL = 30.0
 """How long a group's topics are cached, in seconds."""
 _REQUEST_TIMEOUT = 2.0
@@ -157,15 +160,25 @@ class Groups:
         self, groups: Sequence[str], topic: Topic | None = None, *, stable: bool = False, patience: float | None = None
     ) -> list[list[TopicPartition]]:
         """Each group id's committed offsets for one topic or all; an empty list for an unknown group."""
+        return await asyncio.gather(*map(await self._lookup(groups, topic, stable, patience), groups))
+
+    async def _lookup(
+        self, groups: Sequence[str], topic: Topic | None = None, stable: bool = False, patience: float | None = None
+    ) -> Callable[[str], Awaitable[list[TopicPartition]]]:
+        """A function that returns the committed offsets of one of these groups."""
         if topic is None:
             positions = await self._topics.all_partitions() if groups else []
         else:
             positions = [TopicPartition(topic.native, at) for at in range(topic.partitions)]
+        wanted = {(each.topic, each.partition) for each in positions}
+        known = {} if stable or len(groups) <= _FEW else await in_thread(survey, self._settings, groups, self._timeout)
 
-        def ask(client: Consumer) -> list[TopicPartition]:
-            return [each for each in committed(client, positions) if each.offset >= 0]
+        async def offsets_of(group: str) -> list[TopicPartition]:
+            if (found := known.get(group)) is None:
+                found = await self._ask(group, lambda client: committed(client, positions), patience, stable=stable)
+            return [each for each in found if each.offset >= 0 and (each.topic, each.partition) in wanted]
 
-        return await asyncio.gather(*[self._ask(group, ask, patience, stable=stable) for group in groups])
+        return offsets_of
 
     async def commit(self, group: str, topic: Topic, offsets: Mapping[int, int]) -> None:
         """Set the offsets of an inactive group. Raises 1400 if it has members."""
@@ -217,21 +230,20 @@ class Groups:
         )
 
     async def _readers(self, topic: Topic) -> list[str]:
-        """The ids of the groups with offsets for a topic. Cached, because the lookup needs a client per group."""
+        """The ids of the groups with offsets for a topic. Cached, because the lookup needs a request per group."""
         async with self._surveying:  # concurrent callers use what the first has found
             ids, now = await self._ids(), time.monotonic()
             usable, self._outdated = set(ids) - self._outdated, set()
             self._queues = {each: known for each, known in self._queues.items() if each in usable and known[0] > now}
             topics = {each: known for each, (_, known) in self._queues.items()}
             fresh = [each for each in ids if each not in topics]
-            everything = await self._topics.all_partitions() if fresh else []
+            offsets_of = await self._lookup(fresh)
 
-            async def survey(group: str) -> None:
-                found = await self._ask(group, lambda client: committed(client, everything))
-                topics[group] = {each.topic for each in found if each.offset >= 0}
+            async def learn(group: str) -> None:
+                topics[group] = {each.topic for each in await offsets_of(group)}
                 self._queues[group] = time.monotonic() + _CACHE_TTL, topics[group]  # kept if the caller gives up
 
-            await asyncio.gather(*map(survey, fresh))
+            await asyncio.gather(*map(learn, fresh))
         return [each for each in ids if topic.native in topics[each]]
 
     async def readers(self, topic: Topic) -> list[str]:
