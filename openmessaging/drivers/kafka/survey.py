@@ -25,8 +25,9 @@ def survey(settings: Mapping[str, Any], groups: Sequence[str], timeout: float) -
     plain = {name: value for name, value in settings.items() if isinstance(value, str | int | float)}
     request = json.dumps([plain, groups, timeout]).encode()  # on stdin, as it has the password
     try:
-        command = [sys.executable, "-P", __file__]
-        child = subprocess.run(command, input=request, capture_output=True, timeout=2 * timeout, check=True)
+        child = subprocess.run(  # noqa: S603 - this interpreter, and this file
+            [sys.executable, "-P", __file__], input=request, capture_output=True, timeout=2 * timeout, check=True
+        )
         return {group: [TopicPartition(*row) for row in rows] for group, rows in json.loads(child.stdout).items()}
     except (OSError, ValueError, subprocess.SubprocessError) as failure:
         logger.info("the offsets of %d groups are read one by one: %s", len(groups), failure)
@@ -34,7 +35,8 @@ def survey(settings: Mapping[str, Any], groups: Sequence[str], timeout: float) -
 
 
 def _read(settings: dict[str, Any], groups: list[str], timeout: float) -> dict[str, list[Any]]:
-    admin, asked, found = AdminClient(settings), {}, {}
+    admin, found = AdminClient(settings), {}
+    asked: dict[str, Any] = {}
     for group in groups:  # the client takes one group per call
         asked |= admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)], request_timeout=timeout)
     for group, answer in asked.items():
