@@ -342,12 +342,16 @@ class Kit:
         bound = await self.call("bindListener", consumer=handle, queues=[queue], listener=listener or {}, batch=batch)
         return Push(self, handle, bound)
 
+    async def set_up(self) -> tuple[str, Producer]:
+        """Return the name of the case's queue, and a new producer."""
+        return self.queue(), await self.producer()
+
     async def set_up_pull(self, **options: Any) -> tuple[str, Producer, Pull]:
-        """The case's queue, a producer, and a pull consumer of the queue with these options."""
+        """Like `set_up`, and also start a pull consumer of the queue."""
         return self.queue(), await self.producer(), await self.pull(self.queue(), **options)
 
     async def set_up_push(self, listener: dict[str, Any] | None = None, **options: Any) -> tuple[str, Producer, Push]:
-        """The case's queue, a producer, and a push consumer of the queue with this listener and these options."""
+        """Like `set_up`, and also start a push consumer of the queue."""
         return self.queue(), await self.producer(), await self.push(self.queue(), listener, **options)
 
     async def service(self, queue: str, behaviour: str, **options: Any) -> str:

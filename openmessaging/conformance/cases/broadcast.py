@@ -12,8 +12,7 @@ CAN = "broadcast"
 @case("broadcast.all", RULE, CAN)
 async def everyone(kit: Kit) -> None:
     """Each of three broadcast consumers gets every message."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     consumers = [await kit.pull(queue, broadcast=True, start="latest") for _ in range(3)]
     for each in consumers:
         await each.receive(0.2)
@@ -25,8 +24,7 @@ async def everyone(kit: Kit) -> None:
 @case("broadcast.beside-group", RULE, CAN)
 async def beside_group(kit: Kit) -> None:
     """Broadcast consumers take nothing from a group."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     group = await kit.pull(queue)
     caster = await kit.pull(queue, broadcast=True, start="latest")
     await caster.receive(0.2)
@@ -49,8 +47,7 @@ async def ends(kit: Kit) -> None:
 @case("broadcast.redelivers", RULE, CAN)
 async def redelivers(kit: Kit) -> None:
     """A message that a broadcast consumer nacks is redelivered to that consumer only."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     one = await kit.pull(queue, broadcast=True, start="latest")
     two = await kit.pull(queue, broadcast=True, start="latest")
     for each in (one, two):

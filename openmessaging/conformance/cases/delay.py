@@ -117,8 +117,7 @@ async def reschedule(kit: Kit) -> None:
 @case("delay.list", "features: delay", CAN, BACK)
 async def listed(kit: Kit) -> None:
     """Messages that are not due are listed."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     sent = await producer.send(queue, delay_time=3_600_000)
     equal(await kit.do("listDelayed", queue=queue), [sent["messageId"]], "listed ids")
 

@@ -74,8 +74,7 @@ async def retries(kit: Kit) -> None:
 @case("expiry.others-stay", RULE, CAN)
 async def others_stay(kit: Kit) -> None:
     """Expired messages between others are skipped."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     for number in range(6):
         await producer.send(queue, str(number), **({"expire_time": _in(0.5)} if number % 2 else {}))
     await asyncio.sleep(1.0)

@@ -113,8 +113,7 @@ async def restart_keeps(kit: Kit) -> None:
 @case("faults.consumer-killed", LOSS, "lease", alone=True, seconds=90)
 async def consumer_killed(kit: Kit) -> None:
     """When a consumer is killed with messages in flight, the group's other consumer receives them all."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     await producer.send_many([message(queue, str(n)) for n in range(40)])
     consumer = await kit.pull(queue, **LEASED)
     await consumer.receive(0.01)
@@ -189,8 +188,7 @@ async def settled_then_killed(kit: Kit) -> None:
 @case("faults.slow-consumer", "features: bounded memory, fairness", "share", seconds=60)
 async def slow_consumer(kit: Kit) -> None:
     """A stalled consumer blocks neither producers nor another consumer of its group."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     slow = await kit.pull(queue, prefetch=1, invisible_time=20.0)
     await producer.send(queue, b"held")
     await slow.one()

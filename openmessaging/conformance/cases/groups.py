@@ -15,8 +15,7 @@ SEEK = "features: replay, seek"
 @case("groups.share", RULE)
 async def share(kit: Kit) -> None:
     """Two consumers of a group share its messages: each arrives to one of them."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     one, two = await kit.pull(queue, prefetch=1), await kit.pull(queue, prefetch=1)
     await producer.send_many([message(queue, str(n)) for n in range(40)])
     got: list[str] = []
@@ -34,8 +33,7 @@ async def share(kit: Kit) -> None:
 @case("groups.two", RULE)
 async def two_groups(kit: Kit) -> None:
     """Two groups get all messages each."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     one, two = await kit.pull(queue, kit.group("a")), await kit.pull(queue, kit.group("b"))
     await producer.send_many([message(queue, str(n)) for n in range(5)])
     for each in (one, two):
@@ -45,8 +43,7 @@ async def two_groups(kit: Kit) -> None:
 @case("groups.start-latest", RULE)
 async def start_latest(kit: Kit) -> None:
     """A new group that starts at `latest` receives only later messages."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     await producer.send(queue, b"old")
     consumer = await kit.pull(queue, start="latest")
     await consumer.receive(0.3)
@@ -68,8 +65,7 @@ async def start_once(kit: Kit) -> None:
 @case("groups.crowd", RULE, "share")
 async def crowd(kit: Kit) -> None:
     """Consumers on separate connections may outnumber partitions; a stalled one holds back one message."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     consumers = [await kit.pull(queue, point=await kit.connect(), prefetch=1) for _ in range(5)]
     await producer.send_many([message(queue, str(n)) for n in range(9)])
     got = [await consumers[0].one(5.0)]
@@ -81,8 +77,7 @@ async def crowd(kit: Kit) -> None:
 @case("groups.leaves", RULE, "keep")
 async def leaves(kit: Kit) -> None:
     """When a consumer closes, the rest of its group receives the remaining messages."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     one, two = await kit.pull(queue), await kit.pull(queue)
     await producer.send_many([message(queue, str(n)) for n in range(20)])
     first = await one.one()
@@ -96,8 +91,7 @@ async def leaves(kit: Kit) -> None:
 @case("groups.joins", RULE, "share")
 async def joins(kit: Kit) -> None:
     """A consumer that joins later receives its share of new messages."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     one = await kit.pull(queue, prefetch=1)
     await producer.send(queue, b"held")
     held = await one.one()

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from openmessaging.conformance.case import CLIENT_RULES, case, equal
-from openmessaging.conformance.kit import Kit, message
+from openmessaging.conformance.case import case, equal
+from openmessaging.conformance.cases.shutdown import close_releases
+from openmessaging.conformance.kit import Kit
 
 RULE = "runtime, lifecycle"
 LIFE = "lifecycle"
@@ -79,8 +80,7 @@ async def repeated_start(kit: Kit) -> None:
 @case("lifecycle.producer-restarts", RULE, LIFE)
 async def producer_restarts(kit: Kit) -> None:
     """A producer that was stopped may be started again, several times, and sends."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     for number in range(3):
         await producer.send(queue, str(number))
         await kit.call("stop", service=producer.handle)
@@ -104,13 +104,4 @@ async def consumer_restarts(kit: Kit) -> None:
 @case("lifecycle.stop-gives-back", "runtime, consumers: unacknowledged messages may be redelivered", LIFE)
 async def stop_gives_back(kit: Kit) -> None:
     """Messages that a stopped consumer had prefetched are available to the next one."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    await producer.send_many([message(queue, str(number)) for number in range(10)])
-    one = await kit.pull(queue, invisible_time=30.0)
-    taken = [await one.one() for _ in range(1 + (CLIENT_RULES in kit.declared))]  # its first fetch has nothing ahead
-    await one.ack(*taken)
-    await one.close()
-    two = await kit.pull(queue, invisible_time=30.0)
-    got = await two.take(10 - len(taken))
-    equal(len({each.text for each in taken + got}), 10, "different messages")
+    await close_releases(kit)

@@ -61,8 +61,7 @@ async def redelivery(kit: Kit) -> None:
 @case("order.two-consumers", f"{RULE}; one message of a key in flight per group", KEY)
 async def two_consumers(kit: Kit) -> None:
     """With key order, two consumers never hold messages of one key at once."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     one = await kit.pull(queue, order="key", prefetch=1)
     two = await kit.pull(queue, order="key", prefetch=1)
     await producer.send_many([message(queue, str(n), key="a") for n in range(2)])
@@ -73,8 +72,7 @@ async def two_consumers(kit: Kit) -> None:
 @case("order.push-parallel", f"{RULE}; concurrency with order", KEY, "push")
 async def push_parallel(kit: Kit) -> None:
     """A push consumer with key order handles different keys concurrently, and each key in order."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     await producer.send_many([message(queue, f"{k}{n}", key=k) for n in range(4) for k in "abcd"])
     push = await kit.push(queue, {"hold": True}, order="key", concurrency=8)
     await push.calls(4)

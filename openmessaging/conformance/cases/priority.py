@@ -12,8 +12,7 @@ CAN = "priority"
 @case("priority.first", RULE, CAN)
 async def first(kit: Kit) -> None:
     """In a backlog, high priorities are mostly delivered before low ones."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     for number in range(20):
         await producer.send(queue, str(number), priority=1 if number < 10 else 9)
     got = await (await kit.pull(queue)).take(20)
@@ -34,8 +33,7 @@ async def kept(kit: Kit) -> None:
 @case("priority.default", RULE, CAN)
 async def default(kit: Kit) -> None:
     """A message without a priority arrives between low and high ones."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     for body, priority in (("low", 1), ("none", None), ("high", 10)):
         await producer.send(queue, body, **({} if priority is None else {"priority": priority}))
     got = [each.text for each in await (await kit.pull(queue)).take(3)]
@@ -45,8 +43,7 @@ async def default(kit: Kit) -> None:
 @case("priority.no-starving", RULE, CAN)
 async def no_starving(kit: Kit) -> None:
     """A steady flow of high priorities does not starve low ones."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     await producer.send(queue, b"low", priority=1)
     await producer.send_many([message(queue, b"high", priority=10) for _ in range(300)])
     consumer = await kit.pull(queue, prefetch=1)

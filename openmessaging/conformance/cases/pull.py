@@ -123,8 +123,7 @@ async def from_place(kit: Kit) -> None:
 @case("pull.prefetch-one", "runtime, pull consumer: an idle consumer gets its share", "share")
 async def prefetch_one(kit: Kit) -> None:
     """With a prefetch of one, an idle consumer does not keep a second message from another."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     await producer.send_many([message(queue, str(n)) for n in range(2)])
     idle = await kit.pull(queue, prefetch=1, invisible_time=30.0)
     first = await idle.one()

@@ -48,8 +48,7 @@ async def raise_redelivers(kit: Kit) -> None:
 @case("push.batch", f"{RULE}: BatchMessageListener", PUSH)
 async def batch(kit: Kit) -> None:
     """A batch listener gets several messages in a call, and no more than its batch size."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     await producer.send_many([message(queue, str(n)) for n in range(30)])
     push = await kit.push(queue, batch=True, batch_size=10)
     found = await push.calls(30)
@@ -61,8 +60,7 @@ async def batch(kit: Kit) -> None:
 @case("push.batch-success", f"{RULE}: BatchMessageListener, context.success", PUSH)
 async def batch_success(kit: Kit) -> None:
     """In manual mode, messages that the listener marks as successful are settled, and the rest are redelivered."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     await producer.send_many([message(queue, str(n)) for n in range(3)])
     options: dict[str, Any] = {"ack": "manual", "invisible_time": 3.0, "max_processing": 3.0, "backoff": FAST}
     push = await kit.push(queue, {"first": True}, batch=True, batch_size=3, **options)
@@ -151,8 +149,7 @@ async def unbind(kit: Kit) -> None:
 @case("push.concurrency", f"{RULE}: a thread count setting", PUSH)
 async def concurrency(kit: Kit) -> None:
     """With a concurrency of four, four listener calls run at once, and no more."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     await producer.send_many([message(queue, str(n)) for n in range(12)])
     push = await kit.push(queue, {"hold": True}, concurrency=4)
     await push.calls(4)

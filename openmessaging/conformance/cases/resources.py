@@ -142,8 +142,7 @@ async def list_missing_namespace(kit: Kit) -> None:
 @case("resources.browse", "features: look inside", "browse")
 async def browse(kit: Kit) -> None:
     """Browsing shows a queue's messages without consuming them."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     await producer.send_many([message(queue, str(n)) for n in range(5)])
     found = [Got(each).text for each in await kit.do("browse", queue=queue)]
     equal(found, ["0", "1", "2", "3", "4"], "bodies")

@@ -121,8 +121,7 @@ async def ack_too_late(kit: Kit) -> None:
 @case("settlement.lease-holds", LEASE, "lease")
 async def lease_holds(kit: Kit) -> None:
     """Within the invisible time no other consumer of the group gets the message."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     one, two = await kit.pull(queue), await kit.pull(queue)
     await producer.send(queue)
     equal(len(await first_deliveries(one, two)), 1, "deliveries")

@@ -104,8 +104,7 @@ async def close_flushes(kit: Kit) -> None:
 @case("shutdown.close-releases", f"{STOP}; what was held goes back")
 async def close_releases(kit: Kit) -> None:
     """A closed consumer's prefetched messages are available to others at once, not after the invisible time."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     await producer.send_many([message(queue, str(n)) for n in range(50)])
     one = await kit.pull(queue, invisible_time=60.0)
     taken = [await one.one() for _ in range(1 + (CLIENT_RULES in kit.declared))]  # its first fetch has nothing ahead
@@ -127,8 +126,7 @@ async def close_twice(kit: Kit) -> None:
 @case("shutdown.acks-survive", f"{STOP}; acknowledgements")
 async def acks_survive(kit: Kit) -> None:
     """Acknowledgements made just before the close count."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     await producer.send_many([message(queue, str(n)) for n in range(20)])
     point = await kit.connect()
     lease = 8.0  # it only has to be over before the case is; the case is not about how soon one can acknowledge

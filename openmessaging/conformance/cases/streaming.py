@@ -29,10 +29,13 @@ class Walk:
 
 
 async def _walk(kit: Kit, to: str) -> Walk:
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     for number in range(5):
         await producer.send(queue, str(number))
+    return await _seek(kit, queue, to)
+
+
+async def _seek(kit: Kit, queue: str, to: str) -> Walk:
     streaming = await kit.handle("createStreamingConsumer", point=kit.point)
     streams = await kit.call("listStreams", streaming=streaming, queue=queue)
     that(streams, "the queue has no stream")
@@ -96,34 +99,24 @@ async def clamped(kit: Kit) -> None:
 @case("streaming.position", f"{RULE}: nextPosition, seek", *NEEDS)
 async def position(kit: Kit) -> None:
     """Seeking to a position reported by an iterator returns the message at that position."""
-    queue = kit.queue()
-    producer = await kit.producer()
-    for number in range(5):
-        await producer.send(queue, str(number))
-    streaming = await kit.handle("createStreamingConsumer", point=kit.point)
-    stream = (await kit.call("listStreams", streaming=streaming, queue=queue))[0]
-    first = await kit.handle("seekStream", streaming=streaming, stream=stream, to="beginning")
-    walk = Walk(kit, first)
+    walk = await _walk(kit, "beginning")
     await walk.step("next")
     await walk.step("next")
     place = str(await walk.ask("nextPosition"))
-    there = Walk(kit, await kit.handle("seekStream", streaming=streaming, stream=stream, to=place))
+    there = await _seek(kit, kit.queue(), place)
     equal(await there.step("next"), "2", "message at the position")
 
 
 @case("streaming.time", f"{RULE}: seek to a timestamp", *NEEDS)
 async def by_time(kit: Kit) -> None:
     """Seeking to a time gives the first message stored at or after it."""
-    queue = kit.queue()
-    producer = await kit.producer()
+    queue, producer = await kit.set_up()
     await producer.send(queue, b"before")
     await asyncio.sleep(0.3)
     now = time.time_ns() // 1_000_000
     await asyncio.sleep(0.3)
     await producer.send(queue, b"after")
-    streaming = await kit.handle("createStreamingConsumer", point=kit.point)
-    stream = (await kit.call("listStreams", streaming=streaming, queue=queue))[0]
-    walk = Walk(kit, await kit.handle("seekStream", streaming=streaming, stream=stream, to=f"ts:{now}"))
+    walk = await _seek(kit, queue, f"ts:{now}")
     equal(await walk.step("next"), "after", "message")
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from openmessaging.conformance.case import case, equal, that
-from openmessaging.conformance.kit import SOON, Kit, message
+from openmessaging.conformance.kit import SOON, Kit, Producer, Pull, message
 
 PREPARE = "runtime, producer: prepare"
 CHECK = "runtime, transaction state check listener"
@@ -79,16 +79,19 @@ def _time_for(kit: Kit, checks: int) -> float:
     return SOON + (checks + 1) * kit.system.check_interval
 
 
+async def _prepare(kit: Kit, answer: str, first: float, interval: float, limit: int) -> tuple[Producer, str]:
+    """Prepare a message. Returns its producer, whose check listener gives `answer`, and its transaction id."""
+    times = {"first": first, "interval": interval, "limit": limit, "expire": 60.0}
+    producer = await kit.producer(check=answer, check_times=times, producer_id=kit.group("id"))
+    return producer, (await producer.do("prepare", message=message(kit.queue(), b"asked")))["transactionId"]
+
+
 async def _checked(kit: Kit, answer: str) -> str:
-    queue = kit.queue()
-    times = {"first": 0.2, "interval": 0.3, "limit": 2, "expire": 60.0}
-    producer_id = kit.group("id")
-    producer = await kit.producer(check=answer, check_times=times, producer_id=producer_id)
-    prepared = await producer.do("prepare", message=message(queue, b"asked"))
+    producer, transaction_id = await _prepare(kit, answer, first=0.2, interval=0.3, limit=2)
     asked = await producer.do("checks", count=1, timeout=_time_for(kit, 1))
     that(asked, f"the listener was not asked within {_time_for(kit, 1):g} s")
-    equal(asked[0], prepared["transactionId"], "transaction id asked about")
-    return queue
+    equal(asked[0], transaction_id, "transaction id asked about")
+    return kit.queue()
 
 
 @case("transactions.check-commit", CHECK, HALF, seconds=CHECKED)
@@ -108,21 +111,15 @@ async def check_rollback(kit: Kit) -> None:
 @case("transactions.check-unknown", CHECK, HALF, seconds=CHECKED)
 async def check_unknown(kit: Kit) -> None:
     """A listener that answers unknown is asked again, up to the configured limit; then the message is dropped."""
-    queue = kit.queue()
-    times = {"first": 0.1, "interval": 0.2, "limit": 2, "expire": 60.0}
-    producer = await kit.producer(check="unknown", check_times=times, producer_id=kit.group("id"))
-    await producer.do("prepare", message=message(queue))
+    producer, _ = await _prepare(kit, "unknown", first=0.1, interval=0.2, limit=2)
     equal(len(await producer.do("checks", count=2, timeout=_time_for(kit, 2))), 2, "times asked")
-    await (await kit.pull(queue)).nothing(1.0)
+    await (await kit.pull(kit.queue())).nothing(1.0)
 
 
 @case("transactions.check-raise", CHECK, HALF, seconds=CHECKED)
 async def check_raise(kit: Kit) -> None:
     """A check listener that raises counts as answering unknown."""
-    queue = kit.queue()
-    times = {"first": 0.1, "interval": 0.2, "limit": 5, "expire": 60.0}
-    producer = await kit.producer(check="raise", check_times=times, producer_id=kit.group("id"))
-    await producer.do("prepare", message=message(queue))
+    producer, _ = await _prepare(kit, "raise", first=0.1, interval=0.2, limit=5)
     that(len(await producer.do("checks", count=2, timeout=_time_for(kit, 2))) >= 2, "it was not asked again")
 
 
@@ -152,17 +149,23 @@ async def all_or_none(kit: Kit) -> None:
     equal(((await first.one()).text, (await second.one()).text), ("1", "2"), "bodies")
 
 
-@case("transactions.ack", WHOLE, CAN)
-async def acknowledge(kit: Kit) -> None:
-    """A transaction commits its acknowledgements together with its sends."""
+async def _forwarding(kit: Kit, invisible_time: float) -> tuple[str, Pull, str]:
+    """Open a transaction that acknowledges `in` and sends `out`. Returns it, the consumer, and the target queue."""
     source, target = kit.queue("in"), kit.queue("out")
     producer = await kit.producer()
-    consumer = await kit.pull(source, invisible_time=3.0)
+    consumer = await kit.pull(source, invisible_time=invisible_time)
     await producer.send(source, b"in")
     got = await consumer.one()
     transaction = await kit.handle("begin", producer=producer.handle)
     await kit.call("transactionSend", transaction=transaction, message=message(target, b"out"))
     await kit.call("transactionAck", transaction=transaction, consumer=consumer.handle, receipts=[got.receipt])
+    return transaction, consumer, target
+
+
+@case("transactions.ack", WHOLE, CAN)
+async def acknowledge(kit: Kit) -> None:
+    """A transaction commits its acknowledgements together with its sends."""
+    transaction, consumer, target = await _forwarding(kit, invisible_time=3.0)
     await kit.call("commit", transaction=transaction)
     equal((await (await kit.pull(target, kit.group("out"))).one()).text, "out", "body")
     await consumer.nothing(3.5)
@@ -171,14 +174,7 @@ async def acknowledge(kit: Kit) -> None:
 @case("transactions.rolled-back", WHOLE, CAN)
 async def rolled_back(kit: Kit) -> None:
     """A transaction that is rolled back sends nothing, and its messages are redelivered."""
-    source, target = kit.queue("in"), kit.queue("out")
-    producer = await kit.producer()
-    consumer = await kit.pull(source, invisible_time=3.0)
-    await producer.send(source, b"in")
-    got = await consumer.one()
-    transaction = await kit.handle("begin", producer=producer.handle)
-    await kit.call("transactionSend", transaction=transaction, message=message(target))
-    await kit.call("transactionAck", transaction=transaction, consumer=consumer.handle, receipts=[got.receipt])
+    transaction, consumer, target = await _forwarding(kit, invisible_time=3.0)
     await kit.call("rollback", transaction=transaction)
     await (await kit.pull(target, kit.group("out"))).nothing()
     equal((await consumer.one()).text, "in", "what comes again")
@@ -187,14 +183,7 @@ async def rolled_back(kit: Kit) -> None:
 @case("transactions.late-ack", WHOLE, CAN, "lease")
 async def late_ack(kit: Kit) -> None:
     """A transaction is refused as a whole if a lease has expired by its commit (1418)."""
-    source, target = kit.queue("in"), kit.queue("out")
-    producer = await kit.producer()
-    consumer = await kit.pull(source, invisible_time=0.6)
-    await producer.send(source, b"in")
-    got = await consumer.one()
-    transaction = await kit.handle("begin", producer=producer.handle)
-    await kit.call("transactionSend", transaction=transaction, message=message(target))
-    await kit.call("transactionAck", transaction=transaction, consumer=consumer.handle, receipts=[got.receipt])
+    transaction, consumer, target = await _forwarding(kit, invisible_time=0.6)
     await consumer.one()
     async with kit.refused(1418, None, "the commit"):
         await kit.call("commit", transaction=transaction)
