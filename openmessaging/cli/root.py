@@ -6,14 +6,13 @@ Nothing but click is imported until a command is called, so that `oms --help` an
 from __future__ import annotations
 
 import importlib
-import io
 import os
 import sys
 from typing import Any
 
 import click
 
-from openmessaging.system.pipes import discard_without_console
+from openmessaging.system.pipes import discard_without_console, is_broken, write_utf8
 
 _SECTIONS = {
     "Everyday commands": {
@@ -122,8 +121,6 @@ class Root(click.Group):
             result = super().invoke(ctx)
             sys.stdout.flush()
         except OSError as failure:
-            from openmessaging.system.pipes import is_broken
-
             if not is_broken(failure):
                 raise
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # for the flush at exit
@@ -133,7 +130,7 @@ class Root(click.Group):
     def main(self, args: Any = None, *rest: Any, **options: Any) -> Any:  # noqa: ARG002 - click's signature
         """Run the command line and exit with its code."""
         discard_without_console()
-        _write_utf8()
+        write_utf8()
         arguments = list(sys.argv[1:] if args is None else args)
         sys.exit(run(self, arguments))
 
@@ -146,13 +143,6 @@ def _meant(word: str) -> str:
     if step := other_words.advice(other_words.COMMANDS, word):
         return f"{step}."
     return "".join(f"Did you mean {near!r}?" for near in get_close_matches(word, COMMANDS, 1))
-
-
-def _write_utf8() -> None:
-    """Write UTF-8 and untranslated line ends on every system, because other programs parse the output."""
-    for stream, errors in ((sys.stdout, "surrogateescape"), (sys.stderr, "backslashreplace")):
-        if isinstance(stream, io.TextIOWrapper):
-            stream.reconfigure(encoding="utf-8", errors=errors, newline="\n")  # Windows would add to a body's \r\n
 
 
 def run(group: click.Group, arguments: list[str]) -> int:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import io
 import os
 import select
 import stat
@@ -22,6 +23,13 @@ BROKEN = errno.EINVAL if sys.platform == "win32" else errno.EPIPE
 """The error of a write to a pipe without a reader."""
 _PAGE = 4096
 """Size in bytes of a one-page pipe, which is writable again only once it has been read."""
+
+
+def write_utf8() -> None:
+    """Make the standard streams write UTF-8 and untranslated line ends, which Windows' pipes do not by default."""
+    for stream, errors in ((sys.stdout, "surrogateescape"), (sys.stderr, "backslashreplace")):
+        if isinstance(stream, io.TextIOWrapper):
+            stream.reconfigure(encoding="utf-8", errors=errors, newline="\n")
 
 
 def discard_without_console() -> None:

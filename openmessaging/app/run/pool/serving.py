@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import atexit
 import faulthandler
-import io
 import logging
 import os
 import signal
@@ -57,6 +56,7 @@ from openmessaging.runtime.state import ServiceState
 from openmessaging.system.fork import exit_if_forked, keep_private
 from openmessaging.system.loops import is_awaitable
 from openmessaging.system.machine import used_memory
+from openmessaging.system.pipes import write_utf8
 from openmessaging.system.signals import SIGNALS, Signals
 from openmessaging.system.threads import Job
 
@@ -80,9 +80,7 @@ def forked(app: Declared, state: dict[str, Any], channel: int, status: int) -> N
 
 def spawned() -> None:
     """The program of a new interpreter."""
-    for stream, errors in ((sys.stdout, "surrogateescape"), (sys.stderr, "backslashreplace")):
-        if isinstance(stream, io.TextIOWrapper):  # as `oms` does: Windows' encoding for pipes lacks most letters
-            stream.reconfigure(encoding="utf-8", errors=errors, newline="\n")
+    write_utf8()
     if sys.platform == "win32":
         _run(*windows.inherited(sys.argv[1]), None)
     else:
