@@ -111,8 +111,8 @@ async def close_releases(kit: Kit) -> None:
     await one.ack(*taken)
     await one.close()
     two = await kit.pull(queue, invisible_time=60.0)
-    left = 50 - len(taken)
-    equal(len({each.text for each in await two.take(left)}), left, "different messages")
+    taken += await two.take(50 - len(taken))
+    equal(sorted(int(each.text) for each in taken), list(range(50)), "the messages of both consumers")
 
 
 @case("shutdown.close-twice", STOP)
