@@ -150,14 +150,14 @@ async def all_or_none(kit: Kit) -> None:
 
 
 async def _forwarding(kit: Kit, invisible_time: float) -> tuple[str, Pull, str]:
-    """Open a transaction that acknowledges `in` and sends `out`. Returns it, the consumer, and the target queue."""
+    """Return an open transaction with one send and one acknowledgement, its consumer, and the queue it sends to."""
     source, target = kit.queue("in"), kit.queue("out")
     producer = await kit.producer()
     consumer = await kit.pull(source, invisible_time=invisible_time)
-    await producer.send(source, b"in")
-    got = await consumer.one()
     transaction = await kit.handle("begin", producer=producer.handle)
     await kit.call("transactionSend", transaction=transaction, message=message(target, b"out"))
+    await producer.send(source, b"in")  # last, so that the kit does not create the target queue during the lease
+    got = await consumer.one()
     await kit.call("transactionAck", transaction=transaction, consumer=consumer.handle, receipts=[got.receipt])
     return transaction, consumer, target
 
