@@ -347,11 +347,11 @@ class Kit:
         return self.queue(), await self.producer()
 
     async def set_up_pull(self, **options: Any) -> tuple[str, Producer, Pull]:
-        """Like `set_up`, and also start a pull consumer of the queue."""
+        """Return the case's queue, a started producer and a started pull consumer."""
         return self.queue(), await self.producer(), await self.pull(self.queue(), **options)
 
     async def set_up_push(self, listener: dict[str, Any] | None = None, **options: Any) -> tuple[str, Producer, Push]:
-        """Like `set_up`, and also start a push consumer of the queue."""
+        """Return the case's queue, a started producer and a started push consumer."""
         return self.queue(), await self.producer(), await self.push(self.queue(), listener, **options)
 
     async def service(self, queue: str, behaviour: str, **options: Any) -> str:

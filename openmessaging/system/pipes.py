@@ -26,7 +26,7 @@ _PAGE = 4096
 
 
 def write_utf8() -> None:
-    """Make the standard streams write UTF-8 and untranslated line ends, which Windows' pipes do not by default."""
+    """Set stdout and stderr to UTF-8 with LF line ends. On Windows, pipes default to the code page and CRLF."""
     for stream, errors in ((sys.stdout, "surrogateescape"), (sys.stderr, "backslashreplace")):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(encoding="utf-8", errors=errors, newline="\n")

@@ -41,7 +41,7 @@ _COUNTED = 100
 _MAX_CONCURRENT = 32
 """The limit of concurrent group clients, which mostly wait for coordinators."""
 _FEW = 8
-"""Up to this many groups, a client for each costs less than `survey`."""
+"""The most groups that are read with one client each. For more, `survey` starts a child process."""
 _CACHE_TTL = 30.0
 """How long a group's topics are cached, in seconds."""
 _REQUEST_TIMEOUT = 2.0
@@ -165,7 +165,7 @@ class Groups:
     async def _lookup(
         self, groups: Sequence[str], topic: Topic | None = None, stable: bool = False, patience: float | None = None
     ) -> Callable[[str], Awaitable[list[TopicPartition]]]:
-        """A function that returns the committed offsets of one of these groups."""
+        """Return a function from group id to committed offsets. Many groups are read in advance, in one batch."""
         if topic is None:
             positions = await self._topics.all_partitions() if groups else []
         else:

@@ -1,4 +1,4 @@
-"""Emulated priorities look like native ones: each test runs on a store with both."""
+"""Priority queues. Each test runs with native and with emulated priorities."""
 
 import pytest
 

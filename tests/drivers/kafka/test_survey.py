@@ -14,7 +14,7 @@ pytestmark = pytest.mark.system("kafka")
 
 @pytest.fixture
 def lags(kafka, queue):
-    """The lag of each of a queue's groups: twelve of Kafka's own client, and one that has settled out of order."""
+    """Create 13 groups, one with an out-of-order acknowledgement, and return the expected lag of each."""
 
     async def fill():
         async with opened(kafka, queue) as mq:
