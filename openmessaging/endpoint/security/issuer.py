@@ -18,7 +18,6 @@ from typing import Any
 from openmessaging.endpoint.security.config import SecurityConfig
 from openmessaging.model.access_point import is_loopback
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
-from openmessaging.transport.http import HttpClient
 
 logger = logging.getLogger("openmessaging.server")
 ALGORITHMS = {
@@ -35,8 +34,6 @@ PAUSE = 10.0
 """Minimum seconds between refreshes."""
 _MAX_TOKEN = 16 << 10
 _MAX_ANSWER = 1 << 20
-_CLIENT = HttpClient(timeout=5.0, max_bytes=_MAX_ANSWER, max_redirects=0)
-"""Follows no redirects, so that keys come only from the stated URL."""
 
 
 class Issuer:
@@ -140,8 +137,11 @@ class Issuer:
 
 
 def _get(url: str) -> bytes:
+    from openmessaging.transport.http import HttpClient  # importing urllib.request would slow every node's start
+
     _check_url(url)
-    status, body, _ = _CLIENT.request("GET", url)
+    client = HttpClient(timeout=5.0, max_bytes=_MAX_ANSWER, max_redirects=0)  # keys come only from the stated URL
+    status, body, _ = client.request("GET", url)
     if status >= 300:
         raise OSError(f"{url} answers {status}")
     return body
