@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import re
+import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any
@@ -227,6 +228,8 @@ class Kit:
         self.system = system
         self.facts = point
         self.point: str = point["point"]
+        self.time_limit: asyncio.Timeout | None = None
+        self._provided_at = 0.0
         self._prefix = prefix
         self._handles: list[str] = []
         self._proxies: list[Proxy] = []
@@ -288,9 +291,11 @@ class Kit:
             return False  # nobody makes such a group, and the implementation must refuse its name
         consumer = arguments if group else self._consumers.get(arguments.get("consumer", ""), {})
         for queue in dict.fromkeys(queues):
-            await self.system.provide(
-                queue, arguments.get("partitions", 1), consumer.get("group"), ordered=consumer.get("order") == "key"
-            )
+            began, ordered = time.monotonic(), consumer.get("order") == "key"
+            await self.system.provide(queue, arguments.get("partitions", 1), consumer.get("group"), ordered=ordered)
+            if (limit := self.time_limit) and not limit.expired() and (deadline := limit.when()):
+                began, self._provided_at = max(began, self._provided_at), time.monotonic()  # calls may overlap
+                limit.reschedule(deadline + self._provided_at - began)  # the kit's own set-up does not count
         return operation == "createQueue"
 
     async def handle(self, operation: str, **arguments: Any) -> str:

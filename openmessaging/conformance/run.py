@@ -142,7 +142,8 @@ class _Run:
         promised = PROMISES.isdisjoint(missing)
         try:
             await self._system.provide_special(kit.queue(), case.needs)
-            await asyncio.wait_for(case.run(kit), case.seconds)
+            async with asyncio.timeout(case.seconds) as kit.time_limit:
+                await case.run(kit)
         except Skip as skip:
             return Status.SKIPPED, str(skip)
         except Refusal as refusal:

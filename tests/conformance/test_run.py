@@ -1,6 +1,7 @@
 """Verdicts: what is declared, what is refused, what is silently left out."""
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -103,3 +104,27 @@ def test_a_case_that_hangs_fails() -> None:
 def test_adapters_get_a_short_url_in_the_form_of_the_standard() -> None:
     system = find("redis://cache")
     assert (system.name, system.url) == ("redis://cache", "oms:redis://cache/local")
+
+
+@pytest.mark.parametrize("calls", [1, 20])
+async def test_waiting_for_a_guests_queue_extends_the_time_limit_once(calls: int, monkeypatch) -> None:
+    clock = SimpleNamespace(monotonic=lambda: 100.0)
+    monkeypatch.setattr("openmessaging.conformance.kit.time", clock)
+    all_wait = asyncio.Barrier(calls)
+
+    class Guest(Stubbed):
+        is_guest = True
+
+        async def provide(self, *arguments, **options) -> None:
+            await all_wait.wait()
+            clock.monotonic = lambda: 107.0
+
+    async def function(kit: Kit) -> None:
+        before = kit.time_limit.when()
+        await asyncio.gather(*(kit.call("createPullConsumer", queues=[kit.queue()]) for _ in range(calls)))
+        assert kit.time_limit.when() - before == pytest.approx(7.0)
+
+    report = await run(
+        Guest(Stub([], [])), [Case("order.x", "order", "rule", "Title.", frozenset(), True, 30, function)]
+    )
+    assert [(each.status, each.text) for each in report.outcomes] == [(Status.PASS, "")]
