@@ -24,8 +24,7 @@ async def everyone(kit: Kit) -> None:
 @case("broadcast.beside-group", RULE, CAN)
 async def beside_group(kit: Kit) -> None:
     """Broadcast consumers take nothing from a group."""
-    queue, producer = await kit.set_up()
-    group = await kit.pull(queue)
+    queue, producer, group = await kit.set_up_pull()
     caster = await kit.pull(queue, broadcast=True, start="latest")
     await caster.receive(0.2)
     await producer.send(queue, b"both")
@@ -47,8 +46,7 @@ async def ends(kit: Kit) -> None:
 @case("broadcast.redelivers", RULE, CAN)
 async def redelivers(kit: Kit) -> None:
     """A message that a broadcast consumer nacks is redelivered to that consumer only."""
-    queue, producer = await kit.set_up()
-    one = await kit.pull(queue, broadcast=True, start="latest")
+    queue, producer, one = await kit.set_up_pull(broadcast=True, start="latest")
     two = await kit.pull(queue, broadcast=True, start="latest")
     for each in (one, two):
         await each.receive(0.2)

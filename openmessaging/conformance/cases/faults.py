@@ -188,8 +188,7 @@ async def settled_then_killed(kit: Kit) -> None:
 @case("faults.slow-consumer", "features: bounded memory, fairness", "share", seconds=60)
 async def slow_consumer(kit: Kit) -> None:
     """A stalled consumer blocks neither producers nor another consumer of its group."""
-    queue, producer = await kit.set_up()
-    slow = await kit.pull(queue, prefetch=1, invisible_time=20.0)
+    queue, producer, slow = await kit.set_up_pull(prefetch=1, invisible_time=20.0)
     await producer.send(queue, b"held")
     await slow.one()
     quick = await kit.pull(queue, point=await kit.connect(), prefetch=1, invisible_time=20.0)

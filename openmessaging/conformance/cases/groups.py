@@ -91,8 +91,7 @@ async def leaves(kit: Kit) -> None:
 @case("groups.joins", RULE, "share")
 async def joins(kit: Kit) -> None:
     """A consumer that joins later receives its share of new messages."""
-    queue, producer = await kit.set_up()
-    one = await kit.pull(queue, prefetch=1)
+    queue, producer, one = await kit.set_up_pull(prefetch=1)
     await producer.send(queue, b"held")
     held = await one.one()
     two = await kit.pull(queue, point=await kit.connect(), prefetch=1)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from openmessaging.conformance.case import case, equal
-from openmessaging.conformance.cases.shutdown import close_releases
+from openmessaging.conformance.cases.shutdown import replace_consumer
 from openmessaging.conformance.kit import Kit
 
 RULE = "runtime, lifecycle"
@@ -104,4 +104,5 @@ async def consumer_restarts(kit: Kit) -> None:
 @case("lifecycle.stop-gives-back", "runtime, consumers: unacknowledged messages may be redelivered", LIFE)
 async def stop_gives_back(kit: Kit) -> None:
     """Messages that a stopped consumer had prefetched are available to the next one."""
-    await close_releases(kit)
+    first, second = await replace_consumer(kit, 10)
+    equal(len(first | second), 10, "different messages")

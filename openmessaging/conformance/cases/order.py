@@ -61,8 +61,7 @@ async def redelivery(kit: Kit) -> None:
 @case("order.two-consumers", f"{RULE}; one message of a key in flight per group", KEY)
 async def two_consumers(kit: Kit) -> None:
     """With key order, two consumers never hold messages of one key at once."""
-    queue, producer = await kit.set_up()
-    one = await kit.pull(queue, order="key", prefetch=1)
+    queue, producer, one = await kit.set_up_pull(order="key", prefetch=1)
     two = await kit.pull(queue, order="key", prefetch=1)
     await producer.send_many([message(queue, str(n), key="a") for n in range(2)])
     got = await first_deliveries(one, two)

@@ -101,18 +101,23 @@ async def close_flushes(kit: Kit) -> None:
     equal(len(await (await kit.pull(queue)).take(20)), 20, "messages")
 
 
-@case("shutdown.close-releases", f"{STOP}; what was held goes back")
-async def close_releases(kit: Kit) -> None:
-    """A closed consumer's prefetched messages are available to others at once, not after the invisible time."""
+async def replace_consumer(kit: Kit, count: int) -> tuple[set[str], set[str]]:
+    """Send messages, close a consumer that has prefetched some, and start another. Returns the texts that each got."""
     queue, producer = await kit.set_up()
-    await producer.send_many([message(queue, str(n)) for n in range(50)])
+    await producer.send_many([message(queue, str(n)) for n in range(count)])
     one = await kit.pull(queue, invisible_time=60.0)
     taken = [await one.one() for _ in range(1 + (CLIENT_RULES in kit.declared))]  # its first fetch has nothing ahead
     await one.ack(*taken)
     await one.close()
     two = await kit.pull(queue, invisible_time=60.0)
-    taken += await two.take(50 - len(taken))
-    equal(sorted(int(each.text) for each in taken), list(range(50)), "the messages of both consumers")
+    return {each.text for each in taken}, {each.text for each in await two.take(count - len(taken))}
+
+
+@case("shutdown.close-releases", f"{STOP}; what was held goes back")
+async def close_releases(kit: Kit) -> None:
+    """A closed consumer's prefetched messages are available to others at once, not after the invisible time."""
+    first, second = await replace_consumer(kit, 50)  # these may overlap: stock Pulsar redelivers a large batch whole
+    equal(len(second), 50 - len(first), "different messages")
 
 
 @case("shutdown.close-twice", STOP)

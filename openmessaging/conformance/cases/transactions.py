@@ -17,8 +17,7 @@ CHECKED = 150.0
 @case("transactions.commit", PREPARE, HALF)
 async def commit(kit: Kit) -> None:
     """A prepared message is invisible until it is committed; then it arrives, with its id and transaction id."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(check="unknown"), await kit.pull(queue)
+    queue, producer, consumer = kit.queue(), await kit.producer(check="unknown"), await kit.pull(kit.queue())
     prepared = await producer.do("prepare", message=message(queue, b"maybe"))
     await consumer.nothing()
     await kit.call("commit", transaction=prepared["transaction"])
@@ -30,8 +29,7 @@ async def commit(kit: Kit) -> None:
 @case("transactions.rollback", PREPARE, HALF)
 async def rollback(kit: Kit) -> None:
     """A prepared message that is rolled back is never delivered."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(check="unknown"), await kit.pull(queue)
+    queue, producer, consumer = kit.queue(), await kit.producer(check="unknown"), await kit.pull(kit.queue())
     prepared = await producer.do("prepare", message=message(queue))
     await kit.call("rollback", transaction=prepared["transaction"])
     await consumer.nothing()
@@ -40,8 +38,7 @@ async def rollback(kit: Kit) -> None:
 @case("transactions.idempotent", PREPARE, HALF)
 async def idempotent(kit: Kit) -> None:
     """Repeating a commit or a rollback is not an error, and delivers nothing more."""
-    queue = kit.queue()
-    producer, consumer = await kit.producer(check="unknown"), await kit.pull(queue)
+    queue, producer, consumer = kit.queue(), await kit.producer(check="unknown"), await kit.pull(kit.queue())
     one = await producer.do("prepare", message=message(queue, b"1"))
     two = await producer.do("prepare", message=message(queue, b"2"))
     for _ in range(2):
