@@ -120,9 +120,8 @@ async def _run(
     from openmessaging.model.errors import error
     from openmessaging.testing.servers import Missing
 
-    logging.getLogger("openmessaging").setLevel(
-        logging.CRITICAL
-    )  # errors that cases provoke are reported in their outcomes
+    # Cases provoke warnings and check that they are logged, so those are hidden but not disabled.
+    logging.basicConfig(handlers=[logging.NullHandler()])
     found = [find(name, attributes, adapter, guest=guest) for name in systems]
     reports = []
     for system in found:

@@ -2,6 +2,7 @@
 
 import json
 import shlex
+import subprocess
 import sys
 from pathlib import Path
 
@@ -18,6 +19,14 @@ def test_cases_by_id_with_all_files(tmp_path: Path, capsys: pytest.CaptureFixtur
     assert [each["case"] for each in document["reports"][0]["outcomes"]] == ["model.body", "settlement.nack"]
     assert "<testsuites>" in (tmp_path / "junit").read_text("utf-8")
     assert "settlement.nack" in (tmp_path / "html").read_text("utf-8")
+
+
+def test_cases_see_the_warnings_that_they_provoke_and_the_user_does_not() -> None:
+    cases = ["--case=client.one-way-failure", "--case=client.unread-failure", "--case=client.ignored-setting"]
+    command = [sys.executable, "-m", "openmessaging.cli", "conformance", "memory", *cases]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+    assert done.stdout.splitlines()[1].split()[:2] == ["memory", "3"]
 
 
 def test_a_failure_is_exit_code_one(tmp_path: Path) -> None:
