@@ -5,9 +5,8 @@ from __future__ import annotations
 import asyncio
 import base64
 import re
-import time
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any
 
 from openmessaging.chaos.proxy import Proxy
@@ -229,7 +228,8 @@ class Kit:
         self.facts = point
         self.point: str = point["point"]
         self.time_limit: asyncio.Timeout | None = None
-        self._provided_at = 0.0
+        self._time_left = 0.0
+        self._pauses = 0
         self._prefix = prefix
         self._handles: list[str] = []
         self._proxies: list[Proxy] = []
@@ -291,12 +291,24 @@ class Kit:
             return False  # nobody makes such a group, and the implementation must refuse its name
         consumer = arguments if group else self._consumers.get(arguments.get("consumer", ""), {})
         for queue in dict.fromkeys(queues):
-            began, ordered = time.monotonic(), consumer.get("order") == "key"
-            await self.system.provide(queue, arguments.get("partitions", 1), consumer.get("group"), ordered=ordered)
-            if (limit := self.time_limit) and not limit.expired() and (deadline := limit.when()):
-                began, self._provided_at = max(began, self._provided_at), time.monotonic()  # calls may overlap
-                limit.reschedule(deadline + self._provided_at - began)  # the kit's own set-up does not count
+            ordered = consumer.get("order") == "key"
+            with self._time_limit_paused():  # the kit's own set-up does not count
+                await self.system.provide(queue, arguments.get("partitions", 1), consumer.get("group"), ordered=ordered)
         return operation == "createQueue"
+
+    @contextmanager
+    def _time_limit_paused(self) -> Iterator[None]:
+        limit, now = self.time_limit, asyncio.get_running_loop().time
+        if limit and not limit.expired() and (deadline := limit.when()):
+            self._time_left = deadline - now()
+            limit.reschedule(None)
+        self._pauses += 1  # calls may overlap
+        try:
+            yield
+        finally:
+            self._pauses -= 1
+            if limit and not limit.expired() and not self._pauses:
+                limit.reschedule(now() + self._time_left)
 
     async def handle(self, operation: str, **arguments: Any) -> str:
         """Perform an operation that returns a handle, which is released when the case ends."""

@@ -1,7 +1,6 @@
 """Verdicts: what is declared, what is refused, what is silently left out."""
 
 import asyncio
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -107,22 +106,28 @@ def test_adapters_get_a_short_url_in_the_form_of_the_standard() -> None:
 
 
 @pytest.mark.parametrize("calls", [1, 20])
-async def test_waiting_for_a_guests_queue_extends_the_time_limit_once(calls: int, monkeypatch) -> None:
-    clock = SimpleNamespace(monotonic=lambda: 100.0)
-    monkeypatch.setattr("openmessaging.conformance.kit.time", clock)
-    all_wait = asyncio.Barrier(calls)
+async def test_the_time_limit_pauses_while_a_guests_queue_is_created(calls: int, monkeypatch) -> None:
+    loop = asyncio.get_running_loop()
+    now = loop.time()
+    monkeypatch.setattr(loop, "time", lambda: now)
+    one_at_a_time = asyncio.Lock()
 
     class Guest(Stubbed):
         is_guest = True
 
         async def provide(self, *arguments, **options) -> None:
-            await all_wait.wait()
-            clock.monotonic = lambda: 107.0
+            nonlocal now
+            async with one_at_a_time:
+                created = asyncio.Event()
+                loop.call_later(40, created.set)  # longer than the whole limit
+                now += 41
+                await created.wait()
 
     async def function(kit: Kit) -> None:
-        before = kit.time_limit.when()
+        nonlocal now
+        now += 5
         await asyncio.gather(*(kit.call("createPullConsumer", queues=[kit.queue()]) for _ in range(calls)))
-        assert kit.time_limit.when() - before == pytest.approx(7.0)
+        assert kit.time_limit.when() - now == pytest.approx(25)
 
     report = await run(
         Guest(Stub([], [])), [Case("order.x", "order", "rule", "Title.", frozenset(), True, 30, function)]
