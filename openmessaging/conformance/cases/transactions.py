@@ -17,7 +17,8 @@ CHECKED = 150.0
 @case("transactions.commit", PREPARE, HALF)
 async def commit(kit: Kit) -> None:
     """A prepared message is invisible until it is committed; then it arrives, with its id and transaction id."""
-    queue, producer, consumer = kit.queue(), await kit.producer(check="unknown"), await kit.pull(kit.queue())
+    queue = kit.queue()
+    producer, consumer = await kit.producer(check="unknown"), await kit.pull(queue)
     prepared = await producer.do("prepare", message=message(queue, b"maybe"))
     await consumer.nothing()
     await kit.call("commit", transaction=prepared["transaction"])
@@ -29,7 +30,8 @@ async def commit(kit: Kit) -> None:
 @case("transactions.rollback", PREPARE, HALF)
 async def rollback(kit: Kit) -> None:
     """A prepared message that is rolled back is never delivered."""
-    queue, producer, consumer = kit.queue(), await kit.producer(check="unknown"), await kit.pull(kit.queue())
+    queue = kit.queue()
+    producer, consumer = await kit.producer(check="unknown"), await kit.pull(queue)
     prepared = await producer.do("prepare", message=message(queue))
     await kit.call("rollback", transaction=prepared["transaction"])
     await consumer.nothing()
@@ -38,7 +40,8 @@ async def rollback(kit: Kit) -> None:
 @case("transactions.idempotent", PREPARE, HALF)
 async def idempotent(kit: Kit) -> None:
     """Repeating a commit or a rollback is not an error, and delivers nothing more."""
-    queue, producer, consumer = kit.queue(), await kit.producer(check="unknown"), await kit.pull(kit.queue())
+    queue = kit.queue()
+    producer, consumer = await kit.producer(check="unknown"), await kit.pull(queue)
     one = await producer.do("prepare", message=message(queue, b"1"))
     two = await producer.do("prepare", message=message(queue, b"2"))
     for _ in range(2):

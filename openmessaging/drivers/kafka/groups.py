@@ -41,7 +41,7 @@ _COUNTED = 100
 _MAX_CONCURRENT = 32
 """The limit of concurrent group clients, which mostly wait for coordinators."""
 _FEW = 8
-"""The most groups that are read with one client each. For more, `survey` starts a child process."""
+"""The most consumer groups whose offsets are fetched with one client each. For more, `survey` starts a process."""
 _CACHE_TTL = 30.0
 """How long a group's topics are cached, in seconds."""
 _REQUEST_TIMEOUT = 2.0
@@ -165,7 +165,7 @@ class Groups:
     async def _lookup(
         self, groups: Sequence[str], topic: Topic | None = None, stable: bool = False, patience: float | None = None
     ) -> Callable[[str], Awaitable[list[TopicPartition]]]:
-        """Return a function from group id to committed offsets. Many groups are read in advance, in one batch."""
+        """A function that fetches a consumer group's committed offsets. Those of many groups are prefetched."""
         if topic is None:
             positions = await self._topics.all_partitions() if groups else []
         else:
