@@ -37,6 +37,7 @@ from openmessaging.model.spi import (
     missing_capability,
 )
 from openmessaging.runtime.aio.consuming.reader import Reader
+from openmessaging.runtime.aio.primitives import settled
 from openmessaging.system.attempts import Attempts
 
 if TYPE_CHECKING:
@@ -205,11 +206,11 @@ class _Run:
             await self._target.create_queue(step.queue, step.partitions, {})
             step.is_there = True
             await self._keep_as_long()
-        count = await _partition_count(self._target, self._queue)
+        count = await settled(self._target.partition_count(self._queue))
         step.partitions = int(count)
         like = count == step.source.partitions
         if like and not _place_alike(count, int(count)):  # later sends must find a key's copies in their partition
-            like = _place_alike(count, await _partition_count(self._source, self._queue))
+            like = _place_alike(count, await settled(self._source.partition_count(self._queue)))
         self._writer = Writer(self._target, self._queue, count, like)
 
     async def _keep_as_long(self) -> None:
@@ -435,11 +436,6 @@ def _first(failures: BaseExceptionGroup[BaseException]) -> BaseException:
     """The failure that ended a group of tasks."""
     first = failures.exceptions[0]
     return _first(first) if isinstance(first, BaseExceptionGroup) else first
-
-
-async def _partition_count(driver: Driver, queue: str) -> int:
-    found = driver.partition_count(queue)
-    return found if isinstance(found, int) else await found
 
 
 def _place_alike(one: int, other: int) -> bool:

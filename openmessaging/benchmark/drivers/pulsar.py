@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from importlib.metadata import version
@@ -20,6 +20,7 @@ from openmessaging.benchmark.drivers.inbox import Inbox
 from openmessaging.benchmark.drivers.urls import place_at, place_of
 from openmessaging.benchmark.files import bad_value
 from openmessaging.benchmark.workload import Workload
+from openmessaging.drivers.embedded.sender import call_in
 from openmessaging.drivers.pulsar.connection import REPLY_TIMEOUT, Connection
 from openmessaging.drivers.pulsar.driver import open_link
 from openmessaging.drivers.pulsar.factory import address_of
@@ -251,7 +252,7 @@ class PulsarDriver(Driver):
             def answered(result: Any, _id: object) -> None:
                 results.append(result)
                 if len(results) == size:
-                    _hand_over(loop, done.set)
+                    call_in(loop, done.set)  # never raises, which in the client's thread would end the process
 
             for body, key in zip_longest(bodies, keys or ()):
                 producer.send_async(body, answered, None, key)
@@ -286,7 +287,7 @@ class PulsarDriver(Driver):
         bindings = [consumer._consumer for consumer in consumers]  # the calls that pulsar.asyncio makes
 
         def ask(partition: int) -> None:
-            bindings[partition].receive_async(lambda *given: _hand_over(loop, inbox.put, (partition, *given)))
+            bindings[partition].receive_async(lambda *given: call_in(loop, inbox.put, (partition, *given)))
 
         try:
             for partition in range(len(bindings)):
@@ -332,12 +333,6 @@ def _take(binding: Any, result: Any, first: Any) -> list[Any]:
         for _ in range(BATCH - 1):
             messages.append(binding.receive(0))  # noqa: PERF401 - an exception ends it
     return messages
-
-
-def _hand_over(loop: asyncio.AbstractEventLoop, call: Callable[..., object], *arguments: object) -> None:
-    """Pass a call from a thread of the client to the loop. An exception in that thread would end the process."""
-    with suppress(RuntimeError):
-        loop.call_soon_threadsafe(call, *arguments)
 
 
 def _durability(ensemble: int, copies: int, quorum: int) -> Durability:

@@ -22,6 +22,7 @@ from openmessaging.drivers.emulation.lanes import (
     partition_of,
 )
 from openmessaging.drivers.emulation.layer import log_obstacle, outline
+from openmessaging.drivers.emulation.lookup import partitions_of
 from openmessaging.drivers.emulation.side_queues import SideQueueLayer, described, is_side_queue
 from openmessaging.model.driver.replay import Delivery
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, unless_missing
@@ -72,10 +73,6 @@ class PriorityLayer(SideQueueLayer):
     async def _in_use(self, queue: str) -> dict[int, str]:
         return {priority: queue + _SUFFIXES[priority] for priority in _priorities(await self.sides.of(queue))}
 
-    async def _count(self, queue: str) -> int:
-        count = self.inner.partition_count(queue)
-        return int(count if isinstance(count, int) else await count)
-
     # Sending
 
     def diverts(self, batch: OutgoingBatch) -> bool:
@@ -103,7 +100,7 @@ class PriorityLayer(SideQueueLayer):
     async def _recent(self, queue: str) -> QueueInfo:
         now = asyncio.get_running_loop().time()
         if queue not in self._queues or self._queues[queue][0] < now:
-            count = await self._count(queue)  # creates it on first use, or leaves that to the first message
+            count = await partitions_of(self.inner, queue)  # creates it, or leaves that to the first message
             if (info := await described(self.inner, queue)) is None:
                 await create_missing(self.inner, queue, count, {})
             self._queues[queue] = now + _DESCRIBED_FOR, info or await outline(self.inner, queue)
@@ -189,7 +186,7 @@ class PriorityLayer(SideQueueLayer):
         if spec.config.order == "key":
             text = "the group %s of %s keeps the order of a key only among messages of one priority"
             logger.warning(text, spec.group, spec.destination)
-        partitions = await self._count(spec.destination)
+        partitions = await partitions_of(self.inner, spec.destination)
         inner = await self._subscribe(spec.destination + _SUFFIXES[priority], spec, start, stored)
         source = HoldingSource(inner, spec.config.invisible_time)
         return Lane(priority, HoldingSubscription(self, source, spec), partitions)
@@ -214,12 +211,12 @@ class PriorityLayer(SideQueueLayer):
         priority."""
         count = 1
         if partition > 0:
-            count = self.inner.recent_partition_count(queue) or await self._count(queue)
+            count = self.inner.recent_partition_count(queue) or await partitions_of(self.inner, queue)
         rank, own = divmod(partition, count)
         if not 0 < rank <= len(OTHER_PRIORITIES) or not (in_use := await self._in_use(queue)):
             return queue, partition
         side = in_use.get(OTHER_PRIORITIES[rank - 1])
-        return side if side is not None and own < await self._count(side) else None, own
+        return side if side is not None and own < await partitions_of(self.inner, side) else None, own
 
     async def read(
         self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0
@@ -305,11 +302,11 @@ class PriorityLayer(SideQueueLayer):
     async def seek_group(self, queue: str, group: str, to: str | Sequence[int | None]) -> None:
         """Move a group in all priorities."""
         in_use = await self._in_use(queue)
-        count = await self._count(queue) if in_use else 0
+        count = await partitions_of(self.inner, queue) if in_use else 0
         await self.inner.seek_group(queue, group, to[:count] if in_use and not isinstance(to, str) else to)
         for priority, side in in_use.items():
             at = partition_of(priority, 0, count)
-            own = to if isinstance(to, str) else to[at : at + await self._count(side)]
+            own = to if isinstance(to, str) else to[at : at + await partitions_of(self.inner, side)]
             if any(each is not None for each in own):
                 if group not in (await self.inner.describe_queue(side)).groups:
                     stored = await self.inner.describe_group(queue, group)

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from logging.handlers import QueueHandler
 
+from openmessaging.app.run.channel import printable
 from openmessaging.app.run.pool.protocol import Logged
 
 Settings = dict[str, tuple[int, bool, bool]]
@@ -25,7 +26,7 @@ class _ToWorker(QueueHandler):
 
     def enqueue(self, record: logging.LogRecord) -> None:
         fields = {
-            name: value if type(value) in (int, float, bool, type(None)) else _text(value)
+            name: value if type(value) in (int, float, bool, type(None)) else printable(str(value))
             for name, value in vars(record).items()
         }
         with suppress(OSError):  # the worker is gone, or this is a job's own fork
@@ -61,10 +62,6 @@ def write(logged: Logged) -> None:
     for handler in logging.getLogger(logged.logger).handlers:
         if record.levelno >= handler.level and (not logged.only_queues or _feeds_thread(handler)):
             handler.handle(record)
-
-
-def _text(value: object) -> str:
-    return str(value).encode(errors="backslashreplace").decode()
 
 
 def _feeds_thread(handler: logging.Handler) -> bool:
