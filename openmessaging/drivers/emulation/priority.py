@@ -102,7 +102,7 @@ class PriorityLayer(SideQueueLayer):
         if queue not in self._queues or self._queues[queue][0] < now:
             count = await partitions_of(self.inner, queue)  # creates it, or leaves that to the first message
             if (info := await described(self.inner, queue)) is None:
-                await create_missing(self.inner, queue, count, {})
+                await create_missing(self.inner, queue, int(count), {})  # without its partitioner
             self._queues[queue] = now + _DESCRIBED_FOR, info or await outline(self.inner, queue)
         return self._queues[queue][1]
 
