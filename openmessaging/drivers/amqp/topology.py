@@ -215,7 +215,7 @@ class Topology:
     async def _claim(self, name: str, owner: Owner) -> bool:
         """Claim the main queue for a group, unless another group has: only one can create the marker queue."""
         claim = _claim_of(name)
-        if await self._declare(claim, claim, owner):
+        if await self._declare(claim, claim, owner, **{"auto-create-address": True}):  # whatever the broker's default
             return True
         holder = (await self._listed("name", claim))[0].owner
         return holder is not None and holder.group == owner.group  # another consumer of this group was first
