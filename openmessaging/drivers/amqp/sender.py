@@ -8,19 +8,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from proton import Delivery
+from proton import Delivery, Message
 
-from openmessaging.drivers.amqp.codec import to_native
 from openmessaging.drivers.amqp.connection import Link
 from openmessaging.drivers.amqp.failures import translate_error
 from openmessaging.drivers.amqp.links import LinkEnded, SendingLink
 from openmessaging.model.errors import Code, OMSRuntimeException, error
-from openmessaging.model.message import Record
 
 MAX_ATTEMPTS = 20
 """The number of lost connections after which a message fails."""
 _NO_ADDRESS = "AMQ119002"
-_FENCE = to_native(Record(b"", None, None, None), "oms-fence", 0)
+_FENCE = bytes(Message().encode())
+"""It has no address: Artemis rejects that after syncing its journal, but an unknown or forbidden address at once."""
 _OUTCOMES = {
     Delivery.REJECTED: "rejected it",
     Delivery.RELEASED: "released it",
@@ -60,10 +59,11 @@ class Sender:
         step = "Check whether the broker's disk or the queue is full; it may have been stored anyway"
         return error(Code.REQUEST_TIMEOUT, f"the broker did not answer within {self._timeout:g} s", next_step=step)
 
-    async def fence(self) -> None:
-        """Wait until the broker has processed and persisted everything sent on this connection. Settlements get no
-        reply, so this waits for the outcome of an unroutable message."""
-        await self.publish([_FENCE])
+    async def fence(self) -> bool:
+        """Wait until the broker has stored this connection's settlements, which get no reply; False on a timeout."""
+        await asyncio.sleep(0)  # lets the wire write them: within one write, Proton puts messages ahead of settlements
+        (failure,) = await self.publish([_FENCE])
+        return failure is None or failure.code != Code.REQUEST_TIMEOUT
 
     async def publish(self, messages: Sequence[bytes]) -> list[OMSRuntimeException | None]:
         """Send messages in order and return each one's error, or None if accepted."""

@@ -153,13 +153,12 @@ class AmqpSource(PushedSource):
             receipt.receiver.nack(receipt.delivery, failed)
 
     async def acknowledge(self, messages: Sequence[Received]) -> None:
-        """Accept messages. Raises OMSRuntimeException 1503 if their connection was lost; they may be redelivered."""
+        """Accept messages. Raises OMSRuntimeException 1503 unless the broker confirms; they may be redelivered."""
         accepted = [message for message in messages if self._accept(message)]
-        if accepted:
-            await self._sender.fence()
-        lost = len(messages) - sum(message.receipt.receiver.close_reason is None for message in accepted)
+        confirmed = accepted if accepted and await self._sender.fence() else []
+        lost = len(messages) - sum(message.receipt.receiver.close_reason is None for message in confirmed)
         if lost:
-            reason = f"{lost} messages may not be settled: their connection was lost"
+            reason = f"{lost} messages may not be settled: their connection was lost, or the broker did not answer"
             raise error(Code.SERVICE_NOT_AVAILABLE, reason, next_step="Unsettled messages are redelivered")
 
     async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:

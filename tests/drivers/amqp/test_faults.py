@@ -3,12 +3,14 @@ again."""
 
 import asyncio
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
 import openmessaging as oms
 from openmessaging.chaos.proxy import Proxy
 from openmessaging.testing.servers import Artemis
+from tests.drivers.amqp.conftest import send, take
 from tests.drivers.workload import LONG, PATIENT, Workload
 from tests.waiting import until_async
 
@@ -85,3 +87,44 @@ async def test_a_broker_that_hangs_is_told_in_time(artemis: Artemis, queue: str)
         finally:
             artemis.resume()
         await producer.send(producer.create_message(queue, b"after"))
+
+
+class SlowJournal(Artemis):
+    """Writes its journal every two seconds, and creates no address on demand, like many a shared broker."""
+
+    def create(self, instance: Path, home: str) -> None:
+        super().create(instance, home)
+        settings = "journalBufferTimeout_NIO=2000000000\naddressSettings.#.autoCreateAddresses=false\n"
+        (instance / "etc" / "broker.properties").write_text(settings)
+
+
+@pytest.mark.system("artemis")
+@pytest.mark.timeout(2 * LONG)
+async def test_a_flushed_acknowledgement_survives_a_crash_at_once(queue: str) -> None:
+    with SlowJournal() as server:
+        async with oms.connect(server.url, PATIENT) as point, point.create_pull_consumer(queue, group="g") as consumer:
+            await send(point, queue, b"done")
+            await consumer.ack(await take(consumer, 1))
+            await consumer.flush()
+            server.restart()
+        async with oms.connect(server.url, PATIENT) as point:
+            assert (await point.resource_manager().describe_group(queue, "g")).lag == 0
+
+
+async def test_an_unanswered_acknowledgement_fails_the_next_flush(artemis: Artemis, queue: str, caplog) -> None:
+    async with oms.connect(artemis.url) as patient:
+        await send(patient, queue, b"first", b"second")
+    async with (
+        Proxy("127.0.0.1", artemis.port) as proxy,
+        oms.connect(f"amqp://127.0.0.1:{proxy.port}", {"OPERATION_TIMEOUT": 5_000}) as point,
+        point.create_pull_consumer(queue, group="g") as consumer,
+    ):
+        first, second = await take(consumer, 2)
+        await first.ack()
+        await consumer.flush()
+        proxy.hold()
+        await second.ack()
+        await until_async(lambda: "will come again" in caplog.text)
+        proxy.flow()
+        with pytest.raises(oms.OMSRuntimeException, match="1 messages may not be settled"):
+            await consumer.flush()
