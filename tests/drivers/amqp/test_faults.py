@@ -106,7 +106,7 @@ async def test_a_flushed_acknowledgement_survives_a_crash_at_once(queue: str) ->
             await send(point, queue, b"done")
             await consumer.ack(await take(consumer, 1))
             await consumer.flush()
-            server.restart()
+            await asyncio.to_thread(server.restart)
         async with oms.connect(server.url, PATIENT) as point:
             assert (await point.resource_manager().describe_group(queue, "g")).lag == 0
 
