@@ -4,7 +4,7 @@ import pytest
 
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, OMSTimeOutException
 from openmessaging.runtime.aio.primitives import Event, Task
-from openmessaging.runtime.aio.requesting.durable_calls import submit
+from openmessaging.runtime.aio.requesting.durable_calls import _answers, submit
 from openmessaging.runtime.rpc import OMSRemoteException
 from tests.runtime.aio.quick import connect
 from tests.waiting import PATIENCE, until_async
@@ -14,6 +14,7 @@ WINDOW = {"deduplication_window": 600.0}
 
 async def store(producer, message, call_id: str, idempotent: bool = False) -> None:
     """Store a request with patience: on a busy machine, a call with a short timeout may end before that."""
+    await _answers(producer._driver, producer._packer.full(message.destination))
     await submit(producer._driver, producer._packer, message, call_id, PATIENCE, idempotent=idempotent)
 
 

@@ -6,7 +6,7 @@ import pytest
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, OMSTimeOutException
 from openmessaging.runtime.rpc import OMSRemoteException
 from openmessaging.runtime.threads.primitives import Event, Task
-from openmessaging.runtime.threads.requesting.durable_calls import submit
+from openmessaging.runtime.threads.requesting.durable_calls import _answers, submit
 from tests.runtime.threads.quick import connect
 from tests.waiting import PATIENCE, until
 
@@ -15,6 +15,7 @@ WINDOW = {"deduplication_window": 600.0}
 
 def store(producer, message, call_id: str, idempotent: bool = False) -> None:
     """Store a request with patience: on a busy machine, a call with a short timeout may end before that."""
+    _answers(producer._driver, producer._packer.full(message.destination))
     submit(producer._driver, producer._packer, message, call_id, PATIENCE, idempotent=idempotent)
 
 
