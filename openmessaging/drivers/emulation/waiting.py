@@ -58,10 +58,6 @@ _LONGEST_HOLD = 20.0
 _AFTER_FAILURE = 5.0
 
 
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000
-
-
 def period_for(left: float, periods: Sequence[float]) -> float | None:
     """Return the longest delay level that fits a message due in `left` seconds; None if it is nearly due."""
     return max((each for each in periods if each + periods[0] / 2 <= left), default=None)
@@ -99,7 +95,7 @@ class WaitingLayer(SideQueueLayer):
         """Split a batch among the side queues and the queue itself, by each message's delay."""
         assert batch.timing is not None
         assert batch.timing.dues is not None
-        left = (max(unpack_times(batch.timing.dues, batch.batch.count)) - _now_ms()) / 1000
+        left = (max(unpack_times(batch.timing.dues, batch.batch.count)) - time.time_ns() // 1_000_000) / 1000
         held = [replace(batch, timing=Timing(None, True) if batch.timing.expires else None)]
         # A deduplicated batch must go to the queue itself, because deduplication is per queue.
         if period_for(left, self._periods) is None or batch.unique is not None or batch.destination in self._forbidden:
@@ -127,7 +123,7 @@ class WaitingLayer(SideQueueLayer):
     async def _routed(self, queue: str, messages: list[tuple[int, Record]]) -> list[OutgoingBatch]:
         """Build the batches that send (partition, message) pairs to a side queue, or to the queue if they are nearly
         due."""
-        now_ms = _now_ms()
+        now_ms = time.time_ns() // 1_000_000
         near: dict[tuple[int, int | None], list[Record]] = {}
         far: dict[float, list[Record]] = {}
         for partition, record in messages:
@@ -213,7 +209,7 @@ class WaitingLayer(SideQueueLayer):
 
     async def _move_some(self, queue: str, subscription: Subscription) -> None:
         deliveries = await subscription.fetch(_AT_ONCE, MAX_BYTES, _LONGEST_HOLD)
-        now_ms = _now_ms()
+        now_ms = time.time_ns() // 1_000_000
         ready: list[tuple[int, Record]] = []
         moved: dict[int, list[int]] = {}
         staying: dict[tuple[int, float], list[int]] = {}
