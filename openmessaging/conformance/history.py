@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 
 from openmessaging.chaos.queue_history import QueueHistory
-from openmessaging.conformance.case import fail
+from openmessaging.conformance.case import that
 from openmessaging.conformance.kit import Got, Kit, Producer, Pull
 from openmessaging.conformance.protocol import Gone, Refusal
 from openmessaging.system.attempts import Attempts
@@ -42,6 +42,9 @@ class History:
         settled: bool = True,
     ) -> None:
         """Run the workload and check it. `settled` forbids redelivery of acknowledged messages. Raises Broken."""
+        repeats = settled and trouble is not None and "unique" not in self._kit.declared
+        if repeats and "browse" not in self._kit.declared:  # a second group keeps every copy for a later look
+            await (await self._kit.pull(self._queue, self._kit.group("copies"))).close()
         receiving = [asyncio.ensure_future(self._receive(each, settled)) for each in consumers]
         sending = [asyncio.ensure_future(self._send(producer, f"k{key}")) for key in range(KEYS)]
         try:
@@ -54,16 +57,20 @@ class History:
             for task in (*sending, *receiving):
                 task.cancel()
             await asyncio.gather(*sending, *receiving, return_exceptions=True)
-        verdict = self._history.check(ordered=ordered, deduplicated=False)
-        if verdict.duplicate and trouble is not None and self._kit.declared & {"browse", "unique"} == {"browse"}:
+        if repeats and self._history.check(deduplicated=False).duplicate:
             await self._note_repeated_sends()
-            verdict = self._history.check(ordered=ordered, deduplicated=False)
-        if not verdict.valid:
-            fail(str(verdict))
+        verdict = self._history.check(ordered=ordered, deduplicated=False)
+        that(verdict.valid, str(verdict))
 
     async def _note_repeated_sends(self) -> None:
         """Tell second copies from redeliveries. A client without deduplication repeats a send whose answer was lost."""
-        stored = [Got(each) for each in await self._kit.do("browse", queue=self._queue)]
+        if "browse" in self._kit.declared:
+            stored = [Got(each) for each in await self._kit.do("browse", queue=self._queue)]
+        else:
+            stored, reader = [], await self._kit.pull(self._queue, self._kit.group("copies"))
+            while some := await reader.batch(timeout=3.0):
+                await reader.ack(*some)
+                stored += some
         counts = Counter((str(each.header("messageKey")), int(each.text)) for each in stored)
         for (key, number), copies in counts.items():
             if copies > 1:
