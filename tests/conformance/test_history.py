@@ -1,4 +1,4 @@
-"""The kit tells a send that was stored twice from a lost acknowledgement, with or without `browse`."""
+"""The conformance kit allows a duplicate from a retried send, but not a redelivery after an acknowledgement."""
 
 import pytest
 
@@ -17,7 +17,7 @@ def declared(request, monkeypatch):
 
 
 class Forgetful(Pull):
-    """Loses its first acknowledgement."""
+    """A consumer that loses its first acknowledgement."""
 
     forgot = False
 

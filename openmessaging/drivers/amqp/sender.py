@@ -19,7 +19,7 @@ MAX_ATTEMPTS = 20
 """The number of lost connections after which a message fails."""
 _NO_ADDRESS = "AMQ119002"
 _FENCE = bytes(Message().encode())
-"""It has no address: Artemis rejects that after syncing its journal, but an unknown or forbidden address at once."""
+"""A message without an address. Artemis syncs its journal before rejecting it, which it skips for a wrong address."""
 _OUTCOMES = {
     Delivery.REJECTED: "rejected it",
     Delivery.RELEASED: "released it",
@@ -60,7 +60,7 @@ class Sender:
         return error(Code.REQUEST_TIMEOUT, f"the broker did not answer within {self._timeout:g} s", next_step=step)
 
     async def fence(self) -> bool:
-        """Wait until the broker has stored this connection's settlements, which get no reply; False on a timeout."""
+        """Wait until earlier acknowledgements are on disk; False on a timeout. The broker does not reply to them."""
         await asyncio.sleep(0)  # lets the wire write them: within one write, Proton puts messages ahead of settlements
         (failure,) = await self.publish([_FENCE])
         return failure is None or failure.code != Code.REQUEST_TIMEOUT

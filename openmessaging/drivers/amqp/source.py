@@ -153,7 +153,7 @@ class AmqpSource(PushedSource):
             receipt.receiver.nack(receipt.delivery, failed)
 
     async def acknowledge(self, messages: Sequence[Received]) -> None:
-        """Accept messages. Raises OMSRuntimeException 1503 unless the broker confirms; they may be redelivered."""
+        """Acknowledge messages. Raises OMSRuntimeException 1503 if that is not confirmed; they may be redelivered."""
         accepted = [message for message in messages if self._accept(message)]
         confirmed = accepted if accepted and await self._sender.fence() else []
         lost = len(messages) - sum(message.receipt.receiver.close_reason is None for message in confirmed)

@@ -90,7 +90,7 @@ async def test_a_broker_that_hangs_is_told_in_time(artemis: Artemis, queue: str)
 
 
 class SlowJournal(Artemis):
-    """Writes its journal every two seconds, and creates no address on demand, like many a shared broker."""
+    """A broker that writes its journal only every two seconds and has `auto-create-addresses` off."""
 
     def create(self, instance: Path, home: str) -> None:
         super().create(instance, home)
