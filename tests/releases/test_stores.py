@@ -285,7 +285,10 @@ def test_changes_of_schemas_are_stored_as_they_were(then: Path, tmp_path: Path) 
 ENTRIES = """
 import asyncio, sys
 import openmessaging as oms
-from openmessaging.connectors.worker.table import COMPACT_AFTER, Table
+from openmessaging.connectors.worker.table import Table
+
+# From 1,000 messages on, the store compacts in the background, and what it keeps would depend on the machine's speed.
+sys.modules[Table.__module__].COMPACT_AFTER = COMPACT_AFTER = 500
 
 async def main():
     async with oms.connect(sys.argv[1]) as mq:
