@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import sys
 
 import click
 
@@ -45,6 +44,5 @@ async def _serve(listen: tuple[str, int], url: str | None, as_json: bool) -> Non
         ):
             if as_json:
                 print_json({"http": http})
-                sys.stdout.flush()
             click.echo(f"oms dashboard: open {http}/ui/", err=True)
             await signals.came.wait()

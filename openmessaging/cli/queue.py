@@ -335,4 +335,4 @@ def _print(messages: Iterable[oms.Message], as_json: bool) -> None:
         if as_json:
             print_json(to_line(message))
         else:
-            print(f"{escape_controls(message.message_key or '')}\t{as_text(message.data)}", flush=True)
+            print(f"{escape_controls(message.message_key or '')}\t{as_text(message.data)}")

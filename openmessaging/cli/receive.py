@@ -160,7 +160,6 @@ def _print(source: Iterator[Sequence[oms.Message]], maximum: int | None, show: C
     for messages in source:
         for message in messages[: None if maximum is None else maximum - count]:
             show(message)
-        sys.stdout.flush()
         count += len(messages)
         if maximum is not None and count >= maximum:
             break

@@ -83,4 +83,4 @@ def _print(answers: Iterable[oms.Message], as_json: bool) -> None:
                 {name: line[name] for name in ("key", "properties", "headers", "body", "body_base64") if name in line}
             )
         else:
-            print(as_text(answer.data), flush=True)
+            print(as_text(answer.data))

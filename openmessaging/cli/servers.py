@@ -93,7 +93,7 @@ def start(names: tuple[str, ...], as_json: bool) -> None:
         if as_json:
             print_json({"name": name, "url": server.url, "attributes": server.secrets, "processes": server.alive})
         else:
-            print(server.url, flush=True)
+            print(server.url)
             if server.secrets:
                 click.echo(f"log in with: export OMS_ATTRIBUTES={shlex.quote(json.dumps(server.secrets))}", err=True)
 

@@ -26,10 +26,13 @@ _PAGE = 4096
 
 
 def write_utf8() -> None:
-    """Set stdout and stderr to UTF-8 with LF line ends. On Windows, pipes default to the code page and CRLF."""
+    """Set stdout and stderr to write each line at once, in UTF-8 and with LF.
+
+    By default Python holds back output to a pipe or file, and on Windows uses the code page and CRLF.
+    """
     for stream, errors in ((sys.stdout, "surrogateescape"), (sys.stderr, "backslashreplace")):
         if isinstance(stream, io.TextIOWrapper):
-            stream.reconfigure(encoding="utf-8", errors=errors, newline="\n")
+            stream.reconfigure(encoding="utf-8", errors=errors, newline="\n", line_buffering=True)
 
 
 def discard_without_console() -> None:

@@ -87,7 +87,8 @@ def _end(process: subprocess.Popen[bytes]) -> None:
 def _environment() -> dict[str, str]:
     programs = Path(sys.executable).parent
     # Options for make or pytest, such as -k, would let a part pass that has not run whole.
-    dropped = ("PYTHONDONTWRITEBYTECODE", "PYTEST_ADDOPTS", "MAKEFLAGS", "MAKELEVEL")
+    # Many container images set PYTHONUNBUFFERED, which would hide output that users never get.
+    dropped = ("PYTHONDONTWRITEBYTECODE", "PYTHONUNBUFFERED", "PYTEST_ADDOPTS", "MAKEFLAGS", "MAKELEVEL")
     return {name: value for name, value in os.environ.items() if name not in dropped} | {
         "CI": "1",  # a test whose system is missing is not skipped
         "DAY": time.strftime("%y%m%d", time.gmtime()),

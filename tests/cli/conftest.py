@@ -94,7 +94,7 @@ class Oms:
 
     def popen(self, *arguments: str, **options: Any) -> "subprocess.Popen[str]":
         """Start as a process."""
-        environment = {**os.environ, **self.env, "PYTHONPATH": str(ROOT)}
+        environment = {**os.environ, **self.env, "PYTHONPATH": str(ROOT), "PYTHONUNBUFFERED": ""}
         pipes: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
         pipes["text"] = True
         command = [sys.executable, "-m", "openmessaging.cli", *arguments]

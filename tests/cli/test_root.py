@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 import sys
+from pathlib import Path
 from typing import Any
 
 import click
@@ -126,6 +127,27 @@ def test_a_closed_pipe_is_no_noise(oms_cli: Oms) -> None:
     assert process.wait(timeout=60) == 141
     assert process.stderr.read() == ""
     process.stderr.close()
+
+
+PRINTS = """
+import os
+import openmessaging as oms
+
+app = oms.App(os.environ["OMS_URL"])
+
+@app.listener("orders")
+async def show(order: bytes) -> None:
+    print(order.decode())
+    os._exit(9)
+"""
+
+
+def test_a_printed_line_is_in_the_pipe_before_the_process_dies(oms_cli: Oms, tmp_path: Path) -> None:
+    (tmp_path / "prints.py").write_text(PRINTS)
+    oms_cli("send", "orders", "first")
+    process = oms_cli.popen("run", "prints:app", cwd=tmp_path)
+    out, err = process.communicate(timeout=60)
+    assert (process.returncode, out) == (9, "first\n"), err
 
 
 def test_an_interrupt_ends_it_cleanly(oms_cli: Oms) -> None:

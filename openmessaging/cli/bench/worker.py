@@ -43,7 +43,6 @@ def command(listen: tuple[str, int], token: str | None, as_json: bool) -> None:
         log(LISTENING + url)
         if as_json:
             print_json({"url": url})
-            sys.stdout.flush()
 
     sys.path.append("")  # for the module of a driver
     with asyncio.Runner(loop_factory=loop_factory()) as runner:

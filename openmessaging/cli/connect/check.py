@@ -92,7 +92,7 @@ def dry_run(file: str, count: int, timeout: float, url: str | None, as_json: boo
     if not as_json:
         for number, outcome in enumerate(outcomes, 1):
             for line in _lines(outcome, pipeline):
-                print(f"{number:>{len(str(len(outcomes)))}}  {escape_controls(line)}", flush=True)
+                print(f"{number:>{len(str(len(outcomes)))}}  {escape_controls(line)}")
     errors = asyncio.run(preview.try_sinks(pipeline, timeout))
     if as_json:
         print_json({"records": outcomes, "errors": errors})

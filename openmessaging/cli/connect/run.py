@@ -74,7 +74,6 @@ async def worker(name: str | None, quiet: bool, url: str | None, state: str | No
         with StopSignals() as signals, _fewer_collections():
             if as_json:
                 print_json({"worker": member.id})
-                sys.stdout.flush()
             elif not quiet:
                 note(f"worker {member.id} is running; `oms connect apply FILE` gives it work")
             await member.run(signals.came)

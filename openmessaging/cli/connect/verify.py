@@ -93,7 +93,6 @@ def _print(verdict: Verdict, pipeline: str) -> None:
     if any(each.differences for each in verdict.tables):
         print()
     print_table(("source", "copy", "source rows", "copy rows", "missing", "extra", "changed"), rows)
-    sys.stdout.flush()
     for text in verdict.notes:
         note(f"{text}.")
     for name, count in verdict.refused.items():
