@@ -60,8 +60,10 @@ def _failed(name: str, cause: Exception) -> OMSRuntimeException:
     if isinstance(cause, SyntaxError):
         where, what = f"{cause.filename}, line {cause.lineno}", cause.msg
     else:
-        # The last line outside the import system: that is where it was raised.
-        frames = [each for each in traceback.extract_tb(cause.__traceback__) if not each.filename.startswith("<frozen")]
+        # The last line outside the import system and this package, which checks arguments in wrappers.
+        skipped = "<frozen", os.path.dirname(os.path.dirname(__file__)) + os.sep
+        stack = traceback.extract_tb(cause.__traceback__)
+        frames = [each for each in stack if not each.filename.startswith(skipped)] or stack
         where, what = f"{frames[-1].filename}, line {frames[-1].lineno}", str(cause)
     text = f"importing {name} failed in {where}: {type(cause).__name__}: {what}"
     step = "Fix it, and run this again"

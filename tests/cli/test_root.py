@@ -150,6 +150,12 @@ def test_a_printed_line_is_in_the_pipe_before_the_process_dies(oms_cli: Oms, tmp
     assert (process.returncode, out) == (9, "first\n"), err
 
 
+def test_a_wrong_call_during_an_import_is_shown_at_the_users_line(oms_cli: Oms, tmp_path: Path) -> None:
+    (tmp_path / "wrong.py").write_text("import openmessaging as oms\napp = oms.App()\n")
+    _, err = oms_cli.popen("run", "wrong:app", cwd=tmp_path).communicate(timeout=60)
+    assert "wrong.py, line 2: TypeError" in err
+
+
 def test_an_interrupt_ends_it_cleanly(oms_cli: Oms) -> None:
     oms_cli("send", "orders", "first")
     process = oms_cli.popen("receive", "orders", "--group", "g", "--follow", "--json")
