@@ -111,7 +111,7 @@ class Connection:
         while True:
             try:
                 async with self._calls:
-                    return await in_thread(_counted, partial(function, *arguments, **options))
+                    return await in_thread(self._counted, partial(function, *arguments, **options))
             except (TypeError, ValueError) as failure:
                 raise bad_argument(f"pulsar-client: {failure}", next_step=CHECK_SETTINGS) from failure
             except pulsar.PulsarException as failure:
@@ -123,7 +123,7 @@ class Connection:
     async def release(self, handle: Any) -> None:
         """Close a producer, consumer or reader, whether or not its broker answers."""
         with suppress(pulsar.PulsarException):
-            await in_thread(_counted, handle.close)
+            await in_thread(self._counted, handle.close)
         with suppress(ValueError):  # the client would keep it for ever
             getattr(self.client, "_consumers", []).remove(handle)
 
@@ -195,29 +195,34 @@ class Connection:
             raise error(Code.SERVICE_NOT_AVAILABLE, reason, next_step=step) from cause
 
     async def close(self) -> None:
-        """Disconnect."""
+        """Disconnect, once the running calls have returned."""
         self._closed = True
-        await in_thread(_counted, self.client.shutdown)
+        await in_thread(self._shut_down)
+
+    def _shut_down(self) -> None:
+        # A call that the shutdown overtakes never returns.
+        _wait_while(lambda: self in _running, CONNECT_TIMEOUT + REPLY_TIMEOUT)
+        self.client.shutdown()
+
+    def _counted(self, call: Callable[[], T]) -> T:
+        _running.append(self)
+        try:
+            if self._closed:
+                raise pulsar.AlreadyClosed
+            return call()
+        finally:
+            _running.remove(self)
 
 
-_running: list[object] = []
-"""The client calls that are running in threads."""
-
-
-def _counted(call: Callable[[], T]) -> T:
-    _running.append(call)
-    try:
-        return call()
-    finally:
-        _running.remove(call)
-
-
-@atexit.register
-def _let_calls_return() -> None:
-    """Wait for running client calls, because one that returns during interpreter shutdown aborts the process."""
-    attempts = Attempts(_AT_EXIT, first=0.001, longest=0.01)
-    while _running and attempts.pause_thread():
+def _wait_while(condition: Callable[[], object], seconds: float) -> None:
+    attempts = Attempts(seconds, first=0.001, longest=0.01)
+    while condition() and attempts.pause_thread():
         pass
+
+
+_running: list[Connection] = []
+"""The connection of each call that runs in a thread. One that runs as the interpreter ends aborts the process."""
+atexit.register(_wait_while, lambda: _running, _AT_EXIT)
 
 
 def _token(key: Callable[[], str]) -> str:

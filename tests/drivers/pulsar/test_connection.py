@@ -1,4 +1,8 @@
-"""The admin API of several brokers, on stand-ins, and where its token goes."""
+"""The admin API of several brokers, on stand-ins, where its token goes, and the end of a connection."""
+
+import asyncio
+import threading
+from unittest.mock import Mock
 
 import pytest
 
@@ -8,6 +12,24 @@ from openmessaging.drivers.pulsar.connection import Address, Connection, check_r
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.testing.servers import free_port
 from tests.drivers.pulsar.standins import answering
+from tests.waiting import PATIENCE
+
+
+async def test_the_client_is_not_shut_down_under_a_cancelled_call():
+    """Such a call of the client never returns, and its thread aborts the process at the exit."""
+    connection = Connection(Address(f"127.0.0.1:{free_port()}", "", "public", str))
+    client = connection.client = Mock()
+    begun, answered = threading.Event(), threading.Event()
+    call = asyncio.create_task(connection.call(lambda: (begun.set(), answered.wait(PATIENCE), client.subscribed())))
+    await asyncio.to_thread(begun.wait, PATIENCE)
+    call.cancel()
+    closing = asyncio.create_task(connection.close())
+    await asyncio.wait([closing], timeout=0.2)  # the time in which nothing may happen
+    answered.set()
+    await closing
+    with pytest.raises(OMSRuntimeException):
+        await connection.call(client.create_producer)
+    assert [name for name, *_ in client.method_calls] == ["subscribed", "shutdown"]
 
 
 async def test_a_request_passes_a_dead_broker_and_waits_for_the_topics_new_owner():
