@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import logging
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from math import inf
 from queue import Empty, SimpleQueue
@@ -75,6 +75,9 @@ class OmsSubscription(SubscriptionDefaults):
         self._timer_at = inf
         self._denied: OMSSecurityException | None = None
         self._extender: LeaseExtender | None = None
+        self._renewal: asyncio.TimerHandle | None = None  # runs while an extension is unconfirmed
+        self._partitions: set[int] = set()  # of the deliveries since `_revoke`
+        self._release_waiting: Callable[[frozenset[int]], None] = lambda _: None
         self.in_flight_tracker = self._tracker = InFlightTracker(channel, self._send_steps)
         self.reported = self._tracker.reported
         """Records which messages the consumer has started to process."""
@@ -90,6 +93,16 @@ class OmsSubscription(SubscriptionDefaults):
         self._changed.set()
         if self._denied is None:
             self._send_steps()
+
+    def on_revoke(self, callback: Callable[[frozenset[int]], None]) -> None:
+        """Have `callback` release the prefetched messages when their leases are lost, or cannot be renewed."""
+        self._release_waiting = callback
+
+    def _revoke(self) -> None:
+        for future in self._fetches:  # what they bring would overtake the released messages
+            settle(future, None, None)
+        self._release_waiting(frozenset(self._partitions))
+        self._partitions.clear()
 
     async def open(self) -> None:
         """Join the group."""
@@ -178,6 +191,7 @@ class OmsSubscription(SubscriptionDefaults):
         deadlines = self._deadlines
         for each in deliveries:
             deadlines[each.lease_id] = each.deadline_ms
+            self._partitions.add(each.partition)
         if len(deadlines) > PRUNE_LEASES_ABOVE:
             now = self._server_ms()
             self._deadlines = {lease: deadline for lease, deadline in deadlines.items() if deadline > now}
@@ -232,6 +246,8 @@ class OmsSubscription(SubscriptionDefaults):
             self._extender.extend(lease_id, invisible_time)
         else:
             self._step(Step(Verb.EXTEND, lease_id, None, invisible_time))
+            # A lease is renewed with two thirds left, so this rings before another consumer can get its messages.
+            self._renewal = self._renewal or self._loop.call_later(self._spec.config.invisible_time / 3, self._revoke)
         return self._server_ms() + int(invisible_time * 1000)
 
     def _step(self, step: Step) -> None:
@@ -275,6 +291,9 @@ class OmsSubscription(SubscriptionDefaults):
             self._failed(steps[0], failure)
         refused = dict(body.failures) if body is not None else {}
         for place, step in enumerate(steps):
+            if step.verb == Verb.EXTEND and self._renewal is not None:
+                self._renewal.cancel()
+                self._renewal = None
             if place in refused:
                 self._failed(step, refused[place].error())
             elif step.verb == Verb.EXTEND and step.seconds is not None:
@@ -286,6 +305,9 @@ class OmsSubscription(SubscriptionDefaults):
     def _failed(self, step: Step, failure: OMSRuntimeException) -> None:
         if step.verb == Verb.RELEASE:
             return  # the messages are visible again anyway
+        expired = step.verb == Verb.EXTEND and self._server_ms() > self._deadlines.get(step.lease_id, inf)
+        if (expired or failure.field == RETURNED) and self._partitions:
+            self._revoke()
         if step.verb == Verb.EXTEND and failure.field == "receipt":
             return  # a commit may have just settled them; if the lease was lost, their settlement is refused too
         alive = self._server_ms() + MARGIN_MS < self._deadlines.get(step.lease_id, 0)

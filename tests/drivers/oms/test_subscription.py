@@ -3,6 +3,7 @@
 import asyncio
 import re
 import select
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -132,6 +133,53 @@ def test_flush_names_what_came_too_late(tmp_path: Path, reported: str) -> None:
 
     with serving(f"oms:embedded://{tmp_path}/store") as server, Proxy("127.0.0.1", server.port) as proxy:
         asyncio.run(asyncio.wait_for(talk(server, proxy), 60))
+
+
+@pytest.mark.parametrize("outage", [Proxy.hold, Proxy.refuse], ids=["silent", "refused"])
+def test_prefetched_messages_that_another_consumer_got_during_an_outage_are_not_delivered(tmp_path, outage):
+    options = {"group": "group", "invisible_time": 3.0}
+    with (
+        serving(f"oms:embedded://{tmp_path}/store") as server,
+        Proxy("127.0.0.1", server.port) as proxy,
+        blocking.connect(f"oms:oms://127.0.0.1:{proxy.port}/test") as far,
+        blocking.connect(server.url) as near,
+        far.create_pull_consumer("queue", **options) as cut_off,
+        near.create_pull_consumer("queue", **options) as other,
+    ):
+        asyncio.run(filled(server.url, 200))
+        group = partial(near.resource_manager().describe_group, "queue", "group")
+        seen = 0
+        while group().in_flight == seen:  # until it fetches ahead
+            seen += len([cut_off.receive(PATIENCE) for _ in range(5)])
+        outage(proxy)
+        while group().lag:
+            other.ack(other.batch_receive(timeout=0.2))
+            other.flush()
+        proxy.flow()
+        proxy.accept()
+        near.send("queue", b"new")
+        assert cut_off.receive(PATIENCE).data == b"new"
+
+
+def test_prefetched_messages_are_dropped_when_the_server_says_that_it_took_them_back(tmp_path: Path) -> None:
+    async def talk(server: Serving, proxy: Proxy) -> None:
+        await filled(server.url, 200)
+        async with (
+            oms.connect(f"oms:oms://127.0.0.1:{proxy.port}/test") as access_point,
+            access_point.create_pull_consumer("queue", group="group", invisible_time=3600) as consumer,
+        ):
+            seen = []
+            while (await access_point.resource_manager().describe_group("queue", "group")).in_flight == len(seen):
+                seen += [await consumer.receive(PATIENCE) for _ in range(5)]
+            await asyncio.to_thread(cut_off_until_leases_expired, server, proxy)
+            await consumer.ack(seen)
+            with pytest.raises(OMSRuntimeException, match="too late"):
+                await consumer.flush()
+            await consumer.ack(await consumer.receive(PATIENCE))
+            await consumer.flush()  # it would raise for a message of the old lease
+
+    with serving(f"oms:embedded://{tmp_path}/store") as server, Proxy("127.0.0.1", server.port) as proxy:
+        asyncio.run(talk(server, proxy))
 
 
 def test_the_blocking_face_names_it_too(tmp_path: Path) -> None:
