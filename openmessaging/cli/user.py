@@ -23,6 +23,7 @@ from openmessaging.cli.output import as_time, print_json, print_result, print_ta
 from openmessaging.model.access_point import parse
 from openmessaging.model.destination import check_name
 from openmessaging.model.errors import Code, bad_argument, error
+from openmessaging.system.clock import SystemClock
 
 if TYPE_CHECKING:
     from openmessaging.endpoint.security.users import Role, Token, User, Users
@@ -215,7 +216,7 @@ def token(
 @_where
 def rotate(name: str, keep: float, store: str | None, users: str | None, as_json: bool) -> None:
     """Make a new token for the user NAME, and let the old ones expire after a time in which programs can switch."""
-    now_ms = _now_ms()
+    now_ms = SystemClock().now_ms()
     with _changed(store, users) as read:
         user = _user(read, name)
         ends = now_ms + int(keep * 1000)
@@ -334,7 +335,7 @@ def _new_token(user: User, expires: float | None, grants: tuple[str, ...], note:
     from openmessaging.endpoint.security.users import Token
 
     number, made, kept = generate_token()
-    now_ms = _now_ms()
+    now_ms = SystemClock().now_ms()
     ends = None if expires is None else now_ms + int(expires * 1000)
     user.tokens[number] = Token(kept, now_ms, ends, list(grants) or None, note)
     return made
@@ -360,9 +361,3 @@ def _without_secrets(user: User) -> dict[str, Any]:
     }
     rest = {"roles": user.roles, "grants": user.grants, "subjects": user.subjects, "quota": user.quota}
     return {**rest, "password": bool(user.password), "disabled": user.disabled, "tokens": tokens}
-
-
-def _now_ms() -> int:
-    import time
-
-    return time.time_ns() // 1_000_000

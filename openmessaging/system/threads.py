@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from openmessaging.system.fork import at_fork
+from openmessaging.system.loops import settle
 
 T = TypeVar("T")
 Job = Callable[[], None]
@@ -74,27 +75,17 @@ class _Worker:
 
 def _run(loop: asyncio.AbstractEventLoop, future: asyncio.Future[T], function: Callable[[], T]) -> None:
     try:
-        done: Callable[[], None] = partial(_succeed, future, function())
+        done: Callable[[], None] = partial(settle, future, function(), None)
     except StopIteration as failure:  # futures reject StopIteration
         raised = RuntimeError("a function raised StopIteration")
         raised.__cause__ = failure
-        done = partial(_fail, future, raised)
+        done = partial(settle, future, None, raised)
     except BaseException as failure:
-        done = partial(_fail, future, failure)
+        done = partial(settle, future, None, failure)
     try:
         loop.call_soon_threadsafe(done)
     except RuntimeError:  # the loop is closed
         return
-
-
-def _succeed(future: asyncio.Future[T], result: T) -> None:
-    if not future.done():
-        future.set_result(result)
-
-
-def _fail(future: asyncio.Future[T], failure: BaseException) -> None:
-    if not future.done():
-        future.set_exception(failure)
 
 
 at_fork(after_in_child=_idle.clear)

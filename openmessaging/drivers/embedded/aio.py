@@ -35,7 +35,7 @@ from openmessaging.model.spi import (
     SubscriptionDefaults,
     SubscriptionSpec,
 )
-from openmessaging.system.loops import runs_here
+from openmessaging.system.loops import runs_here, settle
 from openmessaging.system.threads import in_thread
 from openmessaging.wire.operations import OPERATIONS
 
@@ -301,7 +301,7 @@ async def until(
         if found is None and loop.time() < deadline:
             await asyncio.sleep(0)
             continue
-        timer = loop.call_at(deadline, _set, arrived, [])
+        timer = loop.call_at(deadline, settle, arrived, [], None)
         try:
             found = await arrived
             if found is not None:
@@ -317,11 +317,6 @@ async def until(
 
 def _wake(loop: asyncio.AbstractEventLoop, arrived: Found) -> None:
     if runs_here(loop):
-        _set(arrived, None)  # no need to wake the loop: the waiter resumes in its next iteration
+        settle(arrived, None, None)  # no need to wake the loop: the waiter resumes in its next iteration
     else:
-        call_in(loop, _set, arrived, None)
-
-
-def _set(arrived: Found, found: list[Delivery] | None) -> None:
-    if not arrived.done():
-        arrived.set_result(found)
+        call_in(loop, settle, arrived, None, None)

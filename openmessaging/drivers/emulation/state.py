@@ -15,7 +15,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import count
@@ -30,6 +29,7 @@ from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMS
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Capability, Driver, OutgoingBatch, Placement, QueueInfo
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.clock import SystemClock
 
 T = TypeVar("T")
 logger = logging.getLogger("openmessaging.emulation")
@@ -85,10 +85,6 @@ def shared_state(driver: Driver, queue: str = STATE_QUEUE) -> SharedState:
     return states[queue]
 
 
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000
-
-
 class SharedState:
     """Keys and values that all clients of a system share. The first update creates its queue; reads create nothing."""
 
@@ -97,7 +93,7 @@ class SharedState:
         logs: Logs,
         queue: str,
         max_body_bytes: int,
-        now_ms: Callable[[], int] = _now_ms,
+        now_ms: Callable[[], int] = SystemClock().now_ms,  # noqa: B008 - it has no state
         snapshot_after_bytes: int = SNAPSHOT_AFTER_BYTES,
     ) -> None:
         self.queue = queue

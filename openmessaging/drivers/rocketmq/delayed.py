@@ -23,6 +23,7 @@ from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.model.headers import shown
 from openmessaging.model.timing import DelayedInfo
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.clock import SystemClock
 
 _TIMER = "rmq_sys_wheel_timer"
 _RECALL, _TOO_LATE = 370, 604
@@ -105,7 +106,7 @@ class Delayed:
 
     async def _scan(self, broker: str, topic: Topic) -> Sequence[_Entry]:
         timer = (broker, 0)
-        offset = await self._reader.find_time(_TIMER, timer, _now_ms() - self._longest_ms)
+        offset = await self._reader.find_time(_TIMER, timer, SystemClock().now_ms() - self._longest_ms)
         _, end = await self._reader.span(_TIMER, timer)
         if end - offset > _MOST_SCANNED:
             what = f"the timer of {broker} has {end - offset} entries, and at most {_MOST_SCANNED} are searched"
@@ -113,7 +114,7 @@ class Delayed:
             raise error(Code.STORAGE_SERVICE_BUSY, what, next_step=step)
         entries: list[_Entry] = []
         while offset < end and (messages := await self._reader.pull(_TIMER, timer, offset, end - offset)):
-            entries += [each for each in _entries_of(broker, topic, messages) if each.tick_ms > _now_ms()]
+            entries += [each for each in _entries_of(broker, topic, messages) if each.tick_ms > SystemClock().now_ms()]
             offset = messages[-1].offset + 1
         return entries
 
@@ -154,7 +155,7 @@ def _entries_of(broker: str, topic: Topic | None, messages: Iterable[Stored]) ->
 def _waiting(entries: Sequence[_Entry], margin_ms: int = 0) -> list[_Entry]:
     """The messages whose tick is ahead and has no marker, each once."""
     recalled = {each[:3] for each in entries if each.is_marker}
-    soon = _now_ms() + margin_ms
+    soon = SystemClock().now_ms() + margin_ms
     return [*{each[:3]: each for each in entries if each.tick_ms > soon and each[:3] not in recalled}.values()]
 
 
@@ -166,7 +167,3 @@ def _info(queue: str, topic: Topic, entry: _Entry) -> DelayedInfo:
         due_ms = headers["bornTimestamp"] + headers["delayTime"]
     partition = topic.numbers.get((entry.broker, int(given.get("REAL_QID", 0))), 0)
     return DelayedInfo(entry.message_id, queue, partition, due_ms, record.message_key, len(record.data))
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000
