@@ -17,6 +17,14 @@ struct Deadline {
 /// A membership of a group. The client subscribes again on each connection, and fills in the number.
 struct Subscription;
 
+/// What is needed to read the server's answer to a step.
+struct StepContext {
+    /// That of its lease as far as the server has confirmed, which tells a repeated step from a late one.
+    std::int64_t deadline_ms = 0;
+    /// Called in the loop's thread if the server has applied the step.
+    std::function<void()> applied{};
+};
+
 /// The acknowledgement of messages in a transaction.
 struct Settlement {
     std::shared_ptr<Subscription> subscription;
@@ -88,10 +96,8 @@ public:
                          Fetched done) = 0;
     /// Withdraws a fetch. Its callback gets no messages, unless it was already due; later ones are released.
     virtual void cancel(Ticket fetch) noexcept = 0;
-    /// Sends a step soon, merged with others, and again after a disconnect. `deadline_ms` is that of its lease as far
-    /// as the caller knows, which tells a repeated step from a late one. Throws 1503 after `unsubscribe`.
-    virtual void settle(const std::shared_ptr<Subscription>& subscription, wire::Step step,
-                        std::int64_t deadline_ms) = 0;
+    /// Sends a step soon, merged with others, and again after a disconnect. Throws 1503 after `unsubscribe`.
+    virtual void settle(const std::shared_ptr<Subscription>& subscription, wire::Step step, StepContext context) = 0;
     /// Reports messages in progress, after the steps so far. With `at_once` it waits, briefly, until that is written.
     virtual void started(std::int64_t lease_id, std::int64_t first, std::int64_t behind, bool at_once) = 0;
     /// Waits until the steps so far are durable. Throws 1418, once, for those that came too late.

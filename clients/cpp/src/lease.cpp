@@ -65,7 +65,8 @@ Lease::Lease(std::shared_ptr<const Source> source, const wire::Delivery& deliver
       begun_(begun == 1 && delivery.attempt > 1 ? 2 : begun),
       length_(lease_length(delivery.deadline_ms, source_->client->server_ms())),
       deadline_ms_(delivery.deadline_ms),
-      ends_(from_now(length_)) {}
+      ends_(from_now(length_)),
+      asked_(ends_) {}
 
 void Lease::hold(std::span<const Message> messages) {
     const std::size_t before = offsets_.size();
@@ -121,7 +122,7 @@ void Lease::send(const Source& via, const Verdict& verdict, std::span<const std:
         }
         if (fresh.empty()) return;
         auto step = fresh.size() == open_ ? verdict.step(id_, std::nullopt) : verdict.step(id_, fresh);
-        via.client->settle(via.subscription, std::move(step), deadline_ms_);
+        via.client->settle(via.subscription, std::move(step), {deadline_ms_});
     } catch (...) {
         for (const std::int64_t offset : fresh) marks_[place_of(offset)] = Mark::open;
         throw;
@@ -163,15 +164,25 @@ void Lease::abandon() {
     const std::lock_guard lock(mutex_);
     std::replace(marks_.begin(), marks_.end(), Mark::open, Mark::returned);
     open_ = 0;
-    ends_ = Clock::now();
+    ends_ = asked_ = Clock::now();
 }
 
 void Lease::send_extension(const Source& via, Duration length) {
     length = std::min<Duration>(length, Duration{1'000'000'000'000});
-    via.client->settle(via.subscription, Verdict{wire::verb::extend, length}.step(id_, std::nullopt), deadline_ms_);
-    if (Clock::now() >= ends_) return;  // The server will refuse it.
-    ends_ = from_now(length);
-    deadline_ms_ = via.client->server_ms() + length.count();
+    const auto ends = from_now(length);
+    const auto applied = [weak = weak_from_this(), ends, deadline_ms = via.client->server_ms() + length.count()] {
+        const auto self = weak.lock();
+        if (!self) return;
+        const std::lock_guard lock(self->mutex_);
+        self->deadline_ms_ = deadline_ms;
+        // Once it has run out, messages may have been dropped, and the rest must not overtake them.
+        if (Clock::now() < self->ends_) self->ends_ = ends;
+    };
+    const Verdict verdict{wire::verb::extend, length};
+    via.client->settle(via.subscription, verdict.step(id_, std::nullopt), {deadline_ms_, applied});
+    if (Clock::now() >= asked_) return;  // The server will refuse it.
+    asked_ = ends;
+    ends_ = std::min(ends_, ends);
 }
 
 void Lease::extend(const Source& via, Duration length) {
@@ -182,10 +193,10 @@ void Lease::extend(const Source& via, Duration length) {
 std::optional<Clock::time_point> Lease::renew() {
     const std::lock_guard lock(mutex_);
     const auto now = Clock::now();
-    if (held_ == 0 || open_ == 0 || now >= ends_) return std::nullopt;
+    if (held_ == 0 || open_ == 0 || now >= asked_) return std::nullopt;
     // A little early is fine, and lets leases of about one age share a wake-up.
-    if (ends_ - now <= length_ * 3 / 4) send_extension(*source_, length_);
-    return ends_ - length_ * 2 / 3;
+    if (asked_ - now <= length_ * 3 / 4) send_extension(*source_, length_);
+    return asked_ - length_ * 2 / 3;
 }
 
 void Lease::report_started(std::int64_t last) {
@@ -234,7 +245,7 @@ std::vector<Message> Leases::admit(const wire::Delivered& delivered, std::except
         const Verdict verdict{arrival.damage.empty() ? wire::verb::ack : wire::verb::nack, {}, arrival.damage};
         const Lease* const lease = arrival.lease.get();
         std::erase_if(messages, [lease](const Message& message) { return lease_of(message).get() == lease; });
-        source_->client->settle(source_->subscription, verdict.step(id, std::nullopt), 0);
+        source_->client->settle(source_->subscription, verdict.step(id, std::nullopt), {});
     }
     return messages;
 }

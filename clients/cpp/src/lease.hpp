@@ -31,7 +31,7 @@ struct Verdict {
 };
 
 /// The messages that were delivered under one lease id. Thread-safe, once `hold` has been called for all.
-class Lease {
+class Lease : public std::enable_shared_from_this<Lease> {
 public:
     Lease(std::shared_ptr<const Source> source, const wire::Delivery& delivery, std::int64_t begun);
 
@@ -71,7 +71,8 @@ private:
     const Duration length_;
     mutable std::mutex mutex_;
     std::int64_t deadline_ms_;
-    Clock::time_point ends_;
+    /// The end that the server has confirmed, and the one that was last asked for.
+    Clock::time_point ends_, asked_;
     // Marks go by message, not by offset: filters and compaction leave gaps of any size.
     std::vector<std::int64_t> offsets_;
     std::vector<Mark> marks_;

@@ -70,7 +70,7 @@ struct PullConsumer::State final : GroupMember {
             binding = binding_for(parsed.queue);
             claim = {binding->leases->find(parsed.lease_id), {parsed.offset}};
             if (!claim.lease) {
-                return client_->settle(binding->source->subscription, verdict.step(parsed.lease_id, claim.offsets), 0);
+                return client_->settle(binding->source->subscription, verdict.step(parsed.lease_id, claim.offsets), {});
             }
         }
         if (verdict.verb != wire::verb::extend) return claim.lease->settle(*binding->source, verdict, claim.offsets);

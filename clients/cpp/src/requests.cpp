@@ -126,18 +126,25 @@ std::vector<wire::Blob> SettleRequest::body(std::int64_t /*server_ms*/) {
 }
 
 void SettleRequest::read(const Frame& answer, std::int64_t server_ms) {
-    if (answer.kind == wire::FrameKind::done) return;
+    if (answer.kind != wire::FrameKind::done) read_refusals(answer, server_ms);
+    for (auto& context : contexts) {
+        if (context.applied) std::exchange(context.applied, nullptr)();
+    }
+}
+
+void SettleRequest::read_refusals(const Frame& answer, std::int64_t server_ms) {
     expect_answer(answer, wire::FrameKind::settled);
     for (const auto& [place, refusal] : wire::decode<wire::Settled>(answer.body).failures) {
         const auto index = static_cast<std::size_t>(place);
         if (index >= settle.steps.size()) throw std::runtime_error("it names a step that there is not");
+        contexts[index].applied = nullptr;
         const auto verb = settle.steps[index].verb;
         const bool returned = refusal.field == "returned";
         const bool late = returned || refusal.field == "receipt";
         // A message whose other steps come too late is delivered again anyway.
         if (confirmed || (late && verb != wire::verb::ack && verb != wire::verb::reject)) continue;
         // A repeat that is refused while its lease is valid shows that the first attempt succeeded.
-        if (late && !returned && attempts > 1 && server_ms < deadlines[index]) continue;
+        if (late && !returned && attempts > 1 && server_ms < contexts[index].deadline_ms) continue;
         auto reported = refusal;
         if (returned) reported.field = "receipt";
         subscription->refuse(failure(reported));

@@ -18,10 +18,10 @@ struct Subscription {
     std::exception_ptr refused;
     std::size_t refusals = 0;
 
-    /// Guards the rest: the steps that no SETTLE has taken yet, with the deadlines of their leases.
+    /// Guards the rest: the steps that no SETTLE has taken yet, with their contexts.
     std::mutex mutex;
     std::vector<wire::Step> steps;
-    std::vector<std::int64_t> deadlines;
+    std::vector<StepContext> contexts;
     bool left = false;
 
     /// The number; throws if there is none.
@@ -80,7 +80,10 @@ struct SettleRequest final : Request {
 
     std::shared_ptr<Subscription> subscription;
     wire::Settle settle;
-    std::vector<std::int64_t> deadlines;
+    std::vector<StepContext> contexts;
+
+private:
+    void read_refusals(const Frame& answer, std::int64_t server_ms);
 };
 
 /// It has no answer, and is finished once it is written.

@@ -90,7 +90,7 @@ public:
     ~Redriver() {
         try {
             for (const auto& [lease_id, deadline_ms] : held_) {
-                client_.settle(subscription_, {wire::verb::release, lease_id, {}, {}, {}}, deadline_ms);
+                client_.settle(subscription_, {wire::verb::release, lease_id, {}, {}, {}}, {deadline_ms});
             }
             client_.flush(subscription_, client_.deadline());
         } catch (const std::exception& error) {

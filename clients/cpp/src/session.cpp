@@ -205,13 +205,13 @@ public:
         });
     }
 
-    void settle(const std::shared_ptr<Subscription>& subscription, wire::Step step, std::int64_t deadline_ms) override {
+    void settle(const std::shared_ptr<Subscription>& subscription, wire::Step step, StepContext context) override {
         // Posting under the lock keeps the steps ahead of what any of their callers does next.
         const std::lock_guard lock(subscription->mutex);
         if (subscription->left) std::rethrow_exception(subscription_ended());
         if (subscription->steps.empty()) post([this, subscription] { submit_steps(subscription); });
         subscription->steps.push_back(std::move(step));
-        subscription->deadlines.push_back(deadline_ms);
+        subscription->contexts.push_back(std::move(context));
     }
 
     void started(std::int64_t lease_id, std::int64_t first, std::int64_t behind, bool at_once) override {
@@ -418,7 +418,7 @@ private:
     void submit_steps(const std::shared_ptr<Subscription>& subscription) {
         std::unique_lock lock(subscription->mutex);
         auto steps = std::exchange(subscription->steps, {});
-        const auto deadlines = std::exchange(subscription->deadlines, {});
+        auto contexts = std::exchange(subscription->contexts, {});
         lock.unlock();
         for (std::size_t next = 0; next < steps.size();) {
             const auto request = std::make_shared<SettleRequest>(subscription);
@@ -426,7 +426,7 @@ private:
                 auto& step = steps[next];
                 bytes += 32 + step.reason.size() + (step.offsets ? 9 * step.offsets->size() : 0);
                 request->settle.steps.push_back(std::move(step));
-                request->deadlines.push_back(deadlines[next]);
+                request->contexts.push_back(std::move(contexts[next]));
             }
             link_->submit(request);
         }
@@ -439,7 +439,7 @@ private:
         for (const auto& delivery : fetched.delivered.deliveries) {
             if (!leases.insert(delivery.lease_id).second) continue;
             request->settle.steps.push_back({wire::verb::release, delivery.lease_id});
-            request->deadlines.push_back(delivery.deadline_ms);
+            request->contexts.push_back({delivery.deadline_ms});
         }
         if (!leases.empty()) link_->submit(request);
     }

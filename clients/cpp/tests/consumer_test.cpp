@@ -79,6 +79,19 @@ TEST_F(Consumers, LeasesAreRenewedForAListenerAndForTheBuffer) {
     buffering.flush();
 }
 
+TEST_F(Consumers, ABufferedMessageIsDroppedIfNoRenewalIsConfirmed) {
+    send(1);
+    point.send({"other", "0"});
+    oms::PullConsumer buffering{point, {.queues = {"q", "other"}, .group = {.invisible_time = lease}}};
+    buffering.ack(buffering.receive({60s}).value());
+    buffering.flush();
+    server.pause();
+    std::this_thread::sleep_for(lease + 1s);  // An outage is a time without answers.
+    EXPECT_FALSE(buffering.receive({10ms}));
+    server.resume();
+    EXPECT_TRUE(buffering.receive({60s}));
+}
+
 TEST_F(Consumers, AListenerStopsItsConsumerAndIsStillAcknowledged) {
     send(2);
     std::atomic<bool> stopped = false;
