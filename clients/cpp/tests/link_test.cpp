@@ -303,7 +303,7 @@ TEST_F(Scripted, RepeatsInOrderAfterRestoring) {
     connect();
     const auto subscription = subscribe();
     auto first = send("first");
-    client->settle(subscription, {wire::verb::ack, 9}, 0);
+    client->settle(subscription, {wire::verb::ack, 9}, {});
     auto moved = std::async(std::launch::async, [&] { client->move(subscription, 9, {0}, client->deadline()); });
     EXPECT_EQ(wire::decode<wire::Send>(expect(FrameKind::send).body).since_ms, 0);
     say(framed(FrameKind::done, 0, wire::encode(wire::Done{{expect(FrameKind::settle).request}})));
