@@ -276,9 +276,8 @@ class OmsSubscription(SubscriptionDefaults):
             return  # sent on the next connection
         steps, self._steps = self._steps, []
         self._last += 1
-        number = self._last
-        self._unconfirmed[number] = steps
-        settled = partial(self._settled, number, link.server_ms())
+        self._unconfirmed[self._last] = steps
+        settled = partial(self._settled, self._last, link.server_ms())
         link.ask(Kind.SETTLE, settled, Settle(self.number, steps).encoded())
 
     def _settled(self, number: int, sent_ms: int, body: Settled | None, failure: BaseException | None) -> None:

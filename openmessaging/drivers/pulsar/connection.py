@@ -21,7 +21,8 @@ from openmessaging.drivers.pulsar.failures import CHECK_SETTINGS, MOVING, TRANSI
 from openmessaging.model.access_point import is_loopback
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 from openmessaging.system.attempts import Attempts
-from openmessaging.system.threads import in_thread
+from openmessaging.system.fork import at_fork
+from openmessaging.system.threads import in_thread, start, submit
 from openmessaging.transport.credentials import bearer
 from openmessaging.transport.http import HttpClient, RequestFailed
 
@@ -34,8 +35,8 @@ FAILOVER_TIMEOUT = 45.0
 """Seconds for which a call waits for a topic's new owner. By default, a dead broker keeps its topics for 30."""
 _MAX_CONCURRENT = 8
 """The limit of concurrent blocking calls of each kind."""
-_AT_EXIT = 1.0
-"""Seconds for which the process's exit waits for calls of the client."""
+_LONGEST_CALL = CONNECT_TIMEOUT + REPLY_TIMEOUT
+"""Seconds for which the client's shutdown and the process's exit wait for its calls, which cannot be cancelled."""
 T = TypeVar("T")
 
 
@@ -195,13 +196,12 @@ class Connection:
             raise error(Code.SERVICE_NOT_AVAILABLE, reason, next_step=step) from cause
 
     async def close(self) -> None:
-        """Disconnect, once the running calls have returned."""
+        """Disconnect, once the running calls have returned. During an outage, that goes on in the background."""
         self._closed = True
-        await in_thread(self._shut_down)
+        await asyncio.wait([submit(start, self._shut_down)], timeout=1.0)
 
     def _shut_down(self) -> None:
-        # A call that the shutdown overtakes never returns.
-        _wait_while(lambda: self in _running, CONNECT_TIMEOUT + REPLY_TIMEOUT)
+        _wait_while(lambda: self in _running)  # a call that the shutdown overtakes never returns
         self.client.shutdown()
 
     def _counted(self, call: Callable[[], T]) -> T:
@@ -214,15 +214,16 @@ class Connection:
             _running.remove(self)
 
 
-def _wait_while(condition: Callable[[], object], seconds: float) -> None:
-    attempts = Attempts(seconds, first=0.001, longest=0.01)
+def _wait_while(condition: Callable[[], object]) -> None:
+    attempts = Attempts(_LONGEST_CALL, first=0.001, longest=0.01)
     while condition() and attempts.pause_thread():
         pass
 
 
 _running: list[Connection] = []
 """The connection of each call that runs in a thread. One that runs as the interpreter ends aborts the process."""
-atexit.register(_wait_while, lambda: _running, _AT_EXIT)
+atexit.register(_wait_while, lambda: _running)
+at_fork(after_in_child=_running.clear)
 
 
 def _token(key: Callable[[], str]) -> str:

@@ -24,6 +24,7 @@ from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, 
 from openmessaging.model.message import Record
 from openmessaging.model.spi import OutgoingBatch, Placement
 from openmessaging.model.timing import unpack_times
+from openmessaging.system.loops import settle
 
 _BATCH_DELAY_MS = 1
 """The client's batching delay."""
@@ -78,11 +79,8 @@ class _Batch:
 
     def _count(self) -> None:
         if next(self._numbers) == self._messages:
-            self._loop.call_soon_threadsafe(self._finish)
-
-    def _finish(self) -> None:
-        if not self.done.done():
-            self.done.set_result(None)
+            with suppress(RuntimeError):  # the loop is closed, and the client's thread cannot handle an exception
+                self._loop.call_soon_threadsafe(settle, self.done, None, None)
 
 
 class _Declared(pulsar.schema.BytesSchema):  # type: ignore[misc] # the client has no types

@@ -1,6 +1,8 @@
 """The admin API of several brokers, on stand-ins, where its token goes, and the end of a connection."""
 
 import asyncio
+import subprocess
+import sys
 import threading
 from unittest.mock import Mock
 
@@ -12,7 +14,7 @@ from openmessaging.drivers.pulsar.connection import Address, Connection, check_r
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.testing.servers import free_port
 from tests.drivers.pulsar.standins import answering
-from tests.waiting import PATIENCE
+from tests.waiting import PATIENCE, until_async
 
 
 async def test_the_client_is_not_shut_down_under_a_cancelled_call():
@@ -27,9 +29,30 @@ async def test_the_client_is_not_shut_down_under_a_cancelled_call():
     await asyncio.wait([closing], timeout=0.2)  # the time in which nothing may happen
     answered.set()
     await closing
+    await until_async(lambda: client.shutdown.called)
     with pytest.raises(OMSRuntimeException):
         await connection.call(client.create_producer)
     assert [name for name, *_ in client.method_calls] == ["subscribed", "shutdown"]
+
+
+def test_a_process_that_ends_during_an_outage_is_not_aborted():
+    program = f"""if True:
+        import asyncio, sys, time
+        from openmessaging.drivers.pulsar.connection import Address, Connection
+
+        class SlowToFree:  # as the heap of a large program is
+            def __del__(self, sleep=time.sleep):
+                sleep(0.3)
+
+        async def main():
+            connection = Connection(Address("127.0.0.1:{free_port()}", "", "", str), dict(operation_timeout_seconds=4))
+            await asyncio.wait([asyncio.create_task(connection.call(connection.client.subscribe, "t", "g"))], timeout=1)
+
+        sys.kept = SlowToFree()
+        asyncio.run(main())
+    """
+    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=PATIENCE, check=False)
+    assert (ended.returncode, ended.stderr) == (0, b"")
 
 
 async def test_a_request_passes_a_dead_broker_and_waits_for_the_topics_new_owner():
