@@ -140,6 +140,7 @@ class OmsSubscription(SubscriptionDefaults):
             left = max(0.0, deadline - self._loop.time())
             body = Fetch(self.number, max_messages, max_bytes, int(left * 1000)).encoded()
             future: asyncio.Future[Delivered | None] = self._loop.create_future()
+            self._send_steps()  # first, since they may free a key or return earlier messages
             number = link.ask(Kind.FETCH, partial(self._fetched, future), body)
             self._unanswered.add(future)
             self._fetches[future] = limit = self._loop.time() + left + GRACE

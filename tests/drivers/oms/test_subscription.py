@@ -6,6 +6,7 @@ import select
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -93,6 +94,18 @@ def test_acknowledgements_that_finish_a_lease_together_send_no_offsets(tmp_path:
 
     with serving(f"oms:embedded://{tmp_path}/store") as server:
         asyncio.run(asyncio.wait_for(talk(server.url), 60))
+
+
+async def test_a_fetch_does_not_overtake_the_acknowledgement_that_frees_its_key(tmp_path: Path) -> None:
+    with serving(f"oms:embedded://{tmp_path}/store") as server:
+        async with oms.connect(server.url) as mq, mq.create_pull_consumer("queue", order="key") as consumer:
+            for _ in range(20):
+                await mq.send("queue", b"", message_key="k")
+            link = (await mq.get_driver())._channel.link
+            with patch.object(link, "ask", wraps=link.ask) as ask:
+                for _ in range(20):
+                    await consumer.ack(await consumer.receive(PATIENCE))
+            assert [each.args[0] for each in ask.call_args_list][:38] == [Kind.FETCH, Kind.SETTLE] * 19
 
 
 def cut_off_until_leases_expired(server: Serving, proxy: Proxy) -> None:
