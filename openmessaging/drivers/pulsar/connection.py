@@ -36,7 +36,7 @@ FAILOVER_TIMEOUT = 45.0
 _MAX_CONCURRENT = 8
 """The limit of concurrent blocking calls of each kind."""
 _LONGEST_CALL = CONNECT_TIMEOUT + REPLY_TIMEOUT
-"""Seconds for which the client's shutdown and the process's exit wait for its calls, which cannot be cancelled."""
+"""Seconds to wait for running client calls at shutdown or exit. They cannot be cancelled."""
 T = TypeVar("T")
 
 
@@ -221,7 +221,7 @@ def _wait_while(condition: Callable[[], object]) -> None:
 
 
 _running: list[Connection] = []
-"""The connection of each call that runs in a thread. One that runs as the interpreter ends aborts the process."""
+"""One entry per running client call. A call that is still running when Python exits aborts the process."""
 atexit.register(_wait_while, lambda: _running)
 at_fork(after_in_child=_running.clear)
 

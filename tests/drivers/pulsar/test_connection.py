@@ -1,4 +1,4 @@
-"""The admin API of several brokers, on stand-ins, where its token goes, and the end of a connection."""
+"""Pulsar connections, with fake brokers: admin API failover, tokens on redirects, and shutdown."""
 
 import asyncio
 import subprocess
@@ -18,7 +18,7 @@ from tests.waiting import PATIENCE, until_async
 
 
 async def test_the_client_is_not_shut_down_under_a_cancelled_call():
-    """Such a call of the client never returns, and its thread aborts the process at the exit."""
+    """A call that is running at shutdown never returns, and aborts the process at exit."""
     connection = Connection(Address(f"127.0.0.1:{free_port()}", "", "public", str))
     client = connection.client = Mock()
     begun, answered = threading.Event(), threading.Event()
