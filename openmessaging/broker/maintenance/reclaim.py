@@ -28,6 +28,7 @@ from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.storage.index import IndexDamaged
 from openmessaging.storage.interface import SegmentInfo, StoredEntry
 from openmessaging.storage.log import Log
+from openmessaging.storage.segment.format import SEGMENT_HEADER_BYTES
 
 _LOG = logging.getLogger("openmessaging.store")
 COPY_SHARE = 0.25
@@ -134,9 +135,8 @@ class Reclaimer(Rounds):
         return all(end_index <= first for first in self._runner.rewriting.values()) and self._release(end_index)
 
     def _backup_running(self) -> bool:
-        runner = self._runner
-        with runner.lock:
-            return runner.backup_pins.any(runner.clock.monotonic())
+        with self._runner.lock:
+            return self._runner.backup_pins.any(self._runner.clock.monotonic())
 
     # ---- whether to copy -----------------------------------------------------------------------------------------
 
@@ -152,8 +152,9 @@ class Reclaimer(Rounds):
         if (began := clock.monotonic()) < self._survey_at and factor == BUSY:
             return False
         survey = yield from self._survey()
-        active = runner.storage.segments()[-1]
-        full = active.base_position - oldest.base_position
+        *closed, active = runner.storage.segments()
+        # The bound at rest is on file sizes. On a full disk, headers must not count: copying does not free them.
+        full = sum(each.size_bytes + (SEGMENT_HEADER_BYTES if factor == AT_REST else 0) for each in closed)
         if full > factor * survey.live + min(segment_bytes(runner), oldest.size_bytes) // 4:
             for partition in survey.mixed:
                 yield from self._thinner.thin(partition, active.base_position)

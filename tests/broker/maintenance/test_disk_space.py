@@ -93,6 +93,17 @@ def test_a_backlog_is_not_copied(client):
     assert client.runner.rewritten_bytes == 0
 
 
+def test_the_bound_at_rest_holds_for_the_files_of_many_segments(client, disk):
+    for _ in range(100):
+        client.send(bytes(10_000), queue="default://backlog")
+    live = client.runner.live.of(bool) + 100 * 56
+    for _ in range(20):
+        churn(client, 1)
+        client.rest()
+        assert disk_bytes(disk, "/store") <= 2 * live + 3 * SMALL
+    assert 0 < client.runner.rewritten_bytes < 1.1 * live
+
+
 def test_one_long_retry(client, disk, clock):
     put_off(client, "next week")
     churn(client, maintain=False)
