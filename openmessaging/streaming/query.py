@@ -22,7 +22,7 @@ from openmessaging.streaming.queries.catalog import Catalog
 from openmessaging.streaming.queries.database import missing_extension, open_database
 from openmessaging.streaming.queries.names import as_written
 from openmessaging.streaming.queries.results import arrow_reader
-from openmessaging.streaming.queries.syntax import tokens_of
+from openmessaging.streaming.queries.syntax import edited, tokens_of
 from openmessaging.streaming.rows import OPERATION, UNLIKE_SAMPLE, listed
 from openmessaging.streaming.scanning import Scan
 
@@ -135,7 +135,15 @@ class Query:
         return True
 
     def _execute(self, query: str, parameters: object, stack: ExitStack) -> Any:
-        result: Any = self._database.sql(query, params=parameters)  # None for a statement such as COPY
+        database, statement = self._database, self._database.extract_statements(query)[0]
+        if duckdb.__version__.startswith("1.") and statement.named_parameters and statement.type.name == "SELECT":
+            # With parameters, `sql` holds the GIL while it reads the whole result, and deadlocks with our scans.
+            semicolons = [(each.start, each.end, "") for each in tokens_of(query) if each.text == ";"]
+            source = f"from ({edited(query, semicolons)}\n)"  # it may end in a comment
+            empty = database.sql(f"{source} limit 0", params=parameters)
+            run = partial(database.execute, parameters=parameters)
+            return stack.enter_context(arrow_reader(empty, _ROWS, lambda columns: run(f"{source} select {columns}")))
+        result: Any = database.sql(query, params=parameters)  # None for a statement such as COPY
         return pa.table({}).to_reader() if result is None else stack.enter_context(arrow_reader(result, _ROWS))
 
     def _interruptible(self, function: Callable[..., Any], *arguments: Any) -> Any:

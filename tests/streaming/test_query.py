@@ -22,6 +22,21 @@ def test_queues_are_joined_with_one_another_and_with_files_and_frames(mq, tmp_pa
 
 
 @pytest.mark.parametrize(
+    ("query", "parameters"),
+    [
+        ("from t where n >= ?; -- all", [0]),
+        ("select n, row(1, 2) from t where n >= $least and ';' <> '' -- all", {"least": 0}),
+        ("from t", []),
+    ],
+)
+def test_a_query_with_parameters_returns_a_large_result(mq, query, parameters):
+    batch = pa.record_batch({"n": pa.arange(0, 20_000)})
+    stream = pa.RecordBatchReader.from_batches(batch.schema, iter([batch] * 200))
+    found = sql(mq, query, parameters, tables={"t": stream})
+    assert found.select(["n"]) == pa.Table.from_batches([batch] * 200)
+
+
+@pytest.mark.parametrize(
     ("query", "read"),
     [
         ("from q where _offset >= 90", 20),

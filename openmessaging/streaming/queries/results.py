@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -23,22 +23,20 @@ _UNFIT = {
 
 
 @contextmanager
-def arrow_reader(relation: Any, rows: int = 1_000_000) -> Iterator[Any]:
+def arrow_reader(relation: Any, rows: int = 1_000_000, select: Callable[[str], Any] | None = None) -> Iterator[Any]:
     """A relation as a `pyarrow.RecordBatchReader` of batches with up to so many rows.
 
+    With `select`, which runs the query for a list of expressions, the relation gives only the names and types.
     Reading a value that Arrow has no place for raises an error of DuckDB, which names the column.
     """
     kinds, names = relation.types, relation.columns
     places = [f"#{number}" for number in range(1, len(names) + 1)]
     columns = list(map(_column, places, names, kinds))
-    if columns == places:
-        reader = relation.to_arrow_reader(rows)
-        fields = reader.schema
-    else:
+    if select or columns != places:
         named = (f"{column} as {quoted(name)}" for column, name in zip(columns, names, strict=True))
-        reader = relation.project(", ".join(named)).to_arrow_reader(rows)
-        fields = map(_with_numbers, reader.schema, kinds)
-    with reader:  # while a result is open, its database runs no other query
+        relation = (select or relation.project)(", ".join(named))
+    with relation.to_arrow_reader(rows) as reader:  # while a result is open, its database runs no other query
+        fields = reader.schema if columns == places else map(_with_numbers, reader.schema, kinds)
         yield read_as(reader, pa.schema(map(noting_integers, fields, kinds)))
 
 
