@@ -263,7 +263,7 @@ class YearRun(DiskFaults):
                 SimpleNamespace(get_driver=mock.AsyncMock(return_value=Awaited(each)), full=str, is_own=True)
                 for each in (self.driver, self.target)
             ]
-            mirror = Mirror(*ends, name="m", state=Path("never written"))
+            mirror = Mirror(*ends, name="m", state=Path(__file__, "cannot be written"))  # the target has the positions
             await mirror.run(await mirror.plan([FEED]), lambda *_: None)
 
         try:
