@@ -122,7 +122,7 @@ class Producing(Core):
         """Wait for a future's result."""
         found = self.get(future)
         try:
-            result = await asyncio.wait_for(asyncio.shield(_waited(found)), timeout)
+            result = await asyncio.wait_for(asyncio.shield(found), timeout)
         except TimeoutError as cause:
             raise error(Code.REQUEST_TIMEOUT, f"{future} is not done") from cause
         return {"result": as_result(result), "isDone": found.is_done(), "isCancelled": found.is_cancelled()}
@@ -195,7 +195,3 @@ class Producing(Core):
         found = self.get(service)._interceptors
         watches = [each for each in found if isinstance(each, ProducerWatch | ConsumerWatch)]
         return sorted((event for watch in watches for event in watch.events), key=lambda event: int(event[3]))
-
-
-async def _waited(future: Any) -> Any:
-    return await future

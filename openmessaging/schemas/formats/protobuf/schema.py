@@ -13,6 +13,7 @@ from typing import Any, Self
 from google.protobuf import json_format, message_factory
 
 from openmessaging.model.errors import OMSMessageFormatException, bad_argument
+from openmessaging.model.kafka.batch import varint
 from openmessaging.schemas.formats.limits import MAX_DEPTH, MAX_FINDINGS, Budget, check_size, invalid, shortened
 from openmessaging.schemas.formats.protobuf.compatibility import Comparison, reused_reservations
 from openmessaging.schemas.formats.protobuf.compiler import compile_files, from_base64
@@ -140,7 +141,7 @@ class ProtobufSchema(Schema):
             reason = f"the schema has {len(found) or 'no'} messages named {name!r}"
             raise bad_argument(reason, next_step=f"Use one of: {shortened(', '.join(self._names.values()), 400)}")
         numbers = (0,) if found[0] == (0,) else (len(found[0]), *found[0])
-        return self._selected(self._names[found[0]], b"".join(_varint_bytes(number << 1) for number in numbers))
+        return self._selected(self._names[found[0]], b"".join(varint(number << 1) for number in numbers))
 
     def _selected(self, name: str, indexes: bytes) -> Self:
         selected = copy.copy(self)
@@ -222,7 +223,3 @@ def _shifting_entries(messages: Any, scope: str) -> Iterator[str]:
             yield from _shifting_entries(message.nested_type, name)
         elif followed:
             yield name
-
-
-def _varint_bytes(number: int) -> bytes:
-    return bytes([number]) if number < 0x80 else bytes([number & 0x7F | 0x80]) + _varint_bytes(number >> 7)
