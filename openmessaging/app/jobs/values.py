@@ -25,6 +25,7 @@ import msgspec
 from openmessaging.app.jobs import models
 from openmessaging.model.arguments.conversion import with_article
 from openmessaging.model.formats.codec import to_builtins
+from openmessaging.model.formats.times import inexact_time, is_exact_time
 
 PLAIN = frozenset((str, int, bool, NoneType))
 """The types whose values are written as they are."""
@@ -78,6 +79,8 @@ def _tagged(value: Any) -> Any:
         if has_names and not (len(pairs) == 1 and pairs[0][0].startswith("$")):
             return dict(pairs)
         return {"$dict": pairs}
+    if not is_exact_time(value):
+        raise inexact_time(value)
     for tag, (kind, to_json, _) in _TAGS.items():
         if isinstance(value, kind):
             return {tag: to_json(value)}

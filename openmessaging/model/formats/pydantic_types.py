@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import sys
 import warnings
 from collections import deque
 from collections.abc import Callable, Iterator
-from functools import lru_cache
+from contextlib import suppress
+from functools import lru_cache, partial
 from importlib.util import find_spec
+from itertools import filterfalse
 from typing import Annotated, Any, NamedTuple, get_args, get_origin
 
 import msgspec
+
+from openmessaging.model.formats.nesting import objects_in
+from openmessaging.model.formats.times import inexact_time, is_exact_time
 
 _MASK = b"*" * 10
 """What pydantic writes for a secret."""
@@ -97,10 +103,33 @@ def written(value: Any) -> Any:
     kind: Any = type(value)
     dump = value.model_dump if hasattr(value, "model_dump") else lambda **how: _adapter(kind).dump_python(value, **how)
     options, has_secrets = _plan(kind)
+    if "pandas" in sys.modules and _has_inexact_time(value):  # Other programs are spared the search.
+        # The model may exclude that field, or have a serializer for it.
+        _check_times(dump(**options), partial(dump, mode="json", **options))
+
     result = dump(mode="json", **options)
     if has_secrets or _MASK in _json(result):  # a field of type Any may hold one too
         return _unmasked(result, dump(**options))
     return result
+
+
+def _has_inexact_time(value: Any) -> bool:
+    return not all(map(is_exact_time, objects_in(value)))
+
+
+def _check_times(python_dump: Any, make_json_dump: Callable[[], Any]) -> None:
+    """Raise TypeError if pydantic's own serializer gets a time that it would change."""
+    from pydantic_core import to_json
+
+    for time in filterfalse(is_exact_time, objects_in(python_dump)):
+        try:
+            text = to_json(make_json_dump())
+        except (TypeError, ValueError):
+            raise inexact_time(time) from None
+
+        with suppress(ValueError):  # Pydantic cannot write this time, so the model's serializer has.
+            if to_json(time) in text:
+                raise inexact_time(time)
 
 
 _adapter = lru_cache(256)(adapter)
