@@ -28,6 +28,7 @@ from openmessaging.app.sender import Connection, StandaloneConnection
 from openmessaging.app.tasks.definition import Tasks
 from openmessaging.app.tasks.options import Options, TaskOptions, checked
 from openmessaging.model.access_point import PathLike, resolve
+from openmessaging.model.arguments.conversion import convert
 from openmessaging.model.arguments.other_words import explains_attributes, explains_keywords
 from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.driver.checking import Problem
@@ -80,6 +81,8 @@ class App(Declared, Declarations):
         schemas: register the body types at the start, which fails if one has changed incompatibly. True: in the
             registry of the app's own store. Or a registry's URL, or a client from `openmessaging.schemas.connect`.
         tasks: the defaults for the options of `task`, such as `{"max_processing": 60}`.
+        restrict_tasks: run each task only in the queues that it declares, and keep steps within one queue. Set it
+            if accounts have different rights on these queues. By default, any of them can run any task.
         concurrency: the most calls of tasks, listeners and cron functions that a worker runs at once. None: one for
             each CPU (2 to 16) in the queues that use child processes, 32 in the other queues of tasks, and other
             listeners as their own `concurrency` says.
@@ -107,6 +110,7 @@ class App(Declared, Declarations):
         grace: Seconds = 30.0,
         schemas: bool | str | Registry = False,
         tasks: TaskOptions | None = None,
+        restrict_tasks: bool = False,
         concurrency: int | None = None,
         max_jobs: int | None = None,
         max_memory: int | None = None,
@@ -115,7 +119,8 @@ class App(Declared, Declarations):
             raise bad_argument(
                 "tasks: a dict of options is wanted", next_step='Write tasks={"queue": "shop"}', field="tasks"
             )
-        super().__init__(Tasks(Options(**checked("App(tasks=…)", tasks or {}, TaskOptions.__annotations__))))
+        defaults = Options(**checked("App(tasks=…)", tasks or {}, TaskOptions.__annotations__))
+        super().__init__(Tasks(defaults, restricted=convert(restrict_tasks, bool, "restrict_tasks")))
         self.attributes = attributes
         self.url = resolve(url).url if isinstance(url, os.PathLike) else url
         self.namespace = namespace

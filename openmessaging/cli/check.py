@@ -21,24 +21,34 @@ def command(target: str, url: str | None, strict: bool, as_json: bool) -> int:
 
     An error means that the app cannot work there. A warning means a weaker guarantee, or a call in the app's modules
     that seems to need a missing feature. What timed out or could not be looked at is listed as `not checked`.
-    Nothing is created or changed. The exit code is 1 if there is an error.
+    Advice never fails the check. Nothing is created or changed. The exit code is 1 if there is an error.
 
     \b
     oms check shop:app --url 'kafka://a,b,c?emulate=all'
     """
+    from openmessaging.app.tasks.restriction import restriction_advice
     from openmessaging.model.driver.checking import NotChecked
 
     app = load_app(target, url)
     problems = sorted(asyncio.run(app.check()), key=lambda each: (not each.fatal, isinstance(each, NotChecked)))
     errors, unchecked = sum(each.fatal for each in problems), sum(isinstance(each, NotChecked) for each in problems)
     runs = None if unchecked and not errors else not errors
+    advice = restriction_advice(app.tasks)
+
     if as_json:
-        print_json({"url": app.url, "runs": runs, "not_checked": unchecked, "problems": problems})
+        report = {"url": app.url, "runs": runs, "not_checked": unchecked, "problems": problems}
+        if advice is not None:
+            report["advice"] = [advice]
+        print_json(report)
     else:
         for each in problems:
             kind = "error" if each.fatal else "unknown" if isinstance(each, NotChecked) else "warning"
             print(f"{kind:7}  {escape_controls(each.reason)}")
             print(f"         {escape_controls(each.next_step)}")
+        if advice is not None:
+            print(f"advice   {advice.reason}")
+            print(f"         {advice.next_step}")
+
         verdict = {True: "can run", False: "cannot run", None: "was not fully checked"}[runs]
         counts = f"{errors} error(s), {len(problems) - errors - unchecked} warning(s)"
         print(f"{target} {verdict} on {app.url}: {counts}" + (f", {unchecked} not checked" if unchecked else ""))

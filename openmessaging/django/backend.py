@@ -99,7 +99,10 @@ class Backend(BaseTaskBackend):
 
     def _adapter(self, task: Task) -> Adapter:
         self.validate_task(task)
-        return self._registry.adapters[task.module_path]
+        adapter = self._registry.adapters[task.module_path]
+        if self.app.tasks.restricted and task.queue_name not in adapter.options.queue:
+            raise InvalidTask(f"With restrict_tasks, {task.name} runs only in the queue {adapter.options.queue[0]!r}.")
+        return adapter
 
     def _require_results(self) -> None:
         if not any(each.keep_results for each in self.app.tasks.queues.values()):

@@ -67,8 +67,10 @@ class Registry:
                 # This may be a copy from `using`, whose queue the workers would not know.
                 original = getattr(sys.modules.get(task.func.__module__), task.name, None)
                 task = original if isinstance(original, Task) and original.func is task.func else task
-                queues = self._queues or sorted({task.queue_name, DEFAULT_TASK_QUEUE_NAME})
-                options = {**self._defaults, **self._overrides.get(name, {}), "queue": queues}
+                if not self._accepts(task):
+                    raise InvalidTask(f"{name} belongs to the backend {task.backend!r}, and restrict_tasks is set.")
+
+                options = {**self._defaults, **self._overrides.get(name, {}), "queue": self._queues_of(task)}
                 database = options.pop("connection", None)
                 self.adapters[name] = Adapter(task, self._alias, self.app, options, database)
             known = self.adapters[name]
@@ -80,6 +82,17 @@ class Registry:
                 known.task = task
             return known
 
+    def _accepts(self, task: Task) -> bool:
+        return not self.app.tasks.restricted or task.backend == self._alias
+
+    def _queues_of(self, task: Task) -> list[str]:
+        """Return the queues in which a task may run, its own first."""
+        if self.app.tasks.restricted:
+            return [task.queue_name]
+
+        queues = self._queues or {task.queue_name, DEFAULT_TASK_QUEUE_NAME}
+        return sorted(queues, key=lambda queue: queue != task.queue_name)
+
     def discover(self) -> None:
         """Import `tasks` of each installed app and the option `imports`, once. Raises InvalidTaskBackend."""
         if self.is_complete:
@@ -90,7 +103,7 @@ class Registry:
         # The tasks of other backends may come here by `using(backend=…)`. Looking must not wake what is lazy.
         for module in [each for each in list(sys.modules.values()) if type(each) is ModuleType]:
             for value in list(vars(module).values()):
-                if issubclass(type(value), Task) and value.module_path not in self.adapters:
+                if issubclass(type(value), Task) and value.module_path not in self.adapters and self._accepts(value):
                     self.declare(value)
         for name in self._overrides.keys() - self.adapters.keys():
             step = 'Write its whole path, and list its module in "imports"'

@@ -273,3 +273,13 @@ def test_the_names_that_settings_and_commands_rely_on(monkeypatch):
     del sys.modules["openmessaging.django.workers"]
     assert get_commands()["oms_run"] == "openmessaging.django"
     assert set(registry.TASK_OPTIONS) >= {"retry", "max_processing", "keep_results", "ttl", "run_in", "on_commit"}
+
+
+def test_restricted_tasks_run_only_in_their_own_queue(shop, start):
+    start(restrict_tasks=True)
+    adapters = default_task_backend._registry.adapters.values()
+    assert all(each.options.queue == (each.task.queue_name,) for each in adapters)
+
+    ordinary = next(each.task for each in adapters if each.task.queue_name == "default")
+    with pytest.raises(InvalidTask, match="restrict_tasks"):
+        ordinary.using(queue_name="mails").enqueue()

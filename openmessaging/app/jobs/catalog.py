@@ -10,12 +10,13 @@ from typing import Any
 import msgspec
 
 from openmessaging.app.jobs import lookup
-from openmessaging.app.jobs.format import id_prefix, task_of
+from openmessaging.app.jobs.format import DEFAULT_QUEUE, id_prefix, task_of
 from openmessaging.app.jobs.group import GroupJobs
 from openmessaging.app.jobs.queues import STATES, require_support
 from openmessaging.app.jobs.state import Job, JobState
 from openmessaging.app.sender import Connection
 from openmessaging.app.tasks.by_name import provide_for
+from openmessaging.app.tasks.directory import TaskDirectory
 from openmessaging.app.tasks.options import Options
 from openmessaging.model.destination import check_name, split_name
 from openmessaging.model.errors import Code, OMSDestinationException, OMSSecurityException, bad_argument, error
@@ -34,6 +35,18 @@ class Catalog:
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
         self._assumed: dict[str, GroupJobs] = {}
+        self._directory: TaskDirectory | None = None
+
+    async def queue_of(self, task: str) -> str:
+        """Return the full name of the queue for a job that names none. Raises as `TaskDirectory.queue_of`."""
+        access_point = self.connection.access_point
+        if self._directory is None:
+            self._directory = TaskDirectory(access_point, await access_point.get_driver())
+
+        if access_point.is_own:
+            with suppress(OMSSecurityException):  # The account of `oms dashboard` may not read the table.
+                return await self._directory.queue_of(task)
+        return access_point.full(DEFAULT_QUEUE)
 
     async def groups(self, queue: str | None = None, group: str | None = None, job_id: str = "") -> list[GroupJobs]:
         """The groups, or those that may have a job. Raises OMSUnsupportException; 1404 for a queue without any."""

@@ -5,7 +5,9 @@ from __future__ import annotations
 from openmessaging.app.jobs.format import job_id_of
 from openmessaging.app.jobs.group import GroupJobs
 from openmessaging.app.jobs.state import redrives_of
+from openmessaging.model import dead_letter
 from openmessaging.model.errors import Code, error
+from openmessaging.model.message import Message
 from openmessaging.model.spi import Driver
 from openmessaging.runtime.aio.admin.dead_letters import MAX_LETTER_BYTES, MAX_LETTERS, Redrive
 from openmessaging.runtime.aio.admin.resending import GROUP, HeldLetters
@@ -19,7 +21,13 @@ async def retry(driver: Driver, jobs: GroupJobs, job_id: str) -> bool:
     """Send a job's dead letter back, and return whether it has one. Raises as `ResourceManager.redrive`, and 1403."""
     if await jobs.dead_letter_queue(job_id) is None:
         return False
-    redrive = Redrive(driver, None, lambda letter: job_id_of(letter) == job_id, None, 1, _ANY_NUMBER)
+
+    def is_its_letter(letter: Message) -> bool:
+        # A letter returns to the queue that it names, on which the sender of a forged one may have no rights.
+        origin = letter.properties.get(f"{dead_letter.PREFIX}queue", jobs.queue)
+        return job_id_of(letter) == job_id and origin == jobs.queue
+
+    redrive = Redrive(driver, None, is_its_letter, None, 1, _ANY_NUMBER)
     report = await redrive.run(jobs.queue, jobs.group, None)
     for each in report.refused:
         text = f"the job {job_id} stays a dead letter: {each.reason}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import zlib
+from enum import StrEnum
 
 import msgspec
 
@@ -20,6 +21,21 @@ GROUP = "oms.group"
 """The task of the job that stands for a group of steps."""
 JOIN = "oms.join"
 """The task of a message that is no job, but asks a worker whether a group is complete."""
+DEFAULT_QUEUE = "tasks"
+"""The queue of a task that declares none."""
+
+
+class Routing(StrEnum):
+    """How a job came into its queue, which decides what happens if its task does not declare that queue."""
+
+    CHOSEN = "chosen"
+    """The sender chose the queue."""
+    MOVABLE = "movable"
+    """The sender named no queue, and may send to every one. A worker moves the job to its task's own."""
+    UNMOVABLE = "unmovable"
+    """The sender named no queue, and may lack the right to the task's own. A worker rejects the job."""
+    MOVED = "moved"
+    """A worker has moved it here from the default queue."""
 
 
 class Call(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -40,6 +56,7 @@ class Call(msgspec.Struct, frozen=True, omit_defaults=True):
     then: list[Run | Group | Join] = []
     version: int = 1
     """Of the format. A worker leaves a call of a later one to another."""
+    routing: Routing = Routing.CHOSEN
 
 
 class Run(msgspec.Struct, frozen=True, omit_defaults=True, tag="run", tag_field="step"):

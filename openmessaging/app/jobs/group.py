@@ -23,6 +23,7 @@ from openmessaging.app.jobs.state import (
     ENDED,
     EXPIRED,
     LOST,
+    NO_TIME,
     PROGRESS,
     Entry,
     Job,
@@ -56,8 +57,6 @@ MAX_TRAIL = 40
 """The latest records of attempts that an entry points to, beside the two of the first attempt."""
 OVERDUE_MS = 86_400_000
 """How long after its time a noted job that is in no queue counts as delayed, and not as purged."""
-_NO_TIME = 1e-9
-"""0 would keep a dead letter's job for the longest time."""
 _MESSAGE_ID = re.compile("[0-9a-f]{32}")
 
 
@@ -81,6 +80,7 @@ class GroupJobs:
         self.cancellations = Cancellations(driver, self.stem)
         self.notes = Notes(driver, self.stem)
         self._retention = 0.0
+        self._move_targets: dict[str, GroupJobs] = {}
 
     async def has_record(self, job_id: str) -> bool:
         """Whether a worker has begun the job, or it was cancelled. Raises as `find`."""
@@ -128,6 +128,16 @@ class GroupJobs:
             return Job(job_id, JobState.RETRYING, entry.attempt, error=LOST)
         return Job(job_id, entry.state, entry.attempt, error=report.error)
 
+    async def moved_to(self, job_id: str) -> GroupJobs | None:
+        """Return the jobs of the queue to which a worker has moved a job, or None. Call `find` first."""
+        for partition, entry in self._states.known(job_id):
+            stored = await self._states.message(partition, entry.offset, job_id)
+            report = None if stored is None else report_of(stored)
+            if report is not None and report.moved_to:
+                target = GroupJobs(self._driver, report.moved_to, self.group, self._codec)
+                return self._move_targets.setdefault(report.moved_to, target)
+        return None
+
     async def with_details(self, job: Job[Any]) -> Job[Any]:
         """Add the call, the times and the attempts to what `find` has just returned."""
         job = replace(job, queue=self.queue)
@@ -154,7 +164,7 @@ class GroupJobs:
         """Make a failed job unknown, by a record that lapses at once. `redrives`: those of its dead letter."""
         _, entry = await self._entry(job_id)
         redrives, attempt = max((redrives, 0), (entry.redrives, entry.attempt) if entry else (0, 0))
-        await producer.send(record(producer, self.stem, job_id, Report(JobState.FAILED, _NO_TIME, attempt, redrives)))
+        await producer.send(record(producer, self.stem, job_id, Report(JobState.FAILED, NO_TIME, attempt, redrives)))
 
     async def dead_letter_queue(self, job_id: str) -> str | None:
         """The full name of the queue that has a failed job's dead letter; None if it has left none."""

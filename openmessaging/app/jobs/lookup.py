@@ -66,5 +66,13 @@ async def locate(
 
 
 async def _known(groups: Sequence[GroupJobs], job_id: str, kind: Any) -> list[tuple[GroupJobs, Job[Any]]]:
-    found = [(each, await each.find(job_id, kind)) for each in groups]
-    return [(group, job) for group, job in found if job.state is not JobState.UNKNOWN]
+    found = {}
+    for group in groups:
+        job = await group.find(job_id, kind)
+        if job.state is JobState.UNKNOWN and (target := await group.moved_to(job_id)):
+            group = target
+            job = await target.find(job_id, kind)
+
+        if job.state is not JobState.UNKNOWN:
+            found[group.stem] = group, job
+    return list(found.values())

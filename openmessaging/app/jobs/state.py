@@ -22,6 +22,8 @@ PROPERTY = "job"
 PROGRESS = JsonCodec()
 TAGGED = "tagged"
 """`Report.body` of the result of a task."""
+NO_TIME = 1e-9
+"""`Report.lasts` of a record that lapses at once. 0 would keep a dead letter's job for the longest time."""
 LOST = "its worker has stopped without ending it"
 EXPIRED = "its ttl has ended before the next attempt"
 
@@ -128,6 +130,8 @@ class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     """Set in the record that begins an attempt, whose body is a task's call."""
     exception: str | None = None
     """Set if the body is a traceback."""
+    moved_to: str | None = None
+    """The full name of the queue to which a worker has moved the job."""
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):

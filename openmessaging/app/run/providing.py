@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from openmessaging.app.run import cron
+from openmessaging.app.tasks.directory import publish_queues
 from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.errors import OMSDestinationException, OMSSecurityException, unless_exists
 from openmessaging.model.spi import Capability
@@ -25,9 +26,11 @@ OWNERS = "app.schedule-owners"
 
 
 async def provide(app: Declared, access_point: AccessPoint) -> None:
-    """Create the declared queues, schedules and routes."""
+    """Create the declared queues, schedules and routes, and publish the queues of the tasks."""
     await create_queues(app, access_point)
     await _provide_schedules(app, access_point)
+    if not access_point._is_test_kit:
+        await publish_queues(app.title, app.tasks, access_point)
     for route in app.routes:
         await route.provide(access_point)
 

@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from msgspec.structs import replace
+
 from openmessaging.app.application import App
+from openmessaging.app.jobs.format import Routing, Run
 from openmessaging.app.jobs.queues import provide
 from openmessaging.app.sender import Connection
 from openmessaging.app.tasks.sending import enqueue
@@ -22,10 +25,15 @@ async def enqueue_by_name(
     name: str,
     call: tuple[Sequence[Any], Mapping[str, Any]],
     options: Mapping[str, Any],
+    routing: Routing,
 ) -> tuple[str, bool]:
     """Return the job's id, and False if that is an earlier job with its unique key. Raises as `Task.enqueue`."""
     task, order, handle = _stand_in(queue, group, name).using(**options).step(*call[0], **call[1])._order()
-    holder = await enqueue(task._tasks, order, connection)
+    [job] = order.steps
+    assert isinstance(job, Run)
+    job = replace(job, call=replace(job.call, routing=routing))
+
+    holder = await enqueue(task._tasks, replace(order, steps=[job]), connection)
     return holder or handle.id, holder is None
 
 

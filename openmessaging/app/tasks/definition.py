@@ -40,7 +40,7 @@ class Definition(Callee, frozen=True, eq=False):
 
 
 class TaskQueue(Listener, frozen=True, eq=False):
-    """The listener of a queue of tasks. It runs any task of the app, so that a task can move to another queue."""
+    """The listener of a queue of tasks. It runs any task of the app, unless they are restricted to their queues."""
 
     @property
     def name(self) -> str:
@@ -51,8 +51,10 @@ class TaskQueue(Listener, frozen=True, eq=False):
 class Tasks:
     """The tasks of an app. `defaults` are the app's options for them."""
 
-    def __init__(self, defaults: Options) -> None:
+    def __init__(self, defaults: Options, *, restricted: bool = False) -> None:
         self.defaults = defaults
+        self.restricted = restricted
+        """Whether a task runs only in the queues that it declares."""
         self.by_name: dict[str, Definition] = {}
 
     def add(self, task: Definition) -> None:

@@ -33,6 +33,8 @@ class JobHandle(Generic[R_co]):
     """Gives a result its type; None if none is kept."""
     _earlier: Sequence[tuple[str, str]]
     """The ids and queues of the steps before it."""
+    _owns: Callable[[Job[Any]], bool] | None = None
+    """Tells whether a job belongs to its task, if the id came from the user."""
     _awaits_commit = _is_withdrawn = False
 
     def __repr__(self) -> str:
@@ -46,7 +48,13 @@ class JobHandle(Generic[R_co]):
         """`job` for asyncio."""
         typed = self._kept()
         find = partial(self._app.job, self.id, queue=self._queue)
-        job = await self._app._connection().await_job(find, seconds(wait, "wait"))
+        timeout = seconds(wait, "wait")
+        if timeout and await self._is_of_another_task():
+            return Job(self.id, JobState.UNKNOWN)
+
+        job = await self._app._connection().await_job(find, timeout)
+        if self._owns is not None and not self._owns(job):
+            return Job(self.id, JobState.UNKNOWN)
         return replace(job, result=typed(job.result)) if job.state is JobState.DONE else job
 
     def result(self, timeout: Seconds = RESULT_TIMEOUT) -> R_co:
@@ -72,10 +80,20 @@ class JobHandle(Generic[R_co]):
             self._is_withdrawn = True
             return True
         self._kept()
+        if await self._is_of_another_task():
+            return False
+
         cancelled = await self._app.cancel_job(self.id, queue=self._queue)
         for job_id, queue in reversed(self._earlier):  # so that none begins because an earlier one ends meanwhile
             await self._app.cancel_job(job_id, queue=queue)
         return cancelled
+
+    async def _is_of_another_task(self) -> bool:
+        if self._owns is None:
+            return False
+
+        job = await self._app.job(self.id, bytes, queue=self._queue)
+        return job.state is not JobState.UNKNOWN and not self._owns(job)
 
     def _kept(self) -> Callable[[Any], R_co]:
         if self._typed is None:

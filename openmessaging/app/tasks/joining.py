@@ -15,6 +15,7 @@ from openmessaging.app.jobs.format import GROUP
 from openmessaging.app.jobs.notes import Notes
 from openmessaging.app.jobs.state import JobState
 from openmessaging.app.tasks.outgoing import Ending, Outgoing, Plan
+from openmessaging.app.tasks.restriction import forbidden_step
 from openmessaging.model.errors import OMSMessageFormatException
 
 _REMEMBERED = 256
@@ -50,6 +51,10 @@ class Joiner:
         self._known[subject] = members, last
         if last == key and (plan := await _plan(notes, plan_key, found := dict(found))):
             group_id = subject.removeprefix("group:")
+            if reason := forbidden_step(out.tasks, plan.then, self._queue, out.connection.access_point.full):
+                refusal = reason
+                plan = Plan(plan.members, then=[])
+
             refused = [Ending(JobState.FAILED, job_id=group_id, error=refusal)] if refusal else []
             out = await self._end(group_id, plan, refused or await _endings(notes, found))
             await out.delete(self._queue, found)

@@ -12,6 +12,7 @@ from uuid import UUID
 import msgspec
 
 from openmessaging.app.declare.listener import kept_for
+from openmessaging.app.jobs.format import DEFAULT_QUEUE
 from openmessaging.model.arguments.conversion import convert, shown
 from openmessaging.model.arguments.other_words import unknown_keyword
 from openmessaging.model.arguments.rate import per_second
@@ -57,7 +58,7 @@ class SendOptions(_Common, total=False):
 class Options(msgspec.Struct, frozen=True):
     """All options of a job, checked."""
 
-    queue: tuple[str, ...] = ("tasks",)
+    queue: tuple[str, ...] = (DEFAULT_QUEUE,)
     """It goes to the first."""
     delay: float | None = None
     deliver_at: int | None = None

@@ -10,14 +10,14 @@ from msgspec.structs import replace
 
 from openmessaging.app.jobs import values
 from openmessaging.app.jobs.calls import jobs_of
-from openmessaging.app.jobs.format import GROUP, JOB_ID, JOIN, TASK, Call, Group, Join, Run, Steps
+from openmessaging.app.jobs.format import GROUP, JOB_ID, JOIN, TASK, Call, Group, Join, Routing, Run, Steps, job_id_of
 from openmessaging.app.jobs.group import GroupJobs, now_ms
 from openmessaging.app.jobs.notes import waiting_key
 from openmessaging.app.jobs.queues import record
-from openmessaging.app.jobs.state import TAGGED, JobState, Report
+from openmessaging.app.jobs.state import NO_TIME, TAGGED, JobState, Report, redrives_of
 from openmessaging.app.run.results import send_in_order
 from openmessaging.app.sender import Connection
-from openmessaging.app.tasks.definition import Tasks
+from openmessaging.app.tasks.definition import Definition, Tasks
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability
@@ -77,6 +77,23 @@ class Outgoing:
         for key in call.notes:
             if key.startswith("unique:"):
                 await self._note(queue, key, {})
+
+    async def move(self, message: Message, call: Call, source: str, task: Definition) -> None:
+        """Move a job from the queue `source` to its task's own, with its unique key."""
+        job_id = job_id_of(message)
+        target = self.connection.access_point.full(task.queues[0])
+        priority = (message.record.headers or {}).get("priority")
+
+        await self.revive(target, call)
+        self._add(target, replace(call, routing=Routing.MOVED), {TASK: task.name, JOB_ID: job_id}, priority=priority)
+        await self.delete(source, call.notes)
+
+        if task.options.keep_results is not None:
+            await self.jobs_of(target)  # This creates its states, as its own worker may not have run yet.
+            # The record hides the job in the old queue, and leads lookups to the new one.
+            report = Report(JobState.FAILED, NO_TIME, redrives=redrives_of(message), moved_to=target)
+            old_jobs = await self.jobs_of(source)
+            self._jobs.append(record(self.connection.producer, old_jobs.stem, job_id, report))
 
     async def follow(self, steps: Steps, ending: Ending) -> None:
         """Go on after a step. Raises OMSMessageFormatException 1413 if its result is too large to be passed on."""

@@ -14,6 +14,7 @@ from openmessaging.app.jobs.format import Call, Group, Run, Steps, new_id
 from openmessaging.app.joined import send_joined, send_joined_sync
 from openmessaging.app.tasks.handle import JobHandle, handle_of
 from openmessaging.app.tasks.outgoing import jobs_in
+from openmessaging.app.tasks.restriction import forbidden_step
 from openmessaging.app.tasks.sending import Order, check, enqueue, messages_for
 from openmessaging.model.arguments.conversion import shown
 from openmessaging.model.arguments.other_words import explains_attributes
@@ -163,6 +164,10 @@ class Step(Generic[R_co]):
             raise bad_argument("an empty group has no task, and so no app", next_step="Add a step with then()")
         first = calls[0].task
         steps = self._steps(first._options.queue[0])
+        if reason := forbidden_step(first._tasks, steps, first._options.queue[0]):
+            next_step = "Keep the steps in one queue, or let a task enqueue the job in the other"
+            raise bad_argument(reason, next_step=next_step, field="queue")
+
         *earlier, last = jobs_in(steps)
         chosen = [job_id for each in calls if (job_id := each.task._options.job_id)]
         if len(set(chosen)) < len(chosen):

@@ -11,6 +11,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from openmessaging.app.jobs.calls import JobCalls
+from openmessaging.app.jobs.state import Job
 from openmessaging.app.tasks.definition import Definition, Tasks
 from openmessaging.app.tasks.handle import JobHandle, handle_of
 from openmessaging.app.tasks.options import Options, SendOptions, checked
@@ -81,10 +82,11 @@ class Task(Generic[P, R_co]):
 
         Args:
             **options: `queue`, `delay`, `ttl`, `priority`, `retry`, `max_processing`, `unique` and `on_commit` as for
-                `App.task`. The queue must be one that a task of the app names. Also `deliver_at`, a datetime in place
-                of `delay`; `job_id`, a UUID or a text that no known job has; and `connection`, a database connection
-                or session whose transaction the job joins, as for `App.send`. That holds for all steps that are
-                enqueued with it, replaces `on_commit`, and cannot be combined with `unique` or `job_id`.
+                `App.task`. The queue must be one that a task of the app names; with `restrict_tasks`, this task.
+                Also `deliver_at`, a datetime in place of `delay`; `job_id`, a UUID or a text that no known job has;
+                and `connection`, a database connection or session whose transaction the job joins, as for `App.send`.
+                That holds for all steps that are enqueued with it, replaces `on_commit`, and cannot be combined with
+                `unique` or `job_id`.
         """
         made = copy(self)
         made._using, made._merged = {**self._using, **checked("using", options, SendOptions.__annotations__)}, None
@@ -95,9 +97,22 @@ class Task(Generic[P, R_co]):
     @overload
     def handle(self, job_id: str | UUID) -> JobHandle[R_co]: ...
     def handle(self, job_id: str | UUID) -> JobHandle[Any]:
-        """Return the handle of one of this task's jobs, which any process may have enqueued."""
+        """Return the handle of one of this task's jobs, which any process may have enqueued.
+
+        A job of another task is `unknown` to it, and cannot be cancelled. The id of a chain is that of its last task.
+        """
         typed = self._parameters.result if self._options.keep_results else None
-        return handle_of(self._owner, str(job_id) if isinstance(job_id, UUID) else job_id, None, typed)
+        handle = handle_of(self._owner, str(job_id) if isinstance(job_id, UUID) else job_id, None, typed)
+        handle._owns = self._owns
+        return handle
+
+    def _owns(self, job: Job[Any]) -> bool:
+        if job.task is not None or job.queue is None:
+            return job.task == self.name
+
+        # Of a delayed message that was sent without a note, only the queue is known.
+        queues = (*self._tasks.by_name[self.name].queues, *self._options.queue)
+        return job.queue in map(self._owner._connection().access_point.full, queues)
 
     @property
     def _tasks(self) -> Tasks:
@@ -114,6 +129,10 @@ class Task(Generic[P, R_co]):
                     f"Choose from {', '.join(tasks.queues)}, or add it: @app.task(queue={[*definition.queues, queue]})"
                 )
                 raise bad_argument(f"no worker of this app would read the queue {queue}", next_step=step, field="queue")
+            if tasks.restricted and queue not in definition.queues:
+                text = f"{self.name} does not declare the queue {queue}, and the app has restrict_tasks=True"
+                step = f"Add it: @app.task(queue={[*definition.queues, queue]})"
+                raise bad_argument(text, next_step=step, field="queue")
             if options.keep_results is None and (options.unique or options.job_id):
                 text = f"unique and job_id need the state of jobs, which {self.name} does not keep"
                 raise bad_argument(text, next_step="Remove its keep_results=None", field="keep_results")

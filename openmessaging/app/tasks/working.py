@@ -14,7 +14,19 @@ import msgspec
 from openmessaging.app.declare.callee import Handler
 from openmessaging.app.declare.listener import Listener
 from openmessaging.app.jobs.context import ATTRIBUTE, JobContext
-from openmessaging.app.jobs.format import JOB_ID, JOIN, REQUEUES, TASK, Call, Run, job_id_of, read_call, task_of
+from openmessaging.app.jobs.format import (
+    DEFAULT_QUEUE,
+    JOB_ID,
+    JOIN,
+    REQUEUES,
+    TASK,
+    Call,
+    Routing,
+    Run,
+    job_id_of,
+    read_call,
+    task_of,
+)
 from openmessaging.app.jobs.group import now_ms
 from openmessaging.app.jobs.index import stored_ms
 from openmessaging.app.jobs.state import EXPIRED, LOST, TAGGED, JobState
@@ -25,6 +37,7 @@ from openmessaging.app.tasks.definition import Definition, Tasks
 from openmessaging.app.tasks.joining import Joiner
 from openmessaging.app.tasks.options import retry_of
 from openmessaging.app.tasks.outgoing import Ending, Outgoing
+from openmessaging.app.tasks.restriction import forbidden_step
 from openmessaging.model.dead_letter import REDRIVES
 from openmessaging.model.errors import (
     Code,
@@ -61,6 +74,9 @@ class TaskWorker(Tracker):
         queue = connection.access_point.full(listener.queues[0])
         super().__init__(listener, queue, driver, connection.producer, self._call_task)
         self._tasks = tasks.by_name
+        self._restricted = tasks.restricted
+        self._full_name = connection.access_point.full
+        self._forbidden_step = partial(forbidden_step, tasks, queue=queue, full_name=self._full_name)
         self._handler = cache(handler)
         self._outgoing = partial(Outgoing, connection, tasks)
         self._joiner = Joiner(queue, self._outgoing)
@@ -80,6 +96,10 @@ class TaskWorker(Tracker):
             logger.warning("the job %s of %s is dropped: its ttl has ended", job_id_of(given), name)
             following = await self._after(call, Ending(JobState.FAILED, job_id=job_id_of(given), error=EXPIRED))
             await self._commit([given], context, following, self._records([given], JobState.FAILED, error=EXPIRED))
+        elif not self._may_run(task, call):
+            await self._move_or_reject(given, context, task, call)
+        elif await self._was_cancelled_during_move(given, call):
+            await self._end_cancelled([given], context)
         else:
             await self._attempt(given, context, task, call)
 
@@ -93,9 +113,42 @@ class TaskWorker(Tracker):
             context.retry = Backoff()
             return
         context.subject = f"the task {name}", job_id_of(message)
+        if reason := self._forbidden_step(call.then):  # This comes first, because giving up takes steps too.
+            raise Refusal(reason)
+
         context.giving_up = partial(self._give_up, message, context.attributes, call)
         if name in self._tasks and not _requeues(message) % 2:
             context.retry = call.retry or self._tasks[name].options.retry
+
+    def _may_run(self, task: Definition, call: Call) -> bool:
+        """Whether a job may run in this queue."""
+        if not self._restricted and call.routing in (Routing.CHOSEN, Routing.MOVED):
+            return True
+        return self._queue in map(self._full_name, task.queues)
+
+    async def _move_or_reject(self, message: ReceivedMessage, context: Context, task: Definition, call: Call) -> None:
+        """Move a job to its task's own queue. Raises Refusal unless its sender could have sent it there."""
+        # Any sender can claim that a job is movable, so a restricted app does not believe it.
+        if self._restricted or call.routing is not Routing.MOVABLE:
+            raise Refusal(f"{task.name} does not run in {self._queue}. Send the job to the queue {task.queues[0]}")
+
+        if self._kept_for(message) is not None and await self._cancellations.has(job_id_of(message)):
+            await self._end_cancelled([message], context)
+            return
+
+        if call.ttl is not None:
+            call = msgspec.structs.replace(call, due_ms=_due_ms(message, call))
+
+        out = self._outgoing()
+        await out.move(message, call, self._queue, task)
+        await self._commit([message], context, out.messages, [])
+
+    async def _was_cancelled_during_move(self, message: Message, call: Call) -> bool:
+        if call.routing is not Routing.MOVED or self._kept_for(message) is None:
+            return False
+
+        old_jobs = await self._outgoing().jobs_of(DEFAULT_QUEUE)
+        return await old_jobs.cancellations.has(job_id_of(message))
 
     async def _join(self, message: ReceivedMessage, context: Context, key: str) -> None:
         try:

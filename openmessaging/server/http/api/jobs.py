@@ -9,9 +9,11 @@ from msgspec import Meta
 
 from openmessaging.app.jobs import failed, listing, values, workers
 from openmessaging.app.jobs.catalog import Catalog
+from openmessaging.app.jobs.format import DEFAULT_QUEUE, Routing
 from openmessaging.app.jobs.group import GroupJobs
 from openmessaging.app.jobs.state import Job, JobState
 from openmessaging.app.tasks.by_name import NEED_THE_GROUP, enqueue_by_name
+from openmessaging.endpoint.security import Action
 from openmessaging.model.errors import Code, error
 from openmessaging.model.spi import Backoff
 from openmessaging.server.http.api.job_views import (
@@ -37,7 +39,7 @@ class NewJob(msgspec.Struct, rename="camel", forbid_unknown_fields=True):
     task: Annotated[str, Meta(description="Its name, such as `shop.welcome`.")]
     args: list[Any] = []
     kwargs: dict[str, Any] = {}
-    queue: str = "tasks"
+    queue: Annotated[str | None, Meta(description="By default, the task's own.")] = None
     delay: Annotated[float, Meta(ge=0, description="Seconds from now.")] | None = None
     due_timestamp: Annotated[int, Meta(gt=0, le=1 << 45, description="Instead of `delay`.")] | None = None
     ttl: Annotated[float, Meta(gt=0, description="Seconds after which no attempt begins.")] | None = None
@@ -87,7 +89,7 @@ async def enqueue(request: Request) -> Response:
     """POST /v1/jobs"""
     new: NewJob = request.input
     catalog = await _catalog(request)
-    queue = catalog.connection.access_point.full(new.queue)
+    queue, routing = await _destination(request, catalog)
     names = ("delay", "ttl", "priority", "retry", "max_processing", "job_id", "unique")
     options = {name: value for name in names if (value := getattr(new, name)) is not None}
     if new.due_timestamp is not None:
@@ -95,7 +97,7 @@ async def enqueue(request: Request) -> Response:
     call = [_value(each) for each in new.args], {name: _value(each) for name, each in new.kwargs.items()}
     group = await catalog.group_of(queue, new.group) if options.keys() & NEED_THE_GROUP else "unused"
     try:
-        job_id, is_new = await enqueue_by_name(catalog.connection, queue, group, new.task, call, options)
+        job_id, is_new = await enqueue_by_name(catalog.connection, queue, group, new.task, call, options, routing)
     except TypeError as cause:
         raise invalid_body(str(cause)) from cause
     return respond(request, Enqueued(job_id, queue), 201 if is_new else 200, [("location", f"/v1/jobs/{job_id}")])
@@ -158,6 +160,25 @@ async def _catalog(request: Request) -> Catalog:
     return await request.app.node.jobs.catalog(request.driver)
 
 
+async def _destination(request: Request, catalog: Catalog) -> tuple[str, Routing]:
+    """Return the full name of a new job's queue, and what a worker should do if that is not its task's."""
+    new: NewJob = request.input
+    access_point = catalog.connection.access_point
+    if new.queue is not None:
+        return access_point.full(new.queue), Routing.CHOSEN
+
+    # The queue is looked up with the server's rights. The job is then sent with the client's.
+    node = request.app.node
+    server_catalog = await node.jobs.catalog(node.driver)
+    queue = await server_catalog.queue_of(new.task)
+    if queue != access_point.full(DEFAULT_QUEUE):
+        return queue, Routing.CHOSEN
+
+    identity = request.identity
+    may_send_anywhere = identity.everything or identity.mask(f"{access_point.namespace}://") & Action.SEND
+    return queue, Routing.MOVABLE if may_send_anywhere else Routing.UNMOVABLE
+
+
 async def _find(request: Request, wait: float = 0.0) -> tuple[GroupJobs, Job[Any]]:
     catalog = await _catalog(request)
     jobs, job = await catalog.find(request.params["jobId"], request.query.queue, request.query.group, wait)
@@ -190,7 +211,7 @@ ROUTES: list[Route] = tagged(
         method="POST", path="/v1/jobs", handler=enqueue, input=NewJob, answer=Enqueued, status=201,
         other_statuses=(200,), errors=(1404, 1405, 1406, 1413, 1416), summary="Enqueue a task",
         description="With 200, the id is that of an earlier job with the same `unique`. The worker checks the "
-        "arguments. The queue, delay, ttl, priority and uniqueness that the task declares are not known here.",
+        "arguments. The delay, ttl, priority and uniqueness that the task declares are not known here.",
         answer_headers={"location": "The job's URL."},
     ),
     Route(
