@@ -13,7 +13,7 @@ import msgspec
 from openmessaging.app.jobs import failed
 from openmessaging.app.jobs.catalog import Catalog
 from openmessaging.app.jobs.listing import SCAN, ListedJob, Listing, list_jobs
-from openmessaging.app.jobs.state import Attempt, JobState
+from openmessaging.app.jobs.state import Attempt, JobState, masked
 from openmessaging.app.sender import Connection
 from openmessaging.cli.failure import NOTHING
 from openmessaging.cli.options import connection, duration, store_options
@@ -78,6 +78,7 @@ def list_(
 def show(named: Named, group: str | None, wait: float, url: str | None, as_json: bool) -> int:
     """Show the job ID: its state, arguments, progress or result, and each attempt with its traceback."""
     _, job = asyncio.run(_with_catalog(url, lambda catalog: catalog.find(*named, group, wait)))
+    job = masked(job)
     fields = msgspec.structs.asdict(job)
     if as_json:
         print_json(_plain(fields))

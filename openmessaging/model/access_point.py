@@ -18,7 +18,7 @@ project's.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import timedelta
 from os.path import splitdrive
 from typing import Any, Protocol
@@ -29,6 +29,8 @@ from openmessaging.model.arguments.other_words import SCHEMES, advice
 from openmessaging.model.arguments.url_options import merged, options_of
 from openmessaging.model.destination import check_namespace
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, bad_url, error
+from openmessaging.model.passwords import hide_password as hide_password
+from openmessaging.model.passwords import revealed
 from openmessaging.model.timing import FOREVER
 
 DEFAULT_PORT = 80
@@ -67,6 +69,7 @@ _RABBITMQ = re.compile(r"(amqps?|pyamqp|librabbitmq|rabbitmq)://(?:([^:/@]*)(:.*
 _WITH_OPTIONS = re.compile(r"((?!(?:oms:)?(?:embedded|file|memory):)(?:oms:)?[\w+.-]{2,}://[^?]*)\?(.*)", re.IGNORECASE)
 """A server's URL and its options. A directory's name may hold a `?`."""
 _PASSWORD = re.compile(r"(?<=://)([^:/@]*):.*@")
+_CONNECTION_STRING = re.compile(r"(?:\s*\w+\s*=.*[\s;,])?(?:password|pwd)\s*=", re.IGNORECASE | re.DOTALL)
 
 
 class PathLike(Protocol):
@@ -114,7 +117,8 @@ class AccessPoint(msgspec.Struct, frozen=True):
         """The caller's attributes, overwritten by those the URL sets: ACCESS_POINTS, REGION, ACCOUNT_ID, options.
 
         What the URL does not say stays the caller's or absent. DRIVER_IMPL is the caller's if given. ACCOUNT_KEY is
-        `account_key`, or else the caller's. A timedelta becomes a number in its attribute's unit.
+        `account_key`, or else the caller's. A timedelta becomes a number in its attribute's unit, and a wrapped
+        secret, such as a `SecretStr`, its content.
         """
         hosts = ",".join(_written(host, port) for host, port in self.hosts)
         said = {"ACCESS_POINTS": hosts or self.path, "REGION": self.region, "ACCOUNT_ID": self.account_id}
@@ -127,6 +131,12 @@ class AccessPoint(msgspec.Struct, frozen=True):
 
 
 def _attribute(name: str, value: object) -> object:
+    if name == "ACCOUNT_KEY":  # It stays wrapped until a connection needs it.
+        return value
+
+    value = revealed(value)
+    if type(value) is dict:
+        return {key: revealed(each) for key, each in value.items()}
     if isinstance(value, timedelta):
         in_ms = name == "OPERATION_TIMEOUT" or name.endswith(("_ms", ".ms"))
         return round(value / timedelta(milliseconds=1)) if in_ms else value.total_seconds()
@@ -142,6 +152,23 @@ def resolve(where: str | PathLike) -> AccessPoint:
         return parse(f"oms:embedded://{where.__fspath__()}")
     if not isinstance(where, str) or not where.strip():
         return parse(where)
+    return _parse_without_leaks(_resolve_with_options, where)
+
+
+def _parse_without_leaks(parser: Callable[[str], AccessPoint], text: str) -> AccessPoint:
+    """Call a parser. Its errors quote parts of the text, so they are made from a copy without the password."""
+    try:
+        return parser(text)
+    except OMSRuntimeException:
+        hidden = hide_password(text)
+        if hidden == text:
+            raise
+
+    parser(hidden)
+    raise bad_url(hidden, "the hidden part is invalid", next_step="Give a password as the attribute ACCOUNT_KEY")
+
+
+def _resolve_with_options(where: str) -> AccessPoint:
     server = _WITH_OPTIONS.fullmatch(where)
     if server is None or _PASSWORD.search(where):
         return _resolve(where)
@@ -221,6 +248,9 @@ def _expand(text: str) -> str:
         return f"{text}/{DEFAULT_REGION}"
     scheme, shown = _SCHEME.match(text), hide_password(text)
     if scheme is None:
+        if _CONNECTION_STRING.match(text):  # As a directory's name, its password would be in every log.
+            step = "Write it as a URL, such as `postgresql://user@host/database`, or begin a directory with `./`"
+            raise bad_url(shown, "it is a connection string with a password", next_step=step)
         if "://" in text or (text.partition("//")[0] in (*DEFAULT_PORTS, "http") and "//" in text):
             raise _illegal(shown, "it is neither a directory nor a URL", example="kafka://localhost")
         return f"oms:embedded://{text}"
@@ -245,11 +275,6 @@ def _expand(text: str) -> str:
     return f"oms:{driver}://{hosts}/{path or DEFAULT_REGION}"
 
 
-def hide_password(text: str) -> str:
-    """A URL, even a malformed one, with `***` for what may be its password."""
-    return re.sub(r"(?i)(?<=password=).*", "***", re.sub(r"(?s)(/[^:/]*:)(?!//).*@", r"\1***@", text))
-
-
 def _refuse_password(url: str) -> None:
     """URLs appear in logs, errors and documents, so they hold no secret."""
     if _PASSWORD.search(url):
@@ -263,11 +288,18 @@ def parse(url: str) -> AccessPoint:
 
     Raises OMSRuntimeException 10001 saying what is wrong, with a right example.
     """
-    if not isinstance(url, str) or any(mark < " " or mark == "\x7f" for mark in url):
-        if isinstance(url, str) and url.startswith("oms:embedded://"):
+    if not isinstance(url, str):  # Its repr may show a password.
+        step = "Give a string; for a settings object, that is str(url) or url.get_secret_value()"
+        raise _illegal(type(url).__name__, "it is not a text", step=step)
+    return _parse_without_leaks(_parse_standard, url)
+
+
+def _parse_standard(url: str) -> AccessPoint:
+    if any(mark < " " or mark == "\x7f" for mark in url):
+        if url.startswith("oms:embedded://"):
             step = "Write the path with `/`: in strings of Python and TOML, a backslash begins an escape such as `\\t`"
             raise _illegal(repr(url), "the path holds control characters", step=step, example=EMBEDDED_EXAMPLE)
-        raise _illegal(repr(url), "it is not a text, or holds control characters")
+        raise _illegal(repr(url), "it holds control characters")
     if not url.startswith("oms:"):
         raise _illegal(
             url,

@@ -17,6 +17,7 @@ from typing import Any
 
 from openmessaging.model.access_point import is_loopback
 from openmessaging.model.errors import bad_argument
+from openmessaging.model.passwords import revealed
 from openmessaging.transport.reloading import ReloadingContext
 
 _FILES = ("TLS_AUTHORITY", "TLS_CERTIFICATE", "TLS_KEY")
@@ -26,9 +27,12 @@ ATTRIBUTES = ("ACCOUNT_KEY", "TLS", *_FILES, "ALLOW_CLEARTEXT")
 def key_of(attributes: Mapping[str, Any]) -> Callable[[], str]:
     """Return a function that gives the account's key, or an empty string. Call it for each connection."""
     given = attributes.get("ACCOUNT_KEY") or ""
-    if callable(given):
-        return lambda: str(given())
-    return lambda: str(given)
+
+    def key() -> str:
+        value = revealed(given() if callable(given) else given)
+        return value.decode() if isinstance(value, bytes) else str(value)
+
+    return key
 
 
 def bearer(token: str) -> str:

@@ -7,6 +7,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from openmessaging.app.jobs.format import job_id_of
+from openmessaging.app.jobs.masking import without_secrets
 from openmessaging.app.jobs.state import PROGRESS, written
 from openmessaging.model.message import Message, Record, body_too_large
 from openmessaging.runtime.listener import ListenerContext
@@ -37,11 +38,11 @@ class JobContext:
 
     def progress(self, value: Any) -> None:
         """Set `Job.progress` to a value for JSON, such as `0.5` or `{"rows": 120}`. It does not wait, and may be called
-        in a tight loop: the newest value is stored a few times a second.
+        in a tight loop: the newest value is stored a few times a second. Secrets in it are masked.
 
         Raises TypeError for another value, OMSMessageFormatException 1413 for one over 64 KiB.
         """
-        how, body = written(PROGRESS, value)
+        how, body = written(PROGRESS, without_secrets(value))
         if len(body) > MAX_PROGRESS_BYTES:
             raise body_too_large(len(body), MAX_PROGRESS_BYTES)
         self._report(how, body)

@@ -11,7 +11,8 @@ from msgspec.structs import replace
 from openmessaging.app.jobs import values
 from openmessaging.app.jobs.format import read_call, task_of
 from openmessaging.app.jobs.index import stored_ms
-from openmessaging.app.jobs.state import LOST, Attempt, Job, JobState, report_of
+from openmessaging.app.jobs.masking import read_masked
+from openmessaging.app.jobs.state import LOST, Attempt, Job, JobState, report_of, with_masks
 from openmessaging.model.message import Message
 
 
@@ -60,6 +61,13 @@ def _with_call(job: Job[Any], body: bytes) -> Job[Any]:
     try:
         call = read_call(body or b"{}")
         kwargs = {name: values.read(each) for name, each in call.kwargs.items()}
-        return replace(job, args=tuple(map(values.read, call.args)), kwargs=kwargs, due_at=time_of(call.due_ms))
+        job = replace(job, args=tuple(map(values.read, call.args)), kwargs=kwargs, due_at=time_of(call.due_ms))
     except ValueError:  # the job's error says so
         return job
+
+    if not call.secret_args and not call.secret_kwargs:
+        return job
+
+    args = tuple(read_masked(data, call.secret_args.get(index, [])) for index, data in enumerate(call.args))
+    kwargs = {name: read_masked(data, call.secret_kwargs.get(name, [])) for name, data in call.kwargs.items()}
+    return with_masks(job, args=args, kwargs=kwargs)

@@ -23,6 +23,8 @@ JOIN = "oms.join"
 """The task of a message that is no job, but asks a worker whether a group is complete."""
 DEFAULT_QUEUE = "tasks"
 """The queue of a task that declares none."""
+SecretPaths = list[list[str | int]]
+"""Where the JSON of a value has secrets, as the names and indexes that lead to each. An empty path is all of it."""
 
 
 class Routing(StrEnum):
@@ -57,6 +59,9 @@ class Call(msgspec.Struct, frozen=True, omit_defaults=True):
     version: int = 1
     """Of the format. A worker leaves a call of a later one to another."""
     routing: Routing = Routing.CHOSEN
+    secret_args: dict[int, SecretPaths] = {}
+    """The secrets in `args`, by position. An empty list says that an argument was searched and has none."""
+    secret_kwargs: dict[str, SecretPaths] = {}
 
 
 class Run(msgspec.Struct, frozen=True, omit_defaults=True, tag="run", tag_field="step"):

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from openmessaging.app.jobs.details import with_message, with_records
 from openmessaging.app.jobs.format import job_id_of, read_call, task_of
 from openmessaging.app.jobs.index import Index, stored_ms
+from openmessaging.app.jobs.masking import read_masked
 from openmessaging.app.jobs.notes import Notes, waiting_key
 from openmessaging.app.jobs.queues import STATES, Cancellations, outline, record
 from openmessaging.app.jobs.state import (
@@ -33,6 +34,7 @@ from openmessaging.app.jobs.state import (
     redrives_of,
     report_of,
     value_of,
+    with_masks,
 )
 from openmessaging.model import dead_letter
 from openmessaging.model.errors import (
@@ -107,7 +109,11 @@ class GroupJobs:
         if entry.state is JobState.DONE:
             if lapsed:
                 return unknown
-            return Job(job_id, entry.state, entry.attempt, result=value_of(self._codec, report.body, stored.data, kind))
+            result = value_of(self._codec, report.body, stored.data, kind)
+            done = Job(job_id, entry.state, entry.attempt, result=result)
+            if report.secrets:
+                return with_masks(done, result=read_masked(stored.data, report.secrets))
+            return done
         if entry.state is JobState.CANCELLED or (entry.cancelling and lapsed):
             if lapsed and not entry.cancelling:
                 return await self._waiting(job_id, 0, only_cancelled=True) or unknown

@@ -65,7 +65,7 @@ def reader(kind: Any) -> Callable[[Any], Any]:
         _restore(data, made)
         return made
 
-    return read
+    return pydantic_types.hiding_input(read, kind)
 
 
 def _completed(dumped: Any, source: Any) -> Any:

@@ -7,11 +7,11 @@ from enum import StrEnum
 from typing import Any, Generic, TypeVar
 
 import msgspec
-from msgspec.structs import astuple, replace
+from msgspec.structs import asdict, astuple, replace
 
 from openmessaging.app.jobs import values
 from openmessaging.app.jobs.annotations import converter
-from openmessaging.app.jobs.format import REQUEUES
+from openmessaging.app.jobs.format import REQUEUES, SecretPaths
 from openmessaging.model.dead_letter import REDRIVES
 from openmessaging.model.formats.codec import Codec, JsonCodec, decoder, encode
 from openmessaging.model.message import Message
@@ -107,6 +107,30 @@ class Job(msgspec.Struct, Generic[T], frozen=True):
         return self.state in ENDED
 
 
+class _JobWithSecrets(Job[Any], frozen=True):
+    """A job whose arguments or result hold secrets. Programs get the values, and its `repr` has masks."""
+
+    masks: dict[str, Any] = {}
+    """What is shown in place of a field, by its name."""
+
+    def __repr__(self) -> str:
+        return repr(masked(self))
+
+
+def with_masks(job: Job[Any], **masks: Any) -> Job[Any]:
+    """Return a job for which `masked` shows these values in place of its fields."""
+    fields = asdict(job)
+    fields["masks"] = {**fields.get("masks", {}), **masks}
+    return _JobWithSecrets(**fields)
+
+
+def masked(job: Job[Any]) -> Job[Any]:
+    """Return a job for display, without its secrets."""
+    fields = asdict(job)
+    fields.update(fields.pop("masks", {}))
+    return Job(**fields)
+
+
 class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     """One change of a job's state. The body of its message is the call, the progress, the result or the traceback."""
 
@@ -132,6 +156,8 @@ class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     """Set if the body is a traceback."""
     moved_to: str | None = None
     """The full name of the queue to which a worker has moved the job."""
+    secrets: SecretPaths = []
+    """Those of the result."""
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):

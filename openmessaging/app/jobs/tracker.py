@@ -13,10 +13,12 @@ from typing import TYPE_CHECKING, Any
 
 from openmessaging.app.jobs.context import ATTRIBUTE, JobContext
 from openmessaging.app.jobs.format import job_id_of, task_of
+from openmessaging.app.jobs.masking import WHOLE_VALUE
 from openmessaging.app.jobs.queues import Cancellations, outlast, record
 from openmessaging.app.jobs.state import JobState, Report, redrives_of, written
 from openmessaging.app.run.results import is_pending, is_to_send, replies_of, send_and_ack, send_in_order
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.formats.secrets import names_secret, secrets_in
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Backoff, Capability, Driver
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage
@@ -69,6 +71,7 @@ class Tracker(ConsumerInterceptor):
         call: Callable[[Any, ListenerContext], Awaitable[Any]],
     ) -> None:
         self._listener = listener
+        self._returns_secrets = names_secret(listener.signature.result)
         self._queue = queue
         self._stem = f"{queue}.{listener.group}"
         self._driver = driver
@@ -93,7 +96,7 @@ class Tracker(ConsumerInterceptor):
 
     async def _begin(self, messages: Sequence[ReceivedMessage]) -> None:
         # In this order, either the one who cancels sees that the job runs, or the worker sees that it is cancelled.
-        call = messages[0].data if self._listener.has_tasks else b""
+        call = self._recorded_call(messages[0])
         await self._send(self._records(messages, JobState.RUNNING, "", call, worker=self._worker))
         await self._cancellations.refresh()
 
@@ -155,7 +158,9 @@ class Tracker(ConsumerInterceptor):
                 records += self._records([each], JobState.RETRYING)
                 continue
             try:
-                records += self._records([each], JobState.DONE, *written(listener.codec, results[each]))
+                how, body = written(listener.codec, results[each])
+                is_secret = self._returns_secrets or secrets_in(results[each])
+                records += self._records([each], JobState.DONE, how, body, secrets=WHOLE_VALUE if is_secret else [])
             except Exception as failure:  # another attempt would repeat the work, and end the same way
                 raise Refusal(f"the result of {listener.name} cannot be kept: {reason_of(failure)}") from failure
         replies = replies_of(listener, self._producer, messages, result)
@@ -181,6 +186,10 @@ class Tracker(ConsumerInterceptor):
     async def _after_cancelling(self, messages: Sequence[ReceivedMessage]) -> list[Message]:  # noqa: ARG002
         """What else is stored with the end of cancelled jobs."""
         return []
+
+    def _recorded_call(self, message: Message) -> bytes:  # noqa: ARG002
+        """The body of the record that begins an attempt."""
+        return b""
 
     def _kept_for(self, message: Message) -> float | None:  # noqa: ARG002
         """The seconds for which a job's result is kept; None if it gets no records."""

@@ -6,10 +6,12 @@ import asyncio
 from functools import partial
 from typing import Any
 
+import msgspec
+
 from openmessaging.app.declare.callee import Handler, Watch
 from openmessaging.app.declare.declared import Declared
 from openmessaging.app.jobs.context import current, job_context
-from openmessaging.app.jobs.format import read_call
+from openmessaging.app.jobs.format import SecretPaths, read_call
 from openmessaging.app.run.handler import checked_result, in_middleware, with_rules
 from openmessaging.app.run.injection import call_in_thread, waits
 from openmessaging.app.tasks.definition import Definition
@@ -59,11 +61,24 @@ def arguments_of(task: Definition, body: bytes) -> Arguments:
 
 
 def written_result(task: Definition, result: Any) -> bytes:
-    """Encode a result, if it is kept. Raises Refusal, since another attempt would repeat the work and end the same."""
+    """Encode a result for `split_result`, if it is kept.
+
+    Raises Refusal, since another attempt would repeat the work and end the same.
+    """
     if checked_result(task, result) is None or task.options.keep_results is None:
         return b"null"
     try:
-        return task.parameters.write_result(result)
+        data = task.parameters.write_result(result)
     except TypeError as failure:
         step = "Return something else, or give the task keep_results=None"
         raise Refusal(f"the result of {task.name} cannot be kept: {failure}. {step}") from failure
+
+    if secrets := task.parameters.result_secrets(result, data):
+        return data + b"\n" + msgspec.json.encode(secrets)
+    return data
+
+
+def split_result(written: bytes) -> tuple[bytes, SecretPaths]:
+    """Return the JSON of a result, which is one line, and the paths of its secrets, which may follow on a second."""
+    data, _, secrets = written.partition(b"\n")
+    return data, msgspec.json.decode(secrets or b"[]")

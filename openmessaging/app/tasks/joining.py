@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 
 from openmessaging.app.jobs.format import GROUP
+from openmessaging.app.jobs.masking import limited
 from openmessaging.app.jobs.notes import Notes
 from openmessaging.app.jobs.state import JobState
 from openmessaging.app.tasks.outgoing import Ending, Outgoing, Plan
@@ -70,7 +71,9 @@ class Joiner:
         elif len(endings) < plan.members:
             ending = Ending(JobState.FAILED, job_id=group_id, error="the notes with its results were removed")
         else:
-            ending = Ending(JobState.DONE, msgspec.Raw(msgspec.json.encode([each.result for each in endings])))
+            results = msgspec.json.encode([each.result for each in endings])
+            secrets = limited([[index, *path] for index, each in enumerate(endings) for path in each.secrets])
+            ending = Ending(JobState.DONE, msgspec.Raw(results), secrets=secrets)
         try:
             return await self._follow(group_id, plan, ending)
         except OMSMessageFormatException as failure:

@@ -3,14 +3,27 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 
 import msgspec
 from msgspec.structs import replace
 
 from openmessaging.app.jobs import values
 from openmessaging.app.jobs.calls import jobs_of
-from openmessaging.app.jobs.format import GROUP, JOB_ID, JOIN, TASK, Call, Group, Join, Routing, Run, Steps, job_id_of
+from openmessaging.app.jobs.format import (
+    GROUP,
+    JOB_ID,
+    JOIN,
+    TASK,
+    Call,
+    Group,
+    Join,
+    Routing,
+    Run,
+    SecretPaths,
+    Steps,
+    job_id_of,
+)
 from openmessaging.app.jobs.group import GroupJobs, now_ms
 from openmessaging.app.jobs.notes import waiting_key
 from openmessaging.app.jobs.queues import record
@@ -34,6 +47,8 @@ class Ending(msgspec.Struct, frozen=True, omit_defaults=True):
     job_id: str = ""
     """The job that has failed or was cancelled."""
     error: str = ""
+    secrets: SecretPaths = []
+    """Those of the result."""
 
 
 class Plan(msgspec.Struct, frozen=True):
@@ -102,15 +117,13 @@ class Outgoing:
                 await self._join(step, ending)
             elif isinstance(step, Run) and step.on_failure:
                 if ending.state is JobState.FAILED:
-                    await self._run(
-                        step, [msgspec.Raw(values.write(each)) for each in (ending.job_id, ending.error)], []
-                    )
+                    await self._run(step, ending, [])
             elif ending.state is not JobState.DONE:
                 for each in jobs_in([step]):
                     await self.end(each.queue, each.id, each.task if isinstance(each, Run) else GROUP, ending)
             else:
                 rest = steps[at + 1 :]
-                await (self._run(step, [ending.result], rest) if isinstance(step, Run) else self._group(step, rest))
+                await (self._run(step, ending, rest) if isinstance(step, Run) else self._group(step, rest))
                 return
 
     async def end(self, queue: str, job_id: str, task: str, ending: Ending) -> None:
@@ -118,7 +131,7 @@ class Outgoing:
         jobs, producer = await self.jobs_of(queue), self.connection.producer
         report = Report(ending.state, next(iter(self.tasks.queues.values())).keep_results or 0.0, task=task)
         if ending.state is JobState.DONE:
-            report = replace(report, body=TAGGED)
+            report = replace(report, body=TAGGED, secrets=ending.secrets)
         elif ending.state is JobState.FAILED:
             report = replace(report, error=f"the step {ending.job_id} has failed: {ending.error}")
         self._jobs.append(record(producer, jobs.stem, job_id, report, bytes(ending.result) if report.body else b""))
@@ -157,10 +170,12 @@ class Outgoing:
         notes = (await self.jobs_of(queue)).notes
         self._notes.append(await notes.message(self.connection.producer, key, _encode(body), task))
 
-    async def _run(self, step: Run, ahead: Sequence[msgspec.Raw], then: Steps) -> None:
+    async def _run(self, step: Run, previous: Ending, then: Steps) -> None:
         call, now = step.call, now_ms()
+        if step.takes_result:
+            call = _with_outcome(call, previous)
         if step.takes_result or then:
-            call = replace(call, args=[*ahead, *call.args] if step.takes_result else call.args, then=then)
+            call = replace(call, then=then)
         if step.delay:
             call = replace(call, due_ms=now + round(step.delay * 1000))
         delay_ms = call.due_ms - now if call.due_ms > now else None
@@ -201,6 +216,18 @@ class Outgoing:
         if priority is not None:
             message.set_header("priority", priority)
         self._jobs.append(message)
+
+
+def _with_outcome(call: Call, previous: Ending) -> Call:
+    """Put the previous step's result before a call's arguments, or its id and error if it has failed."""
+    leading = [previous.result]
+    if previous.state is JobState.FAILED:
+        leading = [msgspec.Raw(values.write(each)) for each in (previous.job_id, previous.error)]
+
+    secret_args = {index + len(leading): paths for index, paths in call.secret_args.items()}
+    if previous.secrets:
+        secret_args[0] = previous.secrets
+    return replace(call, args=[*leading, *call.args], secret_args=secret_args)
 
 
 def jobs_in(steps: Steps) -> Iterator[Run | Group]:

@@ -11,15 +11,17 @@ from enum import Enum
 from functools import cached_property, lru_cache, partial
 from typing import Any, NamedTuple
 
-from msgspec import Raw
+from msgspec import Raw, json
 
 from openmessaging.app.declare.signature import bad, marker, name_of, without_none
 from openmessaging.app.jobs import models, values
 from openmessaging.app.jobs.annotations import LAZILY, Convert, converter, resolved
 from openmessaging.app.jobs.context import JobContext
-from openmessaging.app.jobs.format import Call
+from openmessaging.app.jobs.format import Call, SecretPaths, read_call
+from openmessaging.app.jobs.masking import WHOLE_VALUE, find_secrets
 from openmessaging.model.arguments.conversion import with_article
 from openmessaging.model.formats.pydantic_types import is_pydantic
+from openmessaging.model.formats.secrets import names_secret
 from openmessaging.runtime.listener import ListenerContext, function_of
 
 
@@ -53,11 +55,40 @@ class Parameters:
         typed = [each.replace(annotation=self._resolved(each.annotation)) for each in written.parameters.values()]
         return written.replace(parameters=typed, return_annotation=self._resolved(written.return_annotation))
 
-    def write(self, args: Sequence[Any], kwargs: Mapping[str, Any], ahead: int = 0) -> tuple[list[Raw], dict[str, Raw]]:
+    def write(self, args: Sequence[Any], kwargs: Mapping[str, Any], ahead: int = 0) -> Call:
         """Encode the arguments that follow `ahead` others. Raises TypeError for what would not arrive as it is."""
         names = self._places(ahead + len(args), *kwargs)[ahead:]
-        written = list(map(self._write, names, (*args, *kwargs.values())))
-        return written[: len(args)], dict(zip(kwargs, written[len(args) :], strict=True))
+        call = Call()
+
+        for index, (name, value) in enumerate(zip(names, args, strict=False)):
+            data, secrets = self._write(name, value)
+            call.args.append(data)
+            if secrets or name in self._secret_names:
+                call.secret_args[index] = secrets
+
+        for name, (keyword, value) in zip(names[len(args) :], kwargs.items(), strict=True):
+            call.kwargs[keyword], secrets = self._write(name, value)
+            if secrets or name in self._secret_names:
+                call.secret_kwargs[keyword] = secrets
+        return call
+
+    def mark_secrets(self, body: bytes) -> bytes:
+        """Mark the arguments of a call whose annotations name secrets, unless its sender has searched them."""
+        if not self._secret_names:
+            return body
+
+        call = read_call(body or b"{}")
+        places: list[int | str] = [*range(len(call.args)), *call.kwargs]
+        with suppress(TypeError):  # If the arguments do not fit, any of them may be the secret.
+            names = self._places(len(call.args), *call.kwargs)
+            places = [place for place, name in zip(places, names, strict=True) if name in self._secret_names]
+
+        for place in places:
+            if isinstance(place, int):
+                call.secret_args.setdefault(place, WHOLE_VALUE)
+            else:
+                call.secret_kwargs.setdefault(place, WHOLE_VALUE)
+        return json.encode(call)
 
     def read(self, call: Call) -> Arguments:
         """Decode arguments. Raises TypeError if they do not fit the parameters, ValueError for a wrong value."""
@@ -92,6 +123,13 @@ class Parameters:
                     raise TypeError(change)
         return data
 
+    def result_secrets(self, value: Any, data: bytes) -> SecretPaths:
+        """Return where `data`, an encoded result, has secrets. The annotation may make one of a plain string."""
+        if "return" in self._secret_names:
+            with suppress(ValueError):
+                value = [value, self.result(values.read(data))]
+        return find_secrets(value, data)
+
     def _bind(self, count: int, *keywords: str) -> list[str]:
         """The parameter of each argument. Raises TypeError."""
         try:
@@ -103,7 +141,7 @@ class Parameters:
             names |= dict.fromkeys(at.values() if isinstance(at, dict) else at if isinstance(at, tuple) else [at], name)
         return [names[at] for at in range(len(names))]
 
-    def _write(self, name: str, value: Any) -> Raw:
+    def _write(self, name: str, value: Any) -> tuple[Raw, SecretPaths]:
         try:
             data = values.write(value)
         except TypeError as cause:
@@ -114,7 +152,9 @@ class Parameters:
             raise TypeError(str(cause)) from None
         if change := _change(value, arrived):
             raise TypeError(f"{self._place(name)}: {change}. Name its class in the annotation, or convert it")
-        return Raw(data)
+
+        # The annotation may make a secret of a plain string, or the reverse.
+        return Raw(data), find_secrets([value, arrived], data)
 
     def _read(self, name: str, data: bytes | Raw) -> Any:
         try:
@@ -130,10 +170,18 @@ class Parameters:
 
     @cached_property
     def _converters(self) -> dict[str, Convert]:
+        return {name: converter(annotation) for name, annotation in self._annotations.items()}
+
+    @cached_property
+    def _secret_names(self) -> set[str]:
+        return {name for name, annotation in self._annotations.items() if names_secret(annotation)}
+
+    @cached_property
+    def _annotations(self) -> dict[str, Any]:
         """Made at the first use, when the classes that follow the function in its file exist too."""
         annotations = {name: each.annotation for name, each in self._signature.parameters.items()}
         annotations["return"] = self._signature.return_annotation
-        return {name: converter(self._resolved(each)) for name, each in annotations.items()}
+        return {name: self._resolved(each) for name, each in annotations.items()}
 
     def _resolved(self, annotation: Any) -> Any:
         module = getattr(function_of(inspect.unwrap(self._function)), "__globals__", {})

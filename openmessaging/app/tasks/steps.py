@@ -45,8 +45,7 @@ class Invocation(NamedTuple):
     """A task with its written arguments."""
 
     task: Task[..., Any]
-    args: list[msgspec.Raw]
-    kwargs: dict[str, msgspec.Raw]
+    arguments: Call
     takes_result: bool = False
     on_failure: bool = False
 
@@ -54,7 +53,13 @@ class Invocation(NamedTuple):
         """The body of its message. It has retries and a time limit only if the send chose them."""
         options, own = self.task._options, self.task._using
         limit = options.max_processing or 0.0 if "max_processing" in own else None
-        return Call(self.args, self.kwargs, own.get("retry"), limit, options.deliver_at or 0, options.ttl)
+        return msgspec.structs.replace(
+            self.arguments,
+            retry=own.get("retry"),
+            max_processing=limit,
+            due_ms=options.deliver_at or 0,
+            ttl=options.ttl,
+        )
 
 
 @explains_attributes("step")
@@ -232,8 +237,8 @@ def _parts_of(
         return given._parts
     if not hasattr(given, "_parameters"):
         raise TypeError(f"{shown(given)} cannot follow. Give a task and its further arguments, or task.step(…) alone")
-    by_place, by_name = given._parameters.write(args, kwargs, ahead)
-    return (Invocation(given, by_place, by_name, takes_result=True),)
+    arguments = given._parameters.write(args, kwargs, ahead)
+    return (Invocation(given, arguments, takes_result=True),)
 
 
 def _check_as_step(task: Task[..., Any], first: Task[..., Any], *, may_be_unique: bool) -> None:

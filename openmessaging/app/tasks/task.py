@@ -75,7 +75,7 @@ class Task(Generic[P, R_co]):
     def step(self, /, *args: P.args, **kwargs: P.kwargs) -> Step[R_co]: ...
     def step(self, /, *args: P.args, **kwargs: P.kwargs) -> Step[Any]:
         """Make a call without enqueuing it, for `Step.then`, `group` or `App.schedule`. Raises as `enqueue`."""
-        return step_of(Invocation(self, *self._parameters.write(args, kwargs)))
+        return step_of(Invocation(self, self._parameters.write(args, kwargs)))
 
     def using(self, **options: Unpack[SendOptions]) -> Self:
         """Return this task with other options for its sends: `welcome.using(delay=60).enqueue(7)`.

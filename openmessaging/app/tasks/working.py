@@ -33,6 +33,7 @@ from openmessaging.app.jobs.state import EXPIRED, LOST, TAGGED, JobState
 from openmessaging.app.jobs.tracker import Tracker, reason_of
 from openmessaging.app.run.results import is_pending
 from openmessaging.app.sender import Connection
+from openmessaging.app.tasks.calling import split_result
 from openmessaging.app.tasks.definition import Definition, Tasks
 from openmessaging.app.tasks.joining import Joiner
 from openmessaging.app.tasks.options import retry_of
@@ -209,9 +210,10 @@ class TaskWorker(Tracker):
 
     async def _finish(self, messages: list[ReceivedMessage], context: ListenerContext, result: bytes) -> None:
         name, call = _read(messages[0])
+        result, secrets = split_result(result)
         try:
-            records = self._records(messages, JobState.DONE, TAGGED, result)
-            following = await self._after(call, Ending(JobState.DONE, msgspec.Raw(result)))
+            records = self._records(messages, JobState.DONE, TAGGED, result, secrets=secrets)
+            following = await self._after(call, Ending(JobState.DONE, msgspec.Raw(result), secrets=secrets))
             if records or following:
                 await self._commit(messages, context, following, records)
         except OMSRuntimeException as failure:
@@ -249,6 +251,9 @@ class TaskWorker(Tracker):
         await out.follow(call.then, ending)
         await out.delete(self._queue, call.notes)
         return out.messages
+
+    def _recorded_call(self, message: Message) -> bytes:
+        return self._tasks[task_of(message) or ""].parameters.mark_secrets(message.data)
 
     def _kept_for(self, message: Message) -> float | None:
         task = self._tasks.get(name := task_of(message) or "")

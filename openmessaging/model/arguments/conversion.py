@@ -38,6 +38,7 @@ import msgspec
 from openmessaging.model.arguments.other_words import check_keywords
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.model.keys import key_of_bytes
+from openmessaging.model.passwords import hide_password
 
 T = TypeVar("T")
 
@@ -48,8 +49,10 @@ _TRUTH = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("false
 
 
 def shown(value: object) -> str:
-    """A value for an error text, cut to a readable length."""
+    """A value for an error text, without passwords and cut to a readable length."""
     text = repr(value)
+    if "://" in text or "password" in text.lower():
+        text = hide_password(text)
     return text if len(text) <= 80 else f"{text[:77]}..."
 
 
@@ -197,7 +200,8 @@ class _Rule(msgspec.Struct, frozen=True):
     def refusal(self, value: object, name: str) -> OMSRuntimeException:
         step = self.next_step.format(name) or f"Give that, not {type(value).__name__}"
         field = name.rpartition(".")[2]
-        return bad_argument(f"{name}: {shown(value)} is not {self.wanted}", next_step=step, field=field)
+        given = with_article(type(value)) if name == "attributes" else shown(value)  # These hold the credentials.
+        return bad_argument(f"{name}: {given} is not {self.wanted}", next_step=step, field=field)
 
 
 _UNCHECKED = _Rule(lambda value, _: value, "a value")

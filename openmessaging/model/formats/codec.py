@@ -16,7 +16,7 @@ import msgspec
 
 from openmessaging.model.arguments.conversion import with_article
 from openmessaging.model.formats.dataclass_defaults import completing, parts_of
-from openmessaging.model.formats.pydantic_types import adapter, inline_schema, reader, written
+from openmessaging.model.formats.pydantic_types import adapter, hiding_input, inline_schema, reader, written
 from openmessaging.model.formats.pydantic_types import is_pydantic as is_pydantic
 
 Decode = Callable[[bytes], Any]
@@ -60,7 +60,8 @@ class JsonCodec:
     def decoder(self, kind: Any) -> Decode:
         """See `Codec.decoder`."""
         if is_pydantic(kind):
-            return partial(adapter(kind).validate_json, by_name=True)  # fields with an alias are written by name
+            validate = partial(adapter(kind).validate_json, by_name=True)  # fields with an alias are written by name
+            return hiding_input(validate, kind)
         return _typed_decoder(msgspec.json.Decoder, kind)
 
 

@@ -15,10 +15,9 @@ from typing import Annotated, Any, NamedTuple, get_args, get_origin
 import msgspec
 
 from openmessaging.model.formats.nesting import objects_in
+from openmessaging.model.formats.secrets import MASK, names_secret
 from openmessaging.model.formats.times import inexact_time, is_exact_time
 
-_MASK = b"*" * 10
-"""What pydantic writes for a secret."""
 _json = msgspec.json.Encoder(enc_hook=str).encode
 
 
@@ -70,7 +69,30 @@ def reader(kind: Any) -> Callable[[Any], Any]:
             except (ValueError, TypeError):
                 raise failure from None
 
-    return read
+    return hiding_input(read, kind)
+
+
+def hiding_input(validate: Callable[[Any], Any], kind: Any) -> Callable[[Any], Any]:
+    """Keep the input out of a validator's errors if its type has secrets, which pydantic would quote in clear."""
+    if not names_secret(kind):
+        return validate
+
+    from pydantic_core import InitErrorDetails, PydanticCustomError, ValidationError
+
+    def validate_quietly(value: Any) -> Any:
+        try:
+            return validate(value)
+        except ValidationError as failure:
+            title = failure.title
+            details = [
+                InitErrorDetails(type=PydanticCustomError(each["type"], each["msg"]), loc=each["loc"], input=MASK)
+                for each in failure.errors()
+            ]
+
+        # Outside of the handler, the original error does not become this one's context.
+        raise ValidationError.from_exception_data(title, details, hide_input=True)
+
+    return validate_quietly
 
 
 def inline_schema(kind: Any) -> dict[str, Any]:
@@ -108,7 +130,7 @@ def written(value: Any) -> Any:
         _check_times(dump(**options), partial(dump, mode="json", **options))
 
     result = dump(mode="json", **options)
-    if has_secrets or _MASK in _json(result):  # a field of type Any may hold one too
+    if has_secrets or MASK.encode() in _json(result):  # a field of type Any may hold one too
         return _unmasked(result, dump(**options))
     return result
 
@@ -173,7 +195,7 @@ def _revealed(secret: Any) -> Any:
 def _unmasked(dumped: Any, source: Any) -> Any:
     """Replace the masks in a JSON dump by the secrets at the same places of a Python dump."""
     if hasattr(source, "get_secret_value"):
-        is_masked = dumped in (str(source), _MASK.decode())  # otherwise the model has a serializer of its own
+        is_masked = dumped in (str(source), MASK)  # otherwise the model has a serializer of its own
         return _revealed(source) if is_masked else dumped
     if isinstance(source, dict) and isinstance(dumped, dict) and len(source) == len(dumped):
         return dict(zip(dumped, map(_unmasked, dumped.values(), source.values()), strict=True))

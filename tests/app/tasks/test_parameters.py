@@ -17,7 +17,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from openmessaging.app.jobs import values
-from openmessaging.app.jobs.format import Call, read_call
+from openmessaging.app.jobs.format import read_call
 from openmessaging.app.tasks.parameters import Parameters
 
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -67,7 +67,7 @@ def taking(kind):
 
 
 def passed(parameters, /, *args, **kwargs):
-    return parameters.read(read_call(msgspec.json.encode(Call(*parameters.write(args, kwargs)))))
+    return parameters.read(read_call(msgspec.json.encode(parameters.write(args, kwargs))))
 
 
 SCALARS = st.one_of(

@@ -11,7 +11,7 @@ from openmessaging.app.jobs import failed, listing, values, workers
 from openmessaging.app.jobs.catalog import Catalog
 from openmessaging.app.jobs.format import DEFAULT_QUEUE, Routing
 from openmessaging.app.jobs.group import GroupJobs
-from openmessaging.app.jobs.state import Job, JobState
+from openmessaging.app.jobs.state import Job, JobState, masked
 from openmessaging.app.tasks.by_name import NEED_THE_GROUP, enqueue_by_name
 from openmessaging.endpoint.security import Action
 from openmessaging.model.errors import Code, error
@@ -119,8 +119,13 @@ async def describe(request: Request) -> Response:
         return [await _find(request, min(request.query.wait, request.app.limits.max_wait))]
 
     [(jobs, job)] = await request.app.long_poll(ended()) or [await _find(request)]
+
+    shown = masked(job)
+    if request.query.wait:  # A program that waits for the result needs its value. The dashboard never waits.
+        shown = msgspec.structs.replace(shown, result=job.result)
+
     try:
-        return respond(request, view_of(job, jobs.known_group))
+        return respond(request, view_of(shown, jobs.known_group))
     except OverflowError as cause:
         raise HttpError(
             406, Code.BAD_REQUEST, "the job has too large a number for MessagePack", next_step="Accept JSON"
@@ -221,7 +226,8 @@ ROUTES: list[Route] = tagged(
     Route(
         method="GET", path=JOB, handler=describe, query=JobQuery, answer=JobView, errors=(1404, 1405),
         summary="Get a job, or wait for its result",
-        description="A job that has not ended after `wait` is returned as it is.",
+        description="A job that has not ended after `wait` is returned as it is. Secrets are masked, except in the "
+        "result if `wait` is more than 0.",
     ),
     Route(
         method="POST", path=f"{JOB}/cancel", handler=cancel, query=JobPlace, status=204, errors=(1404, 1405, 409),

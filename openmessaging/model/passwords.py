@@ -1,0 +1,28 @@
+"""Keeps passwords out of the texts that errors and logs show."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+_AFTER_USER = re.compile(r"(/[^:/]*:|^[^:/]*:(?![^@]*/))(?!//|\d+,\w+://).*@", re.DOTALL)
+"""From the colon after a user to the last `@`. A port that another URL follows is not a password."""
+_SECRET_OPTION = re.compile(r"((?:password|pwd|secret|token|(?:account|access|api)_?key)\s*=).*", re.I | re.DOTALL)
+
+
+def hide_password(text: str) -> str:
+    """Return a URL or connection string, even a malformed one, with `***` for what may be its password."""
+    option = _SECRET_OPTION.search(text)
+    login = _AFTER_USER.search(text)
+    if option and login and login.end(1) <= option.start() < login.end():
+        # The `@` may end a password or be part of the option's value, so both are hidden.
+        return f"{text[: login.end(1)]}***"
+
+    return _AFTER_USER.sub(r"\1***@", _SECRET_OPTION.sub(r"\1***", text))
+
+
+def revealed(value: Any) -> Any:
+    """Return the content of a wrapped secret, such as pydantic's `SecretStr`, and any other value as it is."""
+    if hasattr(type(value), "get_secret_value"):
+        return value.get_secret_value()
+    return value
