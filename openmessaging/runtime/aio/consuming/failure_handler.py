@@ -53,6 +53,11 @@ class FailureHandler:
         self._dead_letters = queue_of(queue, group)
         self._limiter = LogLimiter(intervals.log_summary)
 
+    @property
+    def max_delivery(self) -> int:
+        """The number of deliveries that a message gets, as far as it is known."""
+        return self._max_delivery
+
     async def fail(self, messages: Sequence[ReceivedMessage], failure: BaseException, call: Call | None = None) -> None:
         """Settle the messages of a failed listener call and log the exception."""
         count = messages[0].delivery_count or 1

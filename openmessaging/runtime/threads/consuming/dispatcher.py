@@ -4,6 +4,9 @@
 Fetched messages wait in worker queues: one per partition with one worker each, which keeps order, or a single one
 shared by `concurrency` workers. Leases are renewed while messages wait or run; suspend and stop release waiting ones.
 
+A batch is filled with what has been fetched, however it was sent, and never waits for more. Its messages have the same
+partition and delivery count, but may be under several leases.
+
 A call that exceeds its time limit is cancelled. If it does not end, it is abandoned and its worker replaced.
 
 If the consumer shares slots with others, each worker holds one.
@@ -17,6 +20,7 @@ from collections import deque
 from collections.abc import Callable, Container, Sequence
 from contextvars import ContextVar
 from functools import partial
+from itertools import islice
 from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any
@@ -36,7 +40,7 @@ from openmessaging.runtime.interceptor import (
     run_post,
     run_pre,
 )
-from openmessaging.runtime.lease import DeliveryOrigin, Lease, leased, offsets_of
+from openmessaging.runtime.lease import Lease, leased, offsets_of
 from openmessaging.runtime.listener import NOT_RUN, not_run
 from openmessaging.runtime.slots import Share
 from openmessaging.runtime.threads.consuming.failure_handler import LOOKUP_TIMEOUT, FailureHandler
@@ -91,6 +95,13 @@ class _WorkerQueue:
     def __init__(self) -> None:
         self.units: deque[tuple[Unit, float]] = deque()
         self.workers = 0
+
+    def last_unit(self, partition: int) -> Unit | None:
+        """The newest waiting unit of a partition, if there is one."""
+        for unit, _ in reversed(self.units):
+            if unit[0].arrival.delivery.partition == partition:
+                return unit
+        return None
 
 
 class _Worker:
@@ -227,6 +238,8 @@ class Dispatcher:
             self._alarm.ring_by(self._hand_back_at)
         ahead = self._ahead if self._looks_across else calls_ahead(self._ahead, self._concurrency, self._pace)
         room = (self._concurrency + ahead) * self._size - self._held
+        if self._size > 1 and not self._looks_across:
+            room -= self._unused_places()
         if share is not None and room > 0:
             has_enough = waiting > ahead // 2 and not self._looks_across  # a fetch costs more than a quick call
             room = 0 if has_enough else min(room, share.room(ahead, waiting) * self._size)
@@ -240,6 +253,16 @@ class Dispatcher:
             if linger is not None:
                 linger.asked = room
             self._fetch.run([(None, partial(self._subscription.fetch, room, MAX_BYTES))], wait)
+
+    def _unused_places(self) -> int:
+        """The number of messages by which the running batches are short. Fetching just that many would make the next
+        batch short too, and so on through a whole backlog."""
+        with self._mutex:
+            batches = [worker.unit for worker in self._workers if worker.unit and not worker.has_made_way]
+            for backlog in self._worker_queues.values():
+                starting = sum(worker.backlog is backlog and not worker.unit for worker in self._workers)
+                batches += [unit for unit, _ in islice(backlog.units, starting)]
+            return sum(self._size - len(batch) for batch in batches)
 
     def _hand_back(self, now: float) -> None:
         """Release the waiting messages if the first has waited too long, as when a quick listener has become slow.
@@ -278,6 +301,7 @@ class Dispatcher:
 
     def _on_fetched(self, _source: None, deliveries: list[Delivery]) -> None:
         before = None
+        fetched: list[Unit] = []
         if self._share is not None and deliveries:
             self._share.has_fetched()
         if self._linger is not None:
@@ -292,26 +316,63 @@ class Dispatcher:
                 self._to_report -= len(messages)
                 lease.per_message = True
             before = messages[0].arrival
-            self._enqueue(messages, before)
+            self._has_qos_1 |= before.at_most_once and not self._consumer.transacts
+            fetched.append(messages)
 
-    def _enqueue(self, messages: list[ReceivedMessage], arrival: DeliveryOrigin) -> None:
-        """Append the messages of one delivery to their worker queue."""
-        self._has_qos_1 |= arrival.at_most_once and not self._consumer.transacts
-        size, now = self._size, self._now()
-        if self._abandoned and any(self._abandoned.copies(message.message_id) for message in messages):
-            size = 1  # their batch hung, which is probably the fault of only one
-        units = [(messages[at : at + size], now) for at in range(0, len(messages), size)]
-        with self._mutex:
-            if self._stopping or not self._consumer.resumed.is_set() or self._abandoned.is_full():
-                back = messages
-            else:
-                back = []
-                shared = self._consumer.concurrency is not None
-                backlog = self._worker_queues.setdefault(0 if shared else arrival.delivery.partition, _WorkerQueue())
-                backlog.units.extend(units)
-                self._held += len(messages)
-                self._start_workers(backlog)
-        release(back)
+        if fetched:
+            self._enqueue(fetched)
+
+    def _enqueue(self, fetched: list[Unit]) -> None:
+        """Append the messages of each delivery to their worker queue, or release them if no call may start."""
+        now = self._now()
+        is_shared = self._consumer.concurrency is not None
+
+        with self._mutex:  # held for the whole fetch, so that no worker takes a batch that is still being filled
+            if not self._stopping and self._consumer.resumed.is_set() and not self._abandoned.is_full():
+                grown: dict[int, _WorkerQueue] = {}
+                for messages in fetched:
+                    key = 0 if is_shared else messages[0].arrival.delivery.partition
+                    if key not in grown:
+                        grown[key] = self._worker_queues.setdefault(key, _WorkerQueue())
+                    self._append(grown[key], messages, now)
+
+                for backlog in grown.values():
+                    self._start_workers(backlog)
+                return
+
+        for messages in fetched:
+            release(messages)
+
+    def _append(self, backlog: _WorkerQueue, messages: Unit, now: float) -> None:
+        """Divide the messages of one delivery into units. Called under the mutex."""
+        self._held += len(messages)
+        size = self._size
+        if size > 1 and self._has_hung(messages):
+            size = 1  # that is probably the fault of only one
+
+        if size > 1 and (batch := self._batch_to_fill(backlog, messages[0].arrival.delivery)):
+            free = size - len(batch)
+            batch.extend(messages[:free])
+            messages = messages[free:]
+
+        for at in range(0, len(messages), size):
+            backlog.units.append((messages[at : at + size], now))
+
+    def _batch_to_fill(self, backlog: _WorkerQueue, delivery: Delivery) -> Unit | None:
+        """The waiting batch that a delivery may join, if any. Called under the mutex."""
+        # A message that crashes the process would take its whole batch with it to the dead-letter queue.
+        has_failed_often = delivery.attempt > max(self._failure_handler.max_delivery // 2, 1)
+        if has_failed_often:
+            return None
+
+        batch = backlog.last_unit(delivery.partition)
+        if batch is None or batch[0].arrival.delivery.attempt != delivery.attempt or self._has_hung(batch):
+            return None
+        return batch
+
+    def _has_hung(self, messages: Unit) -> bool:
+        """Whether one of the messages is in an abandoned call that still runs."""
+        return bool(self._abandoned) and any(self._abandoned.copies(message.message_id) for message in messages)
 
     def _nack_undecodable(self, lease: Lease, delivery: Delivery, failure: Exception) -> None:
         """Nack an undecodable delivery. It may have been damaged in transit, so it is retried after the back-off."""
@@ -389,9 +450,12 @@ class Dispatcher:
             worker.since = now
         if done or share is not None:
             self._room.set()
-        last = unit[-1]
-        if not last.lease.per_message:
-            last.lease.begin(last.leased_offset + 1)
+        if len(unit) > 1:
+            for lease, offsets in by_lease(unit):
+                if not lease.per_message:
+                    lease.begin(offsets[-1] + 1)
+        elif not (lease := unit[0].lease).per_message:
+            lease.begin(unit[0].leased_offset + 1)
         return unit
 
     def _make_way(self, worker: _Worker) -> None:
@@ -433,7 +497,7 @@ class Dispatcher:
         contexts: list[InterceptContext] = []
         interceptors = self._consumer.interceptors()
         try:
-            if unit[0].lease.per_message:
+            if unit[0].lease.per_message or (self.batch and any(message.lease.per_message for message in unit)):
                 begin(unit)
             if self._has_qos_1:
                 unit = settle_first(unit)
@@ -674,7 +738,7 @@ class Dispatcher:
         with self._mutex:
             for backlog in self._worker_queues.values():
                 units, backlog.units = backlog.units, deque()
-                for unit, since in units:  # the messages of a unit are of one delivery
+                for unit, since in units:  # the messages of a unit are of one partition
                     if unit[0].arrival.delivery.partition in partitions:
                         leaving += unit
                     else:
