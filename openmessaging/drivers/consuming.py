@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+import secrets
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -40,6 +41,9 @@ _KIND = attrgetter("partition", "attempt")
 """The attributes that all messages of one delivery share."""
 _FIRST_NUMBER = -(1 << 62)
 """Leased messages are numbered from here, so that their numbers never collide with real offsets."""
+_FIRST_LEASE_BITS = 47
+"""Lease ids begin at a random number of this size, so that the receipt of another subscription matches no lease. The
+emulation of priorities uses the higher bits."""
 
 _PREFETCH_MIN, _PREFETCH_AFTER = 100, 3
 """Prefetching starts after `_PREFETCH_AFTER` consecutive full pulls of at least `_PREFETCH_MIN` messages each."""
@@ -167,7 +171,7 @@ class ForeignSubscription(SubscriptionDefaults):
         self._ready: deque[Received] = deque()
         """Messages pulled but not yet leased."""
         self._leases: dict[int, _Lease] = {}
-        self._next_lease = 1
+        self._next_lease = 1 + secrets.randbits(_FIRST_LEASE_BITS)
         self._next_number = _FIRST_NUMBER
         self._settlements: list[_Settlement] = []
         self._settling: asyncio.Task[None] | None = None
@@ -431,15 +435,22 @@ class ForeignSubscription(SubscriptionDefaults):
             case _Action.REJECT:
                 records = [self._to_dead_letter(each, step.reason) for each in messages]
                 try:
-                    await self._store_dead_letters(records)
+                    await self._store_dead_letters(messages, records)
                 except OMSRuntimeException as failure:
                     self._unstored.add(messages, records, failure)
                 else:
-                    await source.acknowledge(messages)
+                    await self._acknowledge_dead_letters(messages)
 
-    async def _store_dead_letters(self, records: list[Record]) -> None:
+    async def _write_dead_letters(self, messages: Sequence[Received], records: list[Record]) -> None:  # noqa: ARG002
+        """Store one record for each message. A subclass may acknowledge the messages in the same transaction."""
+        await self._dead_letter(self.dead_letter_queue, records)
+
+    async def _acknowledge_dead_letters(self, messages: Sequence[Received]) -> None:
+        await self._source.acknowledge(messages)
+
+    async def _store_dead_letters(self, messages: Sequence[Received], records: list[Record]) -> None:
         try:
-            await self._dead_letter(self.dead_letter_queue, records)
+            await self._write_dead_letters(messages, records)
         except OMSRuntimeException:
             raise
         except Exception as cause:

@@ -26,7 +26,7 @@ class UnstoredLetters(Generic[M]):
 
     Args:
         queue: the dead-letter queue, for the log.
-        store: stores dead letters.
+        store: stores the dead letters of messages.
         stored: acknowledges the messages whose dead letters are stored.
         keep: extends the messages' leases.
         lease: the seconds for which `keep` extends them.
@@ -35,7 +35,7 @@ class UnstoredLetters(Generic[M]):
     def __init__(
         self,
         queue: str,
-        store: Callable[[list[Record]], Awaitable[None]],
+        store: Callable[[list[M], list[Record]], Awaitable[None]],
         stored: Callable[[list[M]], None],
         keep: Callable[[Sequence[M]], Awaitable[None]],
         lease: float,
@@ -86,7 +86,7 @@ class UnstoredLetters(Generic[M]):
             await attempts.pause()
             for letter in list(self._waiting):  # singly: one that is too large must not hold up the others
                 try:
-                    await self._store([letter[1]])
+                    await self._store([letter[0]], [letter[1]])
                 except OMSRuntimeException as failure:
                     self._refused(failure)
                     self._waiting.sort(key=lambda each: each is letter)

@@ -11,6 +11,7 @@ import asyncio
 import heapq
 import logging
 import re
+import secrets
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -190,7 +191,8 @@ class EmulatingSubscription(LayerSubscription):
         """Kept here while their filter is looked up, in case the fetch is cancelled."""
         self._loop = asyncio.get_running_loop()
         self._leases: dict[int, _Lease] = {}
-        self._numbers = count(_OWN_LEASES.start)
+        # A random start, so that the receipt of another subscription matches no lease.
+        self._numbers = count(_OWN_LEASES.start + secrets.randbelow(len(_OWN_LEASES) // 2))
         self._held: list[_Held] = []
         self._renewal: asyncio.TimerHandle | None = None
         self._copying: set[asyncio.Task[None]] = set()

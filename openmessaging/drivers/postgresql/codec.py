@@ -19,8 +19,8 @@ from openmessaging.model.timing import unpack_times
 
 _DEFAULT_PRIORITY = 5  # the standard's; `model.headers` has it too, but is not public
 _decode_fields = msgspec.json.Decoder(dict[str, Any]).decode
-Receipt = tuple[str, str, int, int | None, int]
-"""A delivery's queue, group, partition, lease token (None: any) and offset."""
+Receipt = tuple[str, str, int, int, int]
+"""A delivery's queue, group, partition, lease token and offset."""
 
 
 class Batch(msgspec.Struct, omit_defaults=True):

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import secrets
 from collections.abc import Sequence
 from contextlib import ExitStack
-from functools import partial
 from typing import Any
 from weakref import WeakSet
 
@@ -15,7 +13,7 @@ from msgspec.structs import replace
 
 from openmessaging.drivers.checking import run_checks
 from openmessaging.drivers.consuming import ForeignSubscription
-from openmessaging.drivers.partial import Outcome, PartialDriver, check_partition, check_spec, dead_letter
+from openmessaging.drivers.partial import Outcome, PartialDriver, check_partition, check_spec
 from openmessaging.drivers.polling import Poller
 from openmessaging.drivers.postgresql import checks
 from openmessaging.drivers.postgresql.admin import Admin, check_partitions
@@ -25,13 +23,12 @@ from openmessaging.drivers.postgresql.connection import Pool
 from openmessaging.drivers.postgresql.database import Database
 from openmessaging.drivers.postgresql.sender import Sender, checked_size
 from openmessaging.drivers.postgresql.source import Source
+from openmessaging.drivers.postgresql.subscription import PostgresSubscription
 from openmessaging.drivers.queues import position_of
 from openmessaging.model.batch import PRODUCER_BITS
-from openmessaging.model.dead_letter import PREFIX
 from openmessaging.model.driver.checking import Problem, Use
 from openmessaging.model.driver.transaction import Settlement
-from openmessaging.model.errors import ErrorKind, OMSRuntimeException, bad_argument
-from openmessaging.model.message import Record
+from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.model.spi import Capability, GroupConfig, OutgoingBatch, Placement, ProducerEpoch, SubscriptionSpec
 
 _POLL = """
@@ -161,23 +158,9 @@ class PostgresDriver(Admin, PartialDriver):
         )
         spec = replace(spec, config=msgspec.json.decode(stored, type=GroupConfig))
         source = Source(self._pool, self._poller, spec, self._changed)
-        subscription = ForeignSubscription(source, spec, partial(self._dead_letter, spec), redelivers=True)
+        subscription = PostgresSubscription(source, spec, self._sender)
         self._subscriptions.add(subscription)
         return subscription
-
-    async def _dead_letter(self, spec: SubscriptionSpec, queue: str, records: list[Record]) -> None:
-        """Store each dead letter in one transaction with its acknowledgement, so that a message leaves only one."""
-
-        async def move(record: Record) -> None:
-            origin: dict[str, Any] = record.properties or {}
-            receipt = spec.destination, spec.group, origin[f"{PREFIX}partition"], None, origin[f"{PREFIX}offset"]
-            try:
-                await dead_letter(lambda batches: self._sender.commit(batches, [receipt], 1), queue, [record])
-            except OMSRuntimeException as failure:
-                if failure.kind is not ErrorKind.LEASE_EXPIRED:  # then another consumer has settled it
-                    raise
-
-        await asyncio.gather(*map(move, records))
 
     async def _poll(self, subjects: list[Any]) -> list[float | None]:
         listen = self._poller.wake if self._poller.is_notified else None
