@@ -70,6 +70,9 @@ class RabbitmqChecks(RabbitmqAdmin):
             elif lacking := await self._to_create(native, f"the queue {use.queue}"):
                 yield lacking
             return
+        if await self._may_belong_to_celery(layout):
+            reason = f"{layout.name} may be a queue of Celery, whose workers delete the messages that they cannot read"
+            yield Problem(reason, "If it is, use another virtual host or another queue name", fatal=False)
         if use.settings:
             await self._check_update(layout, plan_of(layout.partitions, use.settings, streams=False), use.settings)
         if use.sends and not await self._may_send(layout):
@@ -83,6 +86,11 @@ class RabbitmqChecks(RabbitmqAdmin):
                     yield problem
             except OMSSecurityException:
                 yield _HIDDEN
+
+    async def _may_belong_to_celery(self, layout: Layout) -> bool:
+        """Whether another client has declared the queue, in a virtual host where a Celery worker has run."""
+        is_foreign = bool(layout.queues) and not layout.is_whole
+        return is_foreign and await probes.has_exchange(self._link, "celery.pidbox")
 
     async def _group_problems(self, use: Use, group: str, layout: Layout, readers: dict[str, set[str]]) -> Problems:
         queues = None if use.config.broadcast else await self._groups.find(layout, group)

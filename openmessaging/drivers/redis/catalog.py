@@ -7,6 +7,7 @@ import logging
 import secrets
 from collections.abc import Mapping
 from contextlib import suppress
+from math import inf
 from typing import Any
 
 import msgspec
@@ -15,6 +16,7 @@ from redis.exceptions import OutOfMemoryError
 from openmessaging.drivers.naming import in_use
 from openmessaging.drivers.queues import no_namespace, no_queue
 from openmessaging.drivers.redis import names, scripts
+from openmessaging.drivers.redis.celery import CeleryBindings
 from openmessaging.drivers.redis.connection import Connection, Outage, checked, script
 from openmessaging.drivers.redis.failures import is_missing, translate_error
 from openmessaging.drivers.redis.names import Keys
@@ -47,6 +49,8 @@ class Queue(msgspec.Struct, frozen=True):
     options_text: str = ""
     options: Options = Options()
     epoch: bytes | None = None
+    lacks_stream: bool = False
+    """Whether its only stream was deleted, so that the next send or consumer would create it again."""
 
     @property
     def settings(self) -> dict[str, Any]:
@@ -64,6 +68,7 @@ class Catalog:
     def __init__(self, connection: Connection, default_partitions: int | None) -> None:
         self.connection = connection
         self.default_partitions = default_partitions
+        self.celery = CeleryBindings(connection, self._scan)
         self._loop = asyncio.get_running_loop()
         self._known: dict[str, Queue] = {}
 
@@ -75,10 +80,13 @@ class Catalog:
 
     async def provide(self, name: str, max_age: float | None = None) -> Queue:
         """Return a queue, from the cache if that is under `max_age` seconds old, auto-creating it if allowed. Raises
-        1404."""
+        1404, and 1418 if its stream would take a key from Celery."""
         queue = self._known.get(name)
         if queue is None or (max_age is not None and self._loop.time() - queue.seen >= max_age):
             queue = await self.look_up(name)
+        if queue is not None and queue.lacks_stream:
+            await self.celery.check_free(queue.keys.native)
+            queue = self._known[name] = msgspec.structs.replace(queue, lacks_stream=False)  # check only once
         if queue is not None:
             return queue
         if self.default_partitions is None:
@@ -141,7 +149,8 @@ class Catalog:
             raise translate_error(f"WRONGTYPE it is a {kind.decode()}", keys.native)
         text = (options or b"").decode()
         streams = keys.streams(int(partitions or 1))
-        return Queue(keys, streams, self._loop.time(), retention, text, Options.read(text), epoch)
+        lacks_stream = len(streams) == 1 and kind != b"stream"
+        return Queue(keys, streams, self._loop.time(), retention, text, Options.read(text), epoch, lacks_stream)
 
     async def epoch(self, keys: Keys) -> bytes | None:
         """Read the epoch of a queue's server: a random value that is gone or different after a data loss."""
@@ -170,7 +179,7 @@ class Catalog:
         """The full names of a namespace's queues, sorted, with the streams that other programs made. Raises 1405."""
         await self.check_namespace(namespace)
         registered = await self._registered()
-        streams = await self._scan("stream")
+        streams, _ = await self._scan("stream")
         for name, partitions in registered.items():
             for keys in self.spellings(name):
                 streams.difference_update(keys.streams(partitions))
@@ -181,14 +190,15 @@ class Catalog:
         """The number of partitions of each queue that this library made."""
         registries = {names.REGISTRY, names.REGISTRY + names.PLAIN}
         if self.connection.topology.sharded:
-            registries = await self._scan("hash", f"{names.PREFIX}{{*}}:partitions")
+            registries, _ = await self._scan("hash", f"{names.PREFIX}{{*}}:partitions")
         found: dict[str, int] = {}
         for registry in registries:
             (pairs,) = await self.connection.execute(("HGETALL", registry))
             found |= {name.decode(): int(count) for name, count in as_dict(pairs).items() if b"://" in name}
         return found
 
-    async def _scan(self, kind: str, pattern: str = "*") -> set[str]:
+    async def _scan(self, kind: str, pattern: str = "*", max_pages: float = inf) -> tuple[set[str], bool]:
+        """Return the keys of a type that match a pattern, and whether `max_pages` on each master covered all keys."""
         outage = Outage(self.connection.topology.patience)
         while True:
             try:
@@ -197,15 +207,19 @@ class Catalog:
             except ConnectionLost as lost:
                 await outage.wait(lost)
         found: set[str] = set()
+        is_complete = True
         for master in masters:
             cursor = None
-            while cursor != b"0":
+            pages = 0
+            while cursor != b"0" and pages < max_pages:
+                pages += 1
                 command = ("SCAN", cursor or 0, "MATCH", pattern, "COUNT", _SCANNED, "TYPE", kind)
                 ((cursor, keys),) = await self.connection.execute(command, at=master)
                 for key in keys:
                     with suppress(UnicodeDecodeError):  # no queue has such a name
                         found.add(key.decode())
-        return found
+            is_complete &= cursor == b"0"
+        return found, is_complete
 
     # ---- changing --------------------------------------------------------------------------------------------------
 
@@ -228,10 +242,13 @@ class Catalog:
         return checked_config(config, {} if before is None else before.settings)
 
     async def create(self, name: str, partitions: int, config: Mapping[str, Any], keys: Keys | None = None) -> Queue:
-        """Create a queue. Raises 1406 if it or a key of its name exists, 1405 for its namespace, and as `accepted`."""
+        """Create a queue. Raises 1406 if it or a key of its name exists, 1405 for its namespace, 1418 if Celery uses
+        its key, and as `accepted`."""
         keys = keys or await self._keys(name)
         if partitions > 1 and await self._has_stream(keys):  # its partitions would hide that stream
             raise translate_error(f"OMSTHERE {keys.native}")
+        if partitions == 1:
+            await self.celery.check_free(keys.native)
         await self._create(keys, partitions, self.accepted(config, partitions, None))
         queue = await self._see(keys)
         if queue is None:

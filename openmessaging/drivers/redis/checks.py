@@ -12,6 +12,7 @@ from redis.exceptions import NoPermissionError, ResponseError
 from openmessaging.drivers.checking import Check, Problems, declared_in
 from openmessaging.drivers.redis import names, scripts
 from openmessaging.drivers.redis.catalog import Catalog, Queue, trimming
+from openmessaging.drivers.redis.celery import name_conflict
 from openmessaging.drivers.redis.connection import Connection, script
 from openmessaging.drivers.redis.failures import RIGHTS
 from openmessaging.drivers.redis.node import Address, Command, ConnectionLost, as_dict, shown
@@ -34,6 +35,7 @@ def of(catalog: Catalog, uses: Sequence[Use], wait_replicas: int | None) -> Iter
     declared = declared_in(uses)
     for use in uses:
         yield use.queue, _of_use(catalog, use, use.queue in declared)
+    yield "the keys that Celery uses", _of_celery(catalog, uses)
     yield "the rights on the keys __oms:*", _of_account(catalog)
     if any(use.sends for use in uses):
         yield "the server's settings", _of_server(catalog.connection, wait_replicas)
@@ -75,6 +77,34 @@ async def _of_use(catalog: Catalog, use: Use, declared: bool) -> Problems:
         if await _refused(catalog.connection, [harmless_add(buried)]):
             text = f"the account may not run XADD on {buried}, where the group {use.group} puts its dead letters"
             yield Problem(text, RIGHTS, fatal=False)
+
+
+async def _of_celery(catalog: Catalog, uses: Sequence[Use]) -> Problems:
+    """Report the queues whose key Celery uses. One that exists gets only a warning, since bindings outlive Celery."""
+    queues = [use.queue for use in uses]
+    queues += [dead_letter.queue_of(use.queue, use.group) for use in uses if use.group is not None]
+    by_key = {catalog.spellings(name)[-1].native: name for name in queues}
+    declared = declared_in(uses)
+
+    for key, binding in (await catalog.celery.find(list(by_key))).items():
+        name = by_key[key]
+        try:
+            queue = await catalog.find(name)
+        except OMSRuntimeException as failure:
+            if failure.code not in (Code.FORBIDDEN, Code.BAD_PARAMETER):  # the latter while Celery's list exists
+                raise
+            queue = None
+
+        if queue is not None:
+            needs_key = key in queue.streams
+        elif name in declared:
+            needs_key = declared[name].partitions == 1
+        else:
+            needs_key = catalog.default_partitions in (None, 1)
+
+        if needs_key:
+            conflict = name_conflict(key, binding)
+            yield Problem(conflict.reason, conflict.next_step, fatal=queue is None or queue.lacks_stream)
 
 
 def _problem(use: Use, failure: OMSRuntimeException, fatal: bool) -> Problem:

@@ -66,6 +66,12 @@ local function key_stored(once, place)
   for _, key in ipairs({times, places}) do redis.call('EXPIRE', key, math.ceil(once.window / 1000) + 600) end
 end
 
+-- A stream that was deleted to make way for Celery must not come back. The account may lack the right to ask.
+local function is_celery_queue(key)
+  local binding = key .. string.char(6, 22, 6, 22) .. key
+  return redis.pcall('SISMEMBER', '_kombu.binding.' .. key, binding) == 1
+end
+
 local function refusal(step)
   for _, batch in ipairs(step.batches) do
     local known, kind = redis.call('HGET', KEYS[batch.registry], batch.queue), redis.call('TYPE', KEYS[batch.stream]).ok
@@ -73,6 +79,7 @@ local function refusal(step)
     if not known and kind == 'stream' then known = '1' end
     local options = redis.call('HGET', KEYS[batch.config], batch.queue .. '/options') or ''
     if tonumber(known or 0) ~= batch.partitions or options ~= batch.options then return 'OMSCHANGED' end
+    if kind == 'none' and is_celery_queue(KEYS[batch.stream]) then return 'OMSCHANGED' end
     local by = batch.numbers
     if by and tonumber(redis.call('HGET', KEYS[by.producers], by.id) or 0) > by.epoch then return 'OMSFENCED' end
     if by and numbered(by) == 'OMSPART' then return 'OMSPART' end

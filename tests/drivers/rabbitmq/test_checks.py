@@ -81,3 +81,22 @@ async def test_the_rights_on_a_queue_that_does_not_exist_yet_are_checked(rabbit,
         assert (lacks in problem.reason, problem.fatal) == (True, True)
         with pytest.raises(oms.OMSSecurityException):
             await mq.send(f"{name}.new", b"")
+
+
+async def test_a_queue_that_celery_may_use_gets_a_warning(rabbit, name):
+    async with native(rabbit) as channel, connected(rabbit) as mq:
+        await channel.declare_exchange(name, "direct", durable=True)
+        await channel.declare_queue(name, durable=True)
+        await mq.send(f"{name}-own", b"")
+        uses = [Use(f"default://{each}", group="g") for each in (name, f"{name}-own")]
+        driver = await mq.get_driver()
+        before = await driver.check_uses(uses)
+
+        control = await channel.declare_exchange("celery.pidbox", "fanout")
+        try:
+            (problem,) = set(await driver.check_uses(uses)) - set(before)
+        finally:
+            await control.delete()
+
+    assert problem.reason.startswith(f"{name} may be a queue of Celery")
+    assert not problem.fatal
