@@ -11,6 +11,7 @@ import msgspec
 
 from openmessaging.model.errors import CODES
 from openmessaging.server.http.problem import PROBLEM, STATUS, Problem
+from openmessaging.server.http.protocol.bodies import STORED_SETTINGS, aliases_of
 from openmessaging.server.http.protocol.request import JSON, MSGPACK, Request, Response
 from openmessaging.server.http.protocol.router import Route
 from openmessaging.server.http.protocol.streams import EVENT_STREAM
@@ -107,6 +108,9 @@ class _Schemas:
                 component["description"] = inspect.cleandoc(component["description"])
             for field in component.get("properties", {}).values():  # versions of msgspec differ in where null stands
                 field.get("anyOf", []).sort(key=lambda each: each == {"type": "null"})
+        for settings in STORED_SETTINGS:
+            if settings.__name__ in self.components:
+                _allow_only_known_names(self.components[settings.__name__], aliases_of(settings))
         self._found = {repr(each): schema for each, schema in zip(unique, found, strict=True)}
         self._queries = {
             route.query.__name__: self.components.pop(route.query.__name__, None) or self._query(route.query)
@@ -128,6 +132,16 @@ class _Schemas:
     def query(self, wanted: type[msgspec.Struct]) -> dict[str, Any]:
         """The schema of a query."""
         return self._queries[wanted.__name__]
+
+
+def _allow_only_known_names(component: dict[str, Any], aliases: dict[str, str]) -> None:
+    """Make the schema of stored settings say what `decode_body` accepts.
+
+    The aliases are patterns, because a generated client would give two properties the same identifier.
+    """
+    properties = component["properties"]
+    component["patternProperties"] = {f"^{alias}$": properties[name] for alias, name in aliases.items()}
+    component["additionalProperties"] = False
 
 
 def _operation(route: Route, schemas: _Schemas) -> dict[str, Any]:

@@ -15,6 +15,7 @@ from openmessaging.model.errors import Code
 from openmessaging.model.spi import QueueInfo
 from openmessaging.server.http.api.names import InNamespace, queue_of, resources_of
 from openmessaging.server.http.problem import HttpError
+from openmessaging.server.http.protocol.bodies import resolve_aliases
 from openmessaging.server.http.protocol.request import Request, Response, respond
 from openmessaging.server.http.protocol.router import Route, tagged
 
@@ -148,7 +149,7 @@ async def update_queue(request: Request) -> Response:
             raise HttpError(
                 412, Code.BAD_REQUEST, f"the settings of {name} have changed", next_step=step, field="if-match"
             )
-    await request.driver.update_queue(name, request.input)
+    await request.driver.update_queue(name, resolve_aliases(request.input, QueueConfig))
     info = await request.driver.describe_queue(name)
     return respond(request, view_of(info), 200, [("etag", etag(info))])
 

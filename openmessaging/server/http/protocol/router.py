@@ -14,13 +14,13 @@ import msgspec
 
 from openmessaging.model.errors import Code, ErrorKind, bad_argument
 from openmessaging.server.http.problem import HttpError
+from openmessaging.server.http.protocol.bodies import decode_body
 from openmessaging.server.http.protocol.compression import UnsupportedMedia
 from openmessaging.server.http.protocol.request import (
     JSON,
     MSGPACK,
     Request,
     Response,
-    invalid_body,
     preferred,
     respond,
 )
@@ -199,14 +199,9 @@ async def _input(route: Route, request: Request) -> Any:
     data = await request.read_body(route.limit)
     if not data and not route.input_required:
         return None
-    kind = request.content_type
-    try:
-        if kind in (JSON, ""):
-            return msgspec.json.decode(data, type=route.input)
-        if kind == MSGPACK:
-            return msgspec.msgpack.decode(data, type=route.input)
-    except (msgspec.DecodeError, UnicodeError, RecursionError) as cause:
-        raise invalid_body(str(cause)) from cause
+    kind = request.content_type or JSON
+    if kind in (JSON, MSGPACK):
+        return decode_body(data, kind, route.input)
     known = ", ".join([JSON, MSGPACK, *route.media])
     raise UnsupportedMedia(
         Code.BAD_REQUEST, f"content-type {kind!r:.80}", next_step=f"Send {known}", field="content-type"
