@@ -16,9 +16,9 @@ import pytest
 from openmessaging.testing.servers import OmsServer
 
 ROOT = Path(__file__).parent.parent
-VERSIONS = {"eed657d": "0.1.0", "8a04210c": "0.2.0", "39473fe9": "0.3.0"}
+VERSIONS = {"eed657d": "0.1.0", "8a04210c": "0.2.0", "39473fe9": "0.3.0", "39b7d1a2": "0.4.0"}
 """The commits whose programs and stores keep working, and their versions."""
-FIRST, SECOND, THIRD = RELEASES = tuple(VERSIONS)
+FIRST, SECOND, THIRD, FOURTH = RELEASES = tuple(VERSIONS)
 UP_TO_SECOND = (FIRST, SECOND)
 """For tests of what only 0.1.0 and 0.2.0 do."""
 NEWEST = RELEASES[-1]
@@ -55,6 +55,7 @@ def released(commit: str = FIRST) -> Path:
 def environment(sources: Path) -> dict[str, str]:
     """Variables with which Python imports the package from `sources`, the current directory notwithstanding."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("OMS_", "COVERAGE_"))}
+    kept.pop("PYTHONDONTWRITEBYTECODE", None)  # or each of many short processes would compile the package again
     return kept | {"PYTHONPATH": str(sources), "PYTHONSAFEPATH": "1", "COLUMNS": "200", "NO_COLOR": "1"}
 
 

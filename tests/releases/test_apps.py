@@ -190,14 +190,22 @@ os._exit({dies})
 
 
 @pytest.mark.parametrize(
-    ("options", "wanted"),
+    ("options", "without_49", "with_49"),
     [
-        ({"size": 20, "every": 10}, [(-10, 2), (0, 2), (10, 1), (20, 1), (30, 2), (40, 4), (50, 2)]),
-        ({"gap": 10}, [(1, 2), (25, 1), (45, 4)]),
+        (
+            {"size": 20, "every": 10},
+            [(-10, 2), (0, 2), (10, 1), (20, 1), (30, 2), (40, 4), (50, 2)],
+            [(-10, 2), (0, 2), (10, 1), (20, 1), (30, 2), (40, 5), (50, 2)],
+        ),
+        ({"gap": 10}, [(1, 2), (25, 1), (45, 4)], [(1, 2), (25, 1), (45, 5)]),
     ],
 )
-def test_windows_go_on_in_the_middle_of_closing(then: Path, options: Any, wanted: Any, tmp_path: Path) -> None:
-    """The message at 49 is late for the release, and so must not count now."""
+def test_windows_go_on_in_the_middle_of_closing(
+    then: Path, options: Any, without_49: Any, with_49: Any, tmp_path: Path
+) -> None:
+    """The message at 49 is late for 0.3.0, and so must not count now. Later releases add it to its open window."""
+    is_late = then.name == THIRD
+    wanted = without_49 if is_late else with_49
     program = STEPPED.format(options=options, seconds=[1, 2, 25, 45, 46, 51, 49], dies=True)
     run(then, "-c", program, directory=tmp_path)
     with blocking.connect(tmp_path / "store") as mq:
@@ -206,7 +214,7 @@ def test_windows_go_on_in_the_middle_of_closing(then: Path, options: Any, wanted
         for work in (catch_up, flush):
             with opened(mq, define("q", sql=COUNT, **options)) as job:
                 work(job)
-        assert (counts(mq), len(messages(mq, "out.late"))) == (wanted, 1)
+        assert (counts(mq), len(messages(mq, "out.late"))) == (wanted, int(is_late))
 
 
 def test_messages_catch_up_with_a_time_that_has_run_away(then: Path, tmp_path: Path) -> None:
@@ -216,7 +224,9 @@ def test_messages_catch_up_with_a_time_that_has_run_away(then: Path, tmp_path: P
             catch_up(job, now)
             mq.send("q", {"t": now * 1000})
             catch_up(job, now)
-        assert counts(mq) == [(0, 2), (90, 3), (120, 3)]
+        # For 0.3.0, all windows behind its watermark are final, even the empty ones.
+        empty_before = [] if then.name == THIRD else [(30, 3), (60, 3)]
+        assert counts(mq) == [(0, 2), *empty_before, (90, 3), (120, 3)]
 
 
 @pytest.mark.parametrize("zone", ["UTC", "Asia/Kolkata"])
@@ -225,6 +235,11 @@ def test_a_release_takes_over_only_windows_that_it_knows(then: Path, zone: str, 
         send(mq, 1, 2, 61)
         catch_up(job)
     said = run(then, "-c", STEPPED.format(options={"size": 60}, seconds=[3, 62], dies=False), directory=tmp_path)
-    assert ("Upgrade openmessaging" in said) == (zone != "UTC")
+    if zone == "UTC":
+        assert said == ""
+    elif then.name == THIRD:
+        assert "Upgrade openmessaging" in said
+    else:
+        assert zone in said  # it reads the checkpoint, and finds that its own window has another zone
     with blocking.connect(tmp_path / "store") as mq:
         assert counts(mq) == ([(0, 2), (60, 2)] if zone == "UTC" else [(0, 2)])

@@ -16,13 +16,26 @@ import pytest
 
 from openmessaging import App
 from openmessaging._moved import MOVED
-from openmessaging.testing.servers import OmsServer
-from tests.released import FIRST, ROOT, oms, run, server, since
-from tests.test_docs import run_blocks
+from openmessaging.testing.servers import SYSTEMS, OmsServer
+from tests.released import FIRST, FOURTH, ROOT, oms, run, server, since
+from tests.systems import system_of
+from tests.test_docs import run_blocks, tier
 
 pytestmark = pytest.mark.slow
 PROGRAMS = ["README.md", "docs/tutorial/*.md", "docs/tutorial/orders/*.md", "docs/how-to/[tw]*-application.md"]
 """Pages of a release whose programs and commands are run as they were printed there."""
+TASK_GUIDES = [
+    Path("docs/how-to", f"{name}.md")
+    for name in (
+        "background-jobs",
+        "steps",
+        "run-an-application",
+        "come-from-celery",
+        "django-tasks",
+        "send-on-commit",
+        "postgresql",
+    )
+]
 DOORS = ["oms", "http", "embedded"]
 every_release = pytest.mark.parametrize("then", since(FIRST), indirect=True)
 older_ones_at_night = pytest.mark.parametrize("then", since(FIRST, costly=True), indirect=True)
@@ -89,6 +102,14 @@ def test_released_programs_run(then: Path, pages: str, tmp_path: Path) -> None:
         directory = tmp_path / str(number)
         directory.mkdir()
         run_blocks(then, page, directory)
+
+
+@pytest.mark.parametrize("then", since(FOURTH, costly=True), indirect=True)
+@pytest.mark.parametrize("guide", [pytest.param(guide, marks=tier(guide), id=guide.stem) for guide in TASK_GUIDES])
+def test_released_guides_to_tasks_run(then: Path, guide: Path, tmp_path: Path, request: pytest.FixtureRequest) -> None:
+    if system := system_of(request.node):
+        SYSTEMS[system].require()
+    run_blocks(then, then / guide, tmp_path)
 
 
 @older_ones_at_night

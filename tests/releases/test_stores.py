@@ -25,7 +25,7 @@ from openmessaging.benchmark.results.result_file import to_document
 from openmessaging.ledger import Ledger
 from openmessaging.storage.inspect import verify
 from openmessaging.testing.servers import LocalCluster
-from tests.released import FIRST, ROOT, SECOND, THIRD, environment, oms, released, run, server, since
+from tests.released import FIRST, FOURTH, ROOT, SECOND, THIRD, environment, oms, released, run, server, since
 from tests.releases.test_programs import assert_kept
 from tests.server.http.binding.requests import consuming, produce
 from tests.server.http.callbacks.receiver import Receiver
@@ -36,8 +36,9 @@ PATIENT = {"OPERATION_TIMEOUT": int(PATIENCE * 1000)}
 since_second = pytest.mark.parametrize("then", since(SECOND), indirect=True)
 older_ones_at_night = pytest.mark.parametrize("then", since(SECOND, costly=True), indirect=True)
 
-ADDED_AFTER_THIRD = ["RecordDeduplication.metadata", "Recent.metadata"]  # it may pass over these, as tested below
-"""Structs and fields that a store keeps and 0.3.0 does not know."""
+ADDED_AFTER_FOURTH: list[str] = []
+"""Structs and fields that a store keeps and 0.4.0 does not know."""
+ADDED_IN_FOURTH = ["RecordDeduplication.metadata", "Recent.metadata"]  # 0.3.0 may pass over these, as tested below
 ADDED_IN_THIRD = [
     *("Skip.reserved", "_State.reserved"),  # 0.2.0 may pass over these; all others raise the format
     *("Throttle", "_State.throttles"),
@@ -55,9 +56,10 @@ def test_a_store_keeps_the_shapes_of_the_releases() -> None:
     def shapes(sources: Path, *without: str) -> dict[str, Any]:
         return json.loads(run(sources, str(Path(__file__).with_name("stored_shapes.py")), *without))
 
-    first, second, third = (shapes(released(commit)) for commit in (FIRST, SECOND, THIRD))
-    assert shapes(ROOT, *ADDED_AFTER_THIRD) == third
-    assert shapes(ROOT, *ADDED_AFTER_THIRD, *ADDED_IN_THIRD) == second
+    first, second, third, fourth = (shapes(released(commit)) for commit in (FIRST, SECOND, THIRD, FOURTH))
+    assert shapes(ROOT, *ADDED_AFTER_FOURTH) == fourth
+    assert shapes(ROOT, *ADDED_AFTER_FOURTH, *ADDED_IN_FOURTH) == third
+    assert shapes(ROOT, *ADDED_AFTER_FOURTH, *ADDED_IN_FOURTH, *ADDED_IN_THIRD) == second
     if second["shapes"] != first["shapes"]:
         assert all(new > old for new, old in zip(second["formats"], first["formats"], strict=True))
 

@@ -1,0 +1,63 @@
+"""The systems on which an upgrade is tested, and a way to run a test's function with the code of a release."""
+
+import inspect
+import json
+import subprocess
+import sys
+import textwrap
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.released import environment, run
+from tests.releases.shop import Shop
+
+Scenario = Callable[[Shop], Awaitable[Any]]
+
+
+def on(*systems: str) -> pytest.MarkDecorator:
+    """Run a test with an empty store of each system as its `url`. `+emulated` adds `emulate=all` to the URL."""
+    cases = []
+    for system in systems:
+        name = system.removesuffix("+emulated")
+        marks = [] if name in ("directory", "server") else [pytest.mark.system(name)]
+        cases.append(pytest.param(system, marks=marks))
+    return pytest.mark.parametrize("url", cases, indirect=True)
+
+
+on_each_system = on("directory", "redis", "postgresql")
+# Emulation changes how results, unique keys and steps are stored.
+with_and_without_emulation = on("directory", "redis", "redis+emulated", "postgresql", "postgresql+emulated")
+
+
+class Release:
+    """Runs scenarios in a process that imports a release.
+
+    Only a scenario's source gets there. So it can use its shop, its own imports and the names in `shop.main`.
+    """
+
+    def __init__(self, sources: Path, url: str) -> None:
+        self._sources = sources
+        self._url = url
+
+    def run(self, scenario: Scenario) -> Any:
+        """Run a scenario to its end, and return its result as JSON values."""
+        return json.loads(run(self._sources, *self._arguments(scenario)))
+
+    @contextmanager
+    def killed_afterwards(self, scenario: Scenario) -> Iterator[None]:
+        """Enter the block when a scenario prints `ready`, and kill its process at the end of the block."""
+        command = [sys.executable, "-u", *self._arguments(scenario)]
+        with subprocess.Popen(command, env=environment(self._sources), stdout=subprocess.PIPE, text=True) as process:
+            try:
+                assert process.stdout.readline() == "ready\n"
+                yield
+            finally:
+                process.kill()
+
+    def _arguments(self, scenario: Scenario) -> list[str]:
+        source = textwrap.dedent(inspect.getsource(scenario))
+        return [inspect.getfile(Shop), self._url, source, scenario.__name__]
