@@ -34,6 +34,7 @@ from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.driver.checking import Problem
 from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.model.formats.codec import Codec, JsonCodec
+from openmessaging.model.passwords import hide_account_passwords
 from openmessaging.model.timing import Seconds, seconds
 from openmessaging.runtime.aio.access_point import AccessPoint, connect
 from openmessaging.runtime.aio.producing.producer import Producer
@@ -304,7 +305,7 @@ class App(Declared, Declarations):
                 parts = f"{tasks} task(s) in {len(queues)} queue(s), " if queues else ""
                 parts += f"{len(running.consumers) - len(queues)} listener(s), {len(running.endpoints)} service(s)"
                 parts += f", {len(running.windows)} window(s)" if running.windows else ""
-                logger.info("%s runs on %s: %s", self.title, self.url, parts)
+                logger.info("%s runs on %s: %s", self.title, hide_account_passwords(self.url), parts)
                 if once:
                     await self.running.drain(signals.came)
                 else:

@@ -9,6 +9,7 @@ import click
 from openmessaging.cli.failure import FAILED
 from openmessaging.cli.options import app_url_option, json_option, load_app
 from openmessaging.cli.output import escape_controls, print_json
+from openmessaging.model.passwords import hide_account_passwords
 
 
 @click.command("check")
@@ -34,9 +35,10 @@ def command(target: str, url: str | None, strict: bool, as_json: bool) -> int:
     errors, unchecked = sum(each.fatal for each in problems), sum(isinstance(each, NotChecked) for each in problems)
     runs = None if unchecked and not errors else not errors
     advice = restriction_advice(app.tasks)
+    shown_url = hide_account_passwords(app.url)
 
     if as_json:
-        report = {"url": app.url, "runs": runs, "not_checked": unchecked, "problems": problems}
+        report = {"url": shown_url, "runs": runs, "not_checked": unchecked, "problems": problems}
         if advice is not None:
             report["advice"] = [advice]
         print_json(report)
@@ -51,5 +53,5 @@ def command(target: str, url: str | None, strict: bool, as_json: bool) -> int:
 
         verdict = {True: "can run", False: "cannot run", None: "was not fully checked"}[runs]
         counts = f"{errors} error(s), {len(problems) - errors - unchecked} warning(s)"
-        print(f"{target} {verdict} on {app.url}: {counts}" + (f", {unchecked} not checked" if unchecked else ""))
+        print(f"{target} {verdict} on {shown_url}: {counts}" + (f", {unchecked} not checked" if unchecked else ""))
     return FAILED if errors or (strict and problems) else 0

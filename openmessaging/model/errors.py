@@ -21,6 +21,7 @@ from openmessaging.model.error_codes import CODES as CODES
 from openmessaging.model.error_codes import Code as Code
 from openmessaging.model.error_codes import ErrorKind as ErrorKind
 from openmessaging.model.error_codes import implied_kind
+from openmessaging.model.passwords import hide_account_passwords
 
 RETRYABLE = frozenset(
     {Code.REQUEST_TIMEOUT, Code.STORAGE_SERVICE_BUSY, Code.SERVICE_NOT_AVAILABLE, Code.FLUSH_TO_DISK_TIMED_OUT}
@@ -47,10 +48,11 @@ class OMSRuntimeException(Exception):
     ) -> None:
         if isinstance(code, Code):
             code = code.value
+        reason = hide_account_passwords(reason)
         Exception.__init__(self, code, reason)  # not that of OSError, which takes the code for an errno
         self.code = code
         self.reason = reason
-        self.next_step = next_step
+        self.next_step = hide_account_passwords(next_step)
         self.field = field
         self.kind = kind or implied_kind(code, self.standard_class().__name__, field)
 

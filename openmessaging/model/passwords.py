@@ -8,6 +8,7 @@ from typing import Any
 _AFTER_USER = re.compile(r"(/[^:/]*:|^[^:/]*:(?![^@]*/))(?!//|\d+,\w+://).*@", re.DOTALL)
 """From the colon after a user to the last `@`. A port that another URL follows is not a password."""
 _SECRET_OPTION = re.compile(r"((?:password|pwd|secret|token|(?:account|access|api)_?key)\s*=).*", re.I | re.DOTALL)
+_IN_ACCOUNT = re.compile(r"(oms:(?!embedded:)[\w+.-]+://[^:/@\s]*:)[^@\s]{1,1024}@")
 
 
 def hide_password(text: str) -> str:
@@ -19,6 +20,16 @@ def hide_password(text: str) -> str:
         return f"{text[: login.end(1)]}***"
 
     return _AFTER_USER.sub(r"\1***@", _SECRET_OPTION.sub(r"\1***", text))
+
+
+def hide_account_passwords(message: str) -> str:
+    """Return a message with `***` for the passwords in its URLs of the standard form.
+
+    The standard allows a colon in an account, so `oms:nats://user:password@host/region` cannot be refused.
+    """
+    if not isinstance(message, str) or "@" not in message:  # Users may raise our errors with any reason.
+        return message
+    return _IN_ACCOUNT.sub(r"\1***@", message)
 
 
 def revealed(value: Any) -> Any:

@@ -1,5 +1,6 @@
 """No error shows the password of a URL or of a settings object."""
 
+import socket
 import traceback
 from types import SimpleNamespace
 
@@ -67,3 +68,15 @@ def test_other_wrapped_attributes_reach_the_driver():
     secret = pydantic.SecretStr(PASSWORD)
     attributes = oms.connect("memory://", {"plain": secret, "nested": {"password": secret}}).attributes
     assert attributes["plain"] == attributes["nested"]["password"] == PASSWORD
+
+
+@pytest.mark.parametrize("driver", ["oms", "rediss"])
+def test_a_password_in_the_account_of_a_standard_url(driver):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        url = f"oms:{driver}://shop:{PASSWORD}@127.0.0.1:{closed.getsockname()[1]}/local"
+        with pytest.raises(oms.OMSRuntimeException) as caught, blocking.connect(url):
+            pass
+
+    assert "shop:***@" in str(caught.value)
+    assert PASSWORD not in f"{caught.value} {caught.value!r}"
