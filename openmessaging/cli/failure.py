@@ -66,4 +66,8 @@ def document(failure: OMSRuntimeException) -> dict[str, Any]:
 
 
 def _print(as_json: bool, text: str, parts: dict[str, Any]) -> None:
-    print(json.dumps(parts, ensure_ascii=False) if as_json else text, file=sys.stderr)
+    from openmessaging.system.logs import escape_for_terminal  # `oms --help` needs none of that package
+
+    if as_json:
+        text = json.dumps(parts, ensure_ascii=False)
+    print(escape_for_terminal(text), file=sys.stderr)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
@@ -13,8 +12,9 @@ from openmessaging.connectors.pipeline import Pipeline, Step
 from openmessaging.connectors.pipeline.flow import QUEUE, Flow
 from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.records.record import Record
+from openmessaging.system.logs import get_logger
 
-log = logging.getLogger(__name__)
+log = get_logger(__name__)
 
 SNAPSHOT = "snapshot:"
 """The start of the partition that holds the state of a captured table's snapshot. The table's name follows."""

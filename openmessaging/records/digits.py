@@ -6,7 +6,6 @@ A `Decimal` would keep them too, but it is text in JSON, and a program cannot mu
 from __future__ import annotations
 
 import functools
-import logging
 from collections.abc import Callable
 from decimal import Decimal
 from math import isfinite
@@ -15,8 +14,9 @@ from typing import Any
 import msgspec
 
 from openmessaging.records.record import FieldType, Schema
+from openmessaging.system.logs import get_logger
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 WITH_DIGITS = Schema(FieldType.FLOAT64, parameters={"digits": "kept"})
 """The schema of a column such as prices. A target that can keep the zeros of `12.50` stores it as a decimal."""

@@ -9,6 +9,8 @@ from typing import Literal, TextIO
 
 import msgspec
 
+from openmessaging.system.logs import escape_for_terminal
+
 _TIME = "%Y-%m-%dT%H:%M:%S"
 _LINE = "%(asctime)s.%(msecs)03dZ %(levelname)s %(name)s: %(message)s"
 
@@ -36,7 +38,7 @@ class JsonFormatter(logging.Formatter):
         if record.exc_info:
             shown["exception"] = self.formatException(record.exc_info)
         shown |= getattr(record, "fields", {})
-        return json.dumps(shown, ensure_ascii=False, default=str)
+        return escape_for_terminal(json.dumps(shown, ensure_ascii=False, default=str))
 
 
 class TextFormatter(logging.Formatter):

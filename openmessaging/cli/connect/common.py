@@ -25,6 +25,7 @@ from openmessaging.connectors.secrets import redact
 from openmessaging.connectors.validation import InvalidPipeline
 from openmessaging.model.errors import CODES, Code, OMSRuntimeException, bad_argument, error
 from openmessaging.runtime.aio.access_point import AccessPoint, connect
+from openmessaging.system.logs import EscapingFormatter
 from openmessaging.system.pipes import is_broken
 
 if TYPE_CHECKING:
@@ -100,7 +101,7 @@ class _Handler(logging.Handler):
 def _logging() -> Iterator[None]:
     """Send the log to standard error without secrets, also that of libraries."""
     handler = _Handler()
-    handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
+    handler.setFormatter(EscapingFormatter("%(asctime)s %(levelname)s %(message)s"))
     logging.root.addHandler(handler)
     try:
         yield

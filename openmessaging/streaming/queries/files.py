@@ -7,7 +7,6 @@ URLs, for which DuckDB has the credentials, are left to DuckDB.
 from __future__ import annotations
 
 import dataclasses
-import logging
 import os
 import pickle
 import re
@@ -38,8 +37,9 @@ from openmessaging.streaming.fitting import first_rounded, has_doubles
 from openmessaging.streaming.queries.file_rows import FileRows, where_settings_go
 from openmessaging.streaming.queries.spellings import Spellings
 from openmessaging.system.files import path_of
+from openmessaging.system.logs import get_logger
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _NAME = re.compile(r"(.*?)(?: (\{.*\}))?", re.DOTALL)
 _SETTINGS = ("format", "encoding", *(each.name for each in dataclasses.fields(TableSettings)))

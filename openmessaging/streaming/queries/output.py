@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from datetime import datetime
@@ -15,8 +14,9 @@ from openmessaging.connectors.builtin.files.csv.quoting import QUERY_CSV, header
 from openmessaging.connectors.builtin.files.text import encode_lines
 from openmessaging.model.errors import bad_argument
 from openmessaging.records.arrow import with_leaves
+from openmessaging.system.logs import get_logger
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _ROWS = 5_000
 """The rows that are Python values at one time."""

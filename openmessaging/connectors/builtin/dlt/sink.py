@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import re
 import shutil
 import tempfile
@@ -21,8 +20,9 @@ from openmessaging.connectors.builtin.sql.naming import Origin, check_template, 
 from openmessaging.connectors.interface import Context
 from openmessaging.records.record import Record
 from openmessaging.records.typed_json import dumps
+from openmessaging.system.logs import get_logger
 
-log = logging.getLogger(__name__)
+log = get_logger(__name__)
 
 _DELETED = "_deleted"
 _ORIGIN = "x-oms-origin"

@@ -12,7 +12,6 @@ What cells are like is a set of traits. Each has a kind, which is a type, `code`
 
 from __future__ import annotations
 
-import logging
 import math
 import re
 from collections.abc import Mapping, Set
@@ -23,8 +22,9 @@ import google_crc32c
 
 from openmessaging.connectors.builtin.files.settings import TableSettings
 from openmessaging.connectors.interface import Checkpoint, Context
+from openmessaging.system.logs import get_logger
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 NUMBERS = ("int32", "int64", "float64", "decimal")
 _KINDS = frozenset({*NUMBERS, "string", "code", "boolean", "date", "time", "datetime", "timestamp"})

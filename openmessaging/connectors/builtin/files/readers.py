@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Generator, Iterator, Mapping, Set
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
@@ -30,8 +29,9 @@ from openmessaging.connectors.builtin.files.settings import TableSettings
 from openmessaging.connectors.builtin.files.tables import Survey, Table
 from openmessaging.connectors.builtin.files.text import Text, read_json, read_lines
 from openmessaging.connectors.interface import Checkpoint, ConnectException, Context, RetriableException
+from openmessaging.system.logs import get_logger
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 Item = Entry | Skipped | Checkpoint | None
 _TABLES = ("csv", "xlsx")

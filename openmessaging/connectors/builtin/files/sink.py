@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import logging
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -26,8 +25,9 @@ from openmessaging.connectors.builtin.files.location import Local, Remote, acces
 from openmessaging.connectors.builtin.files.text import encode_lines
 from openmessaging.connectors.interface import ConnectException, Context
 from openmessaging.records.record import Record, Schema
+from openmessaging.system.logs import get_logger
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _REWRITE_BYTES = 256 << 20
 """The most Parquet that is rewritten when the columns change."""

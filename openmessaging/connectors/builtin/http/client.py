@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from base64 import b64encode
 from collections.abc import Mapping
@@ -17,8 +16,9 @@ from openmessaging.connectors.builtin.http.urls import as_written
 from openmessaging.connectors.interface import ConnectException, RetriableException
 from openmessaging.connectors.secrets import redact, remember
 from openmessaging.model.access_point import is_loopback
+from openmessaging.system.logs import get_logger
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 MAX_RESPONSE_BYTES = 64 << 20
 MAX_RETRY_AFTER = 60

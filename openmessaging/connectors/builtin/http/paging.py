@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Callable
 from difflib import SequenceMatcher
@@ -18,8 +17,9 @@ from yarl import URL
 from openmessaging.connectors.builtin.http.paths import check_path, keys_of, leaves, unfiltered
 from openmessaging.connectors.builtin.http.urls import as_written, name_of, pairs_of, with_pairs, with_parameter
 from openmessaging.connectors.interface import ConnectException
+from openmessaging.system.logs import get_logger
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 MAX_EMPTY_PAGES = 50
 """The number of empty pages in a row that are followed without a word from `more`."""

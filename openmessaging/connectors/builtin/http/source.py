@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import copy
-import logging
 from collections.abc import AsyncIterator
 from hashlib import sha256
 from typing import Annotated, Any
@@ -25,8 +24,9 @@ from openmessaging.connectors.interface import Checkpoint, ConnectException, Con
 from openmessaging.connectors.secrets import redact
 from openmessaging.records.record import Record
 from openmessaging.records.typed_json import as_text, dumps, loads
+from openmessaging.system.logs import get_logger
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 MAX_CONTAINERS = 2_000_000
 MAX_RECORDS = 1_000_000

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import re
 
 import sqlalchemy as sa
@@ -14,8 +13,9 @@ from openmessaging.connectors.builtin.mysql.tablemap import TableMap, Unreadable
 from openmessaging.connectors.builtin.sql.cdc import copy_again
 from openmessaging.connectors.builtin.sql.database import Database, create_statement, reflect
 from openmessaging.connectors.interface import ConnectException
+from openmessaging.system.logs import get_logger
 
-log = logging.getLogger(__name__)
+log = get_logger(__name__)
 
 _GENERATED = """SELECT column_name FROM information_schema.columns WHERE table_schema = :schema AND table_name = :name
     AND is_generated = 'ALWAYS' AND generation_expression NOT IN ('ROW START', 'ROW END')"""

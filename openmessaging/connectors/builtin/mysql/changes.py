@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping
 from contextlib import closing
@@ -36,8 +35,9 @@ from openmessaging.connectors.builtin.sql.rows import Batch, RowFormat
 from openmessaging.connectors.builtin.sql.values import Row
 from openmessaging.connectors.captured import ADDED, NO_SNAPSHOT, write_added
 from openmessaging.connectors.interface import ConnectException, Context
+from openmessaging.system.logs import get_logger
 
-log = logging.getLogger(__name__)
+log = get_logger(__name__)
 
 Piece = tuple[Batch, int]
 """Records, and roughly their bytes. An empty one lets the task go on while much is read in vain."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Generator, Mapping
 from contextlib import closing
 from itertools import islice
@@ -24,8 +23,9 @@ from openmessaging.connectors.builtin.mysql.transactions import anchor_of
 from openmessaging.connectors.builtin.sql.cdc import START_OVER, copy_again
 from openmessaging.connectors.builtin.sql.rows import Batch
 from openmessaging.connectors.interface import Backlog, ConnectException
+from openmessaging.system.logs import get_logger
 
-log = logging.getLogger(__name__)
+log = get_logger(__name__)
 
 
 def resume(server: Server, committed: Mapping[str, Any] | None) -> Generator[Batch, None, Offset]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import struct
 from collections.abc import Collection, Generator, Iterator, Sequence
 from typing import Any
@@ -15,8 +14,9 @@ from openmessaging.connectors.builtin.mysql.gtids import Gtids, MariaDbGtids, My
 from openmessaging.connectors.builtin.mysql.offsets import Position
 from openmessaging.connectors.builtin.sql.database import Database, error_code
 from openmessaging.connectors.interface import ConnectException, RetriableException
+from openmessaging.system.logs import get_logger
 
-log = logging.getLogger(__name__)
+log = get_logger(__name__)
 
 HEARTBEAT_INTERVAL = 0.2
 """Seconds after which a server that has nothing to send says so."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -23,8 +22,9 @@ from openmessaging.connectors.builtin.sql.cdc import START_OVER, STREAM, Tables,
 from openmessaging.connectors.builtin.sql.database import Database, reflect, split_name, wrong_settings
 from openmessaging.connectors.builtin.sql.rows import Batch
 from openmessaging.connectors.interface import Backlog, ConnectException, Context, Secret
+from openmessaging.system.logs import get_logger
 
-log = logging.getLogger(__name__)
+log = get_logger(__name__)
 
 _RIGHTS = "Check that the user has SELECT, LOCK TABLES, REPLICATION SLAVE and REPLICATION CLIENT"
 _TABLES = """SELECT t.table_schema, t.table_name, t.table_type, t.engine, e.transactions

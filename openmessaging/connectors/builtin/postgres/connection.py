@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -14,8 +13,9 @@ from psycopg2 import errors, extras
 from openmessaging.connectors.builtin.sql.database import Database
 from openmessaging.connectors.builtin.sql.rows import Batch
 from openmessaging.connectors.interface import ConnectException, RetriableException
+from openmessaging.system.logs import get_logger
 
-log = logging.getLogger(__name__)
+log = get_logger(__name__)
 
 _PATIENCE = 10.0
 """Seconds to wait for what takes the server a moment."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -15,8 +14,9 @@ from psycopg2 import errors
 from openmessaging.connectors.builtin.postgres.catalog import Attribute, Part, Table
 from openmessaging.connectors.builtin.postgres.connection import quote, select
 from openmessaging.connectors.interface import ConnectException
+from openmessaging.system.logs import get_logger
 
-log = logging.getLogger(__name__)
+log = get_logger(__name__)
 
 _GENERATED = "publish_generated_columns = stored"
 _NAMED = 10

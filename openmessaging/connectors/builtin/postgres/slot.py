@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
@@ -17,8 +16,9 @@ from openmessaging.connectors.builtin.postgres.wal import format_lsn, parse_lsn
 from openmessaging.connectors.builtin.sql.cdc import START_OVER
 from openmessaging.connectors.builtin.sql.rows import Batch
 from openmessaging.connectors.interface import ConnectException, RetriableException
+from openmessaging.system.logs import get_logger
 
-log = logging.getLogger(__name__)
+log = get_logger(__name__)
 
 _INVALIDATED = {
     "wal_removed": "it fell behind by more than max_slot_wal_keep_size",

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import logging
 import re
 import secrets
 from collections.abc import Generator, Iterator, Mapping
@@ -44,8 +43,9 @@ from openmessaging.connectors.interface import (
     Secret,
 )
 from openmessaging.connectors.recopy import RECOPY, SNAPSHOT
+from openmessaging.system.logs import get_logger
 
-log = logging.getLogger(__name__)
+log = get_logger(__name__)
 
 SERVER = "server"
 """The partition whose offset says which log the stream's offset is in, and how the pipeline's connections are named."""

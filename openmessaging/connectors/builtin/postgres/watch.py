@@ -6,7 +6,6 @@ says so at every start until the table is copied again.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
@@ -20,8 +19,9 @@ from openmessaging.connectors.builtin.postgres.publication import Publication, r
 from openmessaging.connectors.builtin.sql.cdc import Unlogged, copy_again, is_captured
 from openmessaging.connectors.builtin.sql.rows import Batch
 from openmessaging.connectors.interface import Checkpoint, ConnectException, Context
+from openmessaging.system.logs import get_logger
 
-log = logging.getLogger(__name__)
+log = get_logger(__name__)
 
 TABLE = "table:"
 """With a table's name, the partition whose offset is its `Definition`."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import shlex
 import time
 import zlib
@@ -22,8 +21,9 @@ from openmessaging.connectors.captured import FIRST, POSITION, UNLOGGED, Copied
 from openmessaging.connectors.interface import Checkpoint, Context
 from openmessaging.connectors.recopy import RECOPY, SNAPSHOT
 from openmessaging.records.record import Record
+from openmessaging.system.logs import get_logger
 
-log = logging.getLogger(__name__)
+log = get_logger(__name__)
 
 Tables = Annotated[list[str], msgspec.Meta(min_length=1)]
 STREAM = "stream"

@@ -6,7 +6,6 @@ the rows after this one would fail as well. That stops the task whatever its tol
 
 from __future__ import annotations
 
-import logging
 import re
 import shlex
 import sqlite3
@@ -24,8 +23,9 @@ from openmessaging.connectors.builtin.sql.types import schema_of_values
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.records.lossless import REFUSALS
 from openmessaging.records.record import FieldType, Record, Schema
+from openmessaging.system.logs import get_logger
 
-log = logging.getLogger(__name__)
+log = get_logger(__name__)
 
 _NOT_NULL = ("23502", 1364, sqlite3.SQLITE_CONSTRAINT_NOTNULL)
 _DUPLICATE = ("23505", 1062, sqlite3.SQLITE_CONSTRAINT_PRIMARYKEY)

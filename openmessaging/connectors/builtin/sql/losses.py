@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
-import logging
 import math
 from decimal import Decimal
 from typing import Any
 
-log = logging.getLogger(__name__)
+from openmessaging.system.logs import get_logger
+
+log = get_logger(__name__)
 
 _EXACT_DIGITS = 15
 """A float gives back every number that has at most this many digits."""

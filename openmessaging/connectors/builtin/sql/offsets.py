@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import logging
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 
@@ -12,8 +11,9 @@ import sqlalchemy as sa
 
 from openmessaging.connectors.interface import Context, RetriableException
 from openmessaging.records.record import Record
+from openmessaging.system.logs import get_logger
 
-log = logging.getLogger(__name__)
+log = get_logger(__name__)
 
 MOST_RANGES = 500
 TABLE = sa.Table(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing
@@ -22,8 +21,9 @@ from openmessaging.connectors.builtin.sql.rows import Batch, RowFormat
 from openmessaging.connectors.interface import Checkpoint, ConnectException, Context, Secret
 from openmessaging.connectors.recopy import RECOPY
 from openmessaging.records.record import FieldType
+from openmessaging.system.logs import get_logger
 
-log = logging.getLogger(__name__)
+log = get_logger(__name__)
 
 
 def query(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import takewhile
@@ -19,8 +18,9 @@ from openmessaging.connectors.builtin.sql.naming import Origin, TableName, colli
 from openmessaging.connectors.builtin.sql.target import Target
 from openmessaging.connectors.interface import ConnectException, Context
 from openmessaging.records.record import Record, Schema
+from openmessaging.system.logs import get_logger
 
-log = logging.getLogger(__name__)
+log = get_logger(__name__)
 
 _SYSTEM_COLUMNS = ("tableoid", "xmin", "cmin", "xmax", "cmax", "ctid")
 

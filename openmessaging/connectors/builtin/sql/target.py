@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import groupby
@@ -21,8 +20,9 @@ from openmessaging.connectors.builtin.sql.values import Convert, Row, conversion
 from openmessaging.records.digits import as_float
 from openmessaging.records.lossless import REFUSALS
 from openmessaging.records.record import Record
+from openmessaging.system.logs import get_logger
 
-log = logging.getLogger(__name__)
+log = get_logger(__name__)
 
 STATEMENT_BYTES = 4 << 20
 """The size limit for the values of one statement, unless it has a single row."""

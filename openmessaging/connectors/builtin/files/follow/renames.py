@@ -7,7 +7,6 @@ one file only. So files that merely begin alike are each read whole.
 
 from __future__ import annotations
 
-import logging
 from collections import defaultdict
 from collections.abc import Callable, Collection, Generator, Mapping
 from contextlib import closing, suppress
@@ -18,8 +17,9 @@ from openmessaging.connectors.builtin.files.formats import decompressed
 from openmessaging.connectors.builtin.files.location import File
 from openmessaging.connectors.builtin.files.reading import LINES, START, Batch, Offset, Reader
 from openmessaging.connectors.interface import ConnectException, RetriableException
+from openmessaging.system.logs import get_logger
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 T = TypeVar("T")
 Search = Generator[Batch, None, T]

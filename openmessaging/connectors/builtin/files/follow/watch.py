@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import re
 import time
@@ -21,8 +20,9 @@ from openmessaging.connectors.builtin.files.location import File
 from openmessaging.connectors.builtin.files.reading import GROWING, LINES, START, Batch, CutShort, Reader
 from openmessaging.connectors.interface import Checkpoint, ConnectException, RetriableException
 from openmessaging.model.message import partition_of_key
+from openmessaging.system.logs import get_logger
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _MOST_ROUNDS = 20
 """The listings after which a run without `follow` gives up on files that are replaced faster than it opens them."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import lru_cache
@@ -18,8 +17,9 @@ from openmessaging.records.digits import keeps_digits, stored_as
 from openmessaging.records.inference import PLAIN, UNKNOWN, fields_of, has_text_keys, with_fields, with_items
 from openmessaging.records.record import FieldType, Schema
 from openmessaging.records.widening import Conflict, infer_rows, widen
+from openmessaging.system.logs import get_logger
 
-_warn = lru_cache(256)(logging.getLogger(__name__).warning)
+_warn = lru_cache(256)(get_logger(__name__).warning)
 """Logs each warning once."""
 
 
