@@ -23,6 +23,7 @@ import click
 
 from openmessaging.cli.failure import report
 from openmessaging.cli.options import address, app_url_option, load_app
+from openmessaging.system.logs import EscapingFormatter, escape_for_terminal
 
 LINGER = 2.0
 """Seconds that threads and coroutines of an app have to end after the app has."""
@@ -122,7 +123,7 @@ def _supervise(arguments: list[str], workers: int, reload: bool, health: tuple[s
     from openmessaging.app.run.supervisor import Supervisor
 
     def say(text: str) -> None:
-        click.echo(f"oms run: {text}", err=True)
+        click.echo(f"oms run: {escape_for_terminal(text)}", err=True)
 
     flags = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]
     flags += ["-u"] if getattr(sys.__stdout__, "write_through", False) else []
@@ -145,6 +146,7 @@ def _work(
     from openmessaging.app.declare.selection import select
     from openmessaging.app.run.channel import Refused, printable
     from openmessaging.app.run.line import open_line
+    from openmessaging.app.run.pool import entry
     from openmessaging.app.run.worker import attach
     from openmessaging.drivers.embedded.ownership import leave_to
     from openmessaging.runtime.drivers import resolve
@@ -173,6 +175,10 @@ def _work(
         settle_logging()
     attach(app, chosen, line, settle_logging)
 
+    has_sent_on_import = bool(app._standalone)
+    if not has_sent_on_import:  # or each child that imports it would send again
+        entry.register(app, target.partition(":")[0])
+
     async def main() -> None:
         try:
             async with line.serving(app):
@@ -190,7 +196,7 @@ def _log_meanwhile(quiet: bool) -> Callable[[], None]:
     Returns the function to call once the app has had its say, which adds that handler if there still is none.
     """
     before, handler = logging.lastResort, logging.StreamHandler()
-    handler.setFormatter(logging.Formatter(FORMAT))
+    handler.setFormatter(EscapingFormatter(FORMAT))
     handler.addFilter(_is_unprinted)
     logging.lastResort = handler
     logging.root.setLevel(logging.WARNING if quiet else logging.INFO)

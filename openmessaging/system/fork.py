@@ -36,6 +36,15 @@ def keep_private(thing: Described) -> None:
     _private.add(thing)
 
 
+def private_descriptors() -> set[int]:
+    """The descriptors that `keep_private` closes in forked children."""
+    numbers = set()
+    for thing in list(_private):
+        with suppress(Exception):  # it is closed
+            numbers.add(thing.fileno())
+    return numbers
+
+
 def exit_if_forked(pid: int, raised: BaseException | None) -> None:
     """End this process as a program would, if it is a child that has left a function which process `pid` called."""
     if os.getpid() == pid:

@@ -151,8 +151,10 @@ class AppResources(Connection):
     def _children(self) -> Pool:
         if self._pool is None:
             from openmessaging.app.run.pool.pool import Pool  # a process that only sends needs none of it
+            from openmessaging.app.run.worker import runs_users_code
 
-            self._pool = Pool(self._app, self._limits, self._hold)
+            runs_all_code = self.chosen is not None and not runs_users_code(self._app, self.chosen)
+            self._pool = Pool(self._app, self._limits, self._hold, runs_all_code=runs_all_code)
         return self._pool
 
     def _hold(self, is_held: bool) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from openmessaging.app.declare.declared import runs_in_child
+from openmessaging.app.declare.declared import Declared, runs_in_child
 from openmessaging.app.declare.listener import Listener
 from openmessaging.app.declare.selection import Selection
 from openmessaging.app.run import channel
@@ -45,7 +45,7 @@ def attach(app: App, chosen: Selection, line: Line, started: Callable[[], object
     line.tell(channel.Loaded(min(app.grace, 1e9), limit if limit < math.inf else None, is_replaceable))
 
 
-def runs_users_code(app: App, chosen: Selection) -> bool:
+def runs_users_code(app: Declared, chosen: Selection) -> bool:
     """Whether functions of the app run in the worker's own process."""
     callees: list[Definition | Listener] = [each for each in chosen.listeners if not each.has_tasks]
     if len(callees) < len(chosen.listeners):  # any task may come through any queue of tasks

@@ -48,13 +48,16 @@ def command() -> list[str]:
     return [sys.executable, *flags, "-c", _PROGRAM.format([os.path.abspath(each) for each in sys.path])]
 
 
-def recipe_of(app: Declared) -> bytes:
-    """In the worker, the encoded `Recipe` of an app."""
+def recipe_of(app: Declared, entry_module: str | None) -> bytes:
+    """In the worker, the encoded `Recipe` of an app. A child imports `entry_module` first."""
     loaded = {name: each for name, each in sys.modules.copy().items() if type(each) is ModuleType and name != _MAIN}
     homes = [(name, key) for name, each in loaded.items() for key, value in vars(each).copy().items() if value is app]
     functions = app._in_children().values()
     modules = [name for name, _ in homes] + [function_of(each.function).__module__ for each in functions]
     modules += [module for each in functions if (module := each.name.rpartition(".")[0]) in loaded]
+    if entry_module is not None:
+        modules.insert(0, entry_module)
+
     main = sys.modules["__main__"]
     recipe = Recipe(
         sys.argv,

@@ -10,7 +10,6 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import ExitStack
 from contextvars import copy_context
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -19,10 +18,10 @@ from openmessaging.app.declare.declared import Declared, key_of
 from openmessaging.app.declare.listener import Listener
 from openmessaging.app.jobs.context import job_context
 from openmessaging.app.run.limits import Limits
-from openmessaging.app.run.pool import importing, posix, serving
 from openmessaging.app.run.pool.calls import request_of, result_of
 from openmessaging.app.run.pool.child import EXIT_TIMEOUT, Child, Launcher
 from openmessaging.app.run.pool.protocol import Raised, Returned, Setup
+from openmessaging.app.run.pool.starting import StartMethod
 from openmessaging.app.tasks.definition import Definition
 from openmessaging.drivers.embedded import driver as embedded
 from openmessaging.drivers.embedded.ownership import directory_of
@@ -39,7 +38,7 @@ from openmessaging.system.threads import in_thread
 
 logger = logging.getLogger("openmessaging.app")
 FORKS = sys.platform not in ("win32", "darwin")
-"""Whether children are forks. The libraries of macOS crash in one."""
+"""Whether children may be forks. The libraries of macOS crash in one."""
 START_TIMEOUT = 300.0
 """Seconds for a child to import the app and enter its lifespan."""
 PAUSES = (0.25, 30.0)
@@ -51,9 +50,10 @@ class Pool:
     """The children of a worker. Create it before the app connects, so that they inherit nothing open.
 
     `hold` is told when no child can be had, so that jobs should be left to other workers, and when that is over.
+    `runs_all_code` says that no function of the app runs in the worker itself.
     """
 
-    def __init__(self, app: Declared, limits: Limits, hold: Callable[[bool], object]) -> None:
+    def __init__(self, app: Declared, limits: Limits, hold: Callable[[bool], object], *, runs_all_code: bool) -> None:
         if is_patched():
             step = f"Start the worker without its patches, or {_THREADS}"
             raise bad_argument("gevent would run the worker on in its child processes", next_step=step, field="run_in")
@@ -75,18 +75,14 @@ class Pool:
         """Why the last start has failed."""
         self._pause = 0.0
         self._is_opening = self._is_closed = False
-        self._prepare()
+        self._prepare(may_fork=FORKS, has_sole_user=runs_all_code and limits.children == 1)
 
-    def _prepare(self) -> None:
-        """Make a launcher whose children have the app as it is now."""
-        app = self._app
-        self._recipe = b""
-        if sys.platform == "win32":
-            self._launcher = Launcher(importing.command())
-        else:
-            main = partial(serving.forked, app, self._state) if FORKS else posix.executing(importing.command())
-            self._launcher = self._context.copy().run(Launcher, main)
-        self._known = set(app._in_children().values())
+    def _prepare(self, *, may_fork: bool, has_sole_user: bool = False) -> None:
+        """Prepare to start children that have the app as it is now."""
+        self._method = self._context.copy().run(
+            StartMethod, self._app, self._state, may_fork=may_fork, has_sole_user=has_sole_user
+        )
+        self._known = set(self._app._in_children().values())
         self._is_outdated = False
 
     async def open(self) -> None:
@@ -95,7 +91,8 @@ class Pool:
         if (child := await self._wait()) is None:
             assert self._failure is not None
             text = f"a child process cannot start: {text_of(self._failure)}"
-            step = f"Each child has to {'' if FORKS else 'import the app and '}enter the lifespan. Or {_THREADS}"
+            duty = "import the app and enter the lifespan" if self._method.imports else "enter the lifespan"
+            step = f"Each child has to {duty}. Or {_THREADS}"
             raise bad_argument(text, next_step=step, field="run_in") from self._failure
         self._is_opening = False
         self._offer(child)
@@ -106,7 +103,7 @@ class Pool:
         self._retire_idle()
         for task in filter(None, self._starting):
             task.cancel()
-        self._spawn(self._launcher.close())
+        self._spawn(self._method.close())
         try:
             await asyncio.wait(self._tasks, timeout=2 * EXIT_TIMEOUT)
         finally:
@@ -176,7 +173,8 @@ class Pool:
 
     def _offer(self, child: Child) -> None:
         """Pass a child on to the next call, or replace it."""
-        is_old = self._is_outdated or child.launcher is not self._launcher or child.jobs == self._limits.max_jobs
+        has_old_app = self._is_outdated or child.launcher is not self._method.launcher
+        is_old = has_old_app or child.jobs == self._limits.max_jobs
         if child.is_leaving or is_old or self._is_closed:
             child.retire()
             self._grow()
@@ -238,17 +236,32 @@ class Pool:
         self._grow()
 
     async def _start(self) -> Child:
-        if self._is_outdated or not self._launcher.is_alive:
-            old = self._launcher
-            self._prepare()
+        if self._is_outdated or not self._method.launcher.is_alive:
+            old = self._method
+            keeps_importing = old.imports and not self._is_outdated
+            self._prepare(may_fork=FORKS and not keeps_importing)
             self._spawn(old.close())
         self._url = self._url or self._url_for_children()
-        if not FORKS and not self._recipe:  # only now, since the lifespan may have set up logging
-            self._recipe = importing.recipe_of(self._app)
-        child = Child(self._launcher)
+
+        method = self._method
+        method.announce()
+        launcher = method.launcher
+        try:
+            child = await self._launch(launcher, method.recipe())
+        except Exception as failure:
+            method.fall_back(failure)
+            if method.launcher is launcher:
+                raise
+            return await self._start()
+
+        method.confirm()
+        return child
+
+    async def _launch(self, launcher: Launcher, recipe: bytes) -> Child:
+        child = Child(launcher)
         try:
             async with asyncio.timeout(START_TIMEOUT) as timeout:
-                await child.start(Setup(self._url, self._limits.max_memory, self._recipe))
+                await child.start(Setup(self._url, self._limits.max_memory, recipe))
         except BaseException:
             await child.close()
             if timeout.expired():

@@ -1,7 +1,7 @@
 """Starts and ends children on POSIX, through a fork server.
 
-The server is forked before the worker connects or enters its lifespan, so its forks have the app imported and nothing
-open. It runs no users' code, and so is always able to kill them when the worker has died.
+The server is forked before the worker connects or enters its lifespan, so its forks have only what the import has
+opened. It runs no users' code, and so is always able to kill them when the worker has died.
 
 Each child has a lifeline, a socket on which the server tells its pid and later its exit status. When the worker's end
 closes, the child is killed.
@@ -61,13 +61,13 @@ class Process:
 
 
 class Launcher:
-    """The worker's side of a fork server."""
+    """The worker's side of a fork server, which calls `before_fork` ahead of each child."""
 
-    def __init__(self, main: Main) -> None:
+    def __init__(self, main: Main, before_fork: Callable[[], object] = lambda: None) -> None:
         self._socket, theirs = socket.socketpair()
         keep_private(self._socket)
         with theirs:
-            self._pid = _fork(partial(_serve, theirs, main))
+            self._pid = _fork(partial(_serve, theirs, main, before_fork))
         self._socket.setblocking(False)
 
     @property
@@ -154,7 +154,7 @@ def _fork(main: Callable[[], object]) -> int:
     return pid
 
 
-def _serve(requests: socket.socket, main: Main) -> None:
+def _serve(requests: socket.socket, main: Main, before_fork: Callable[[], object]) -> None:
     """The fork server."""
     gc.freeze()  # collections would copy the shared pages, and close what the worker has dropped
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
@@ -192,6 +192,7 @@ def _serve(requests: socket.socket, main: Main) -> None:
                 continue
             lifeline = socket.socket(fileno=given[0])
             try:
+                before_fork()
                 pid = _fork(partial(child, lifeline, *given[1:]))
             except OSError as failure:
                 pid = -(failure.errno or 1)

@@ -34,6 +34,7 @@ from openmessaging.app.run.handler import apply_rules, handler, unwatched, with_
 from openmessaging.app.run.injection import own_thread
 from openmessaging.app.run.pool import importing, logs, windows
 from openmessaging.app.run.pool.calls import ChildContext, ChildMessage, Link, returned
+from openmessaging.app.run.pool.inherited import Inherited
 from openmessaging.app.run.pool.posix import flush_streams
 from openmessaging.app.run.pool.protocol import (
     LENGTH,
@@ -63,7 +64,7 @@ from openmessaging.system.threads import Job
 logger = logging.getLogger("openmessaging.app")
 
 
-def forked(app: Declared, state: dict[str, Any], channel: int, status: int) -> None:
+def forked(app: Declared, state: dict[str, Any], inherited: Inherited, channel: int, status: int) -> None:
     """The program of a fork. `state` is the app's from before its lifespan."""
     asyncio._set_running_loop(None)
     sys.set_asyncgen_hooks(None, None)
@@ -72,10 +73,11 @@ def forked(app: Declared, state: dict[str, Any], channel: int, status: int) -> N
     atexit._clear()
     if (numpy := sys.modules.get("numpy.random")) is not None:  # or all children would draw the same numbers
         numpy.seed()
-    inherited = orm.leave_connections(), dict(app.state)  # kept, since freeing them may close what the worker uses
+    inherited.after_fork()
+    kept = orm.leave_connections(), dict(app.state)  # freeing them may close what the worker uses
     app.state.clear()
     app.state.update(state)
-    _run(*_opened(channel, status), app, inherited)
+    _run(*_opened(channel, status), app, kept)
 
 
 def spawned() -> None:

@@ -1,0 +1,127 @@
+"""Finds the connections that forks of a worker would inherit, and takes them away from the forks.
+
+Two processes that use one connection read each other's answers. Connections are found by their descriptors, so it does
+not matter which library has opened them.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+from contextlib import suppress
+
+from openmessaging.app.run.pool import libraries
+from openmessaging.system import descriptors
+from openmessaging.system.descriptors import Descriptor, StreamSocket
+from openmessaging.system.fork import private_descriptors
+
+_SYSTEM_LOGS = ("/dev/log", "/var/run/log", "/run/systemd/journal/")
+
+
+class Inherited:
+    """What the worker has open when it starts a fork server. Creating it closes SQLAlchemy's idle connections.
+
+    With `has_sole_user`, nothing but one child at a time runs the app's code, so the first may keep the connections.
+    """
+
+    def __init__(self, *, has_sole_user: bool) -> None:
+        gc.collect()  # A connection that the app has dropped does not count.
+        libraries.close_idle_connections()
+
+        private = private_descriptors()
+        opened = [each for each in descriptors.open_descriptors() if each.number not in private]
+        sockets = descriptors.stream_sockets(opened)
+
+        self._reset_libraries = libraries.reset_for_fork()
+        self._write_only = libraries.descriptors_of(libraries.WRITE_ONLY)
+        self._pipes = libraries.descriptors_of(libraries.SUBPROCESSES)
+        self._at_fork: list[Descriptor] = []
+        self._forks = 0
+
+        harmless = self._write_only | libraries.descriptors_of(libraries.NOT_NEEDED)
+        names = _outgoing_connections(sockets) | dict.fromkeys(self._pipes, "the pipes to a subprocess")
+        self._needed = names.keys() - harmless
+
+        self.connections = sorted({names[each] for each in self._needed})
+        """The names of the connections that jobs may need, and that forks lose."""
+        self.connections += [f"the psycopg pool {name!r}" for name in libraries.psycopg_pool_names()]
+
+        self.databases = _sqlite_databases(opened)
+        """The names of the SQLite databases. Forks keep them: SQLite shares locks and descriptors within a process."""
+
+        self.socket_pairs = _socket_pairs(sockets)
+        """The names of the socket pairs. Forks keep them, since a program makes them to talk to its forks."""
+
+        is_server = any(each.is_listening for each in sockets.values())
+        self.first_child_keeps = has_sole_user and not is_server
+        """Whether the first child may use `connections`."""
+
+    def before_fork(self) -> None:
+        """In the fork server, note what is open.
+
+        A thread may have connected since the worker looked. The child cannot look for itself, because it would also
+        find the new connections that the app has opened with `os.register_at_fork`.
+        """
+        self._at_fork = descriptors.open_descriptors()
+        self._forks += 1
+
+    def after_fork(self) -> None:
+        """In a child, give up the inherited connections."""
+        lost = set(self._pipes)
+        for descriptor, stream in descriptors.stream_sockets(self._at_fork).items():
+            if not _can_be_shared(stream) and descriptor not in self._write_only:
+                lost.add(descriptor)
+
+        # A later child could read an answer that was meant for its killed predecessor.
+        if self.first_child_keeps and self._forks == 1:
+            lost -= self._needed
+
+        for descriptor in lost:
+            descriptors.disconnect(descriptor)
+        for descriptor in self._at_fork:
+            descriptors.unshare_position(descriptor)
+        self._reset_libraries()
+
+
+def _can_be_shared(stream: StreamSocket) -> bool:
+    is_system_log = isinstance(stream.peer, str) and stream.peer.startswith(_SYSTEM_LOGS)
+    return is_system_log or stream.is_listening or stream.is_pair
+
+
+def _outgoing_connections(sockets: dict[Descriptor, StreamSocket]) -> dict[Descriptor, str]:
+    """Name the sockets with which this process is, or may become, a client."""
+    listeners = [each for each in sockets.values() if each.is_listening]
+    names = {}
+    for descriptor, stream in sockets.items():
+        if _can_be_shared(stream) or any(each.has_accepted(stream) for each in listeners):
+            continue
+
+        if isinstance(stream.peer, tuple):
+            names[descriptor] = f"a connection to {stream.peer[0]} port {stream.peer[1]}"
+        elif stream.peer:
+            names[descriptor] = f"a connection to {os.fsdecode(stream.peer)}"
+        else:
+            names[descriptor] = f"the socket at descriptor {descriptor.number}"
+    return names
+
+
+def _sqlite_databases(opened: list[Descriptor]) -> list[str]:
+    temporary_files = libraries.descriptors_of({"tempfile._TemporaryFileWrapper": lambda file: [file]})
+    uses_sqlite = bool(libraries.instances("sqlite3.Connection"))
+    of_django = libraries.django_sqlite_inodes()
+    names = set()
+    for descriptor in opened:
+        if descriptor.inode in of_django:
+            of_django.remove(descriptor.inode)
+        elif descriptor not in temporary_files and descriptors.is_sqlite(descriptor, may_be_empty=uses_sqlite):
+            names.add(f"the SQLite database {descriptor.path()}")
+    return sorted(names)
+
+
+def _socket_pairs(sockets: dict[Descriptor, StreamSocket]) -> list[str]:
+    names = []
+    for descriptor, stream in sockets.items():
+        with suppress(OSError):
+            if stream.is_pair and os.get_blocking(descriptor.number):  # The others wake event loops.
+                names.append(f"the socket pair at descriptor {descriptor.number}")
+    return names

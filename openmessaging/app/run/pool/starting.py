@@ -1,0 +1,110 @@
+"""Chooses how children start: as forks, or as new interpreters that import the app and open their own connections."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import sys
+from functools import partial
+from typing import Any
+
+from openmessaging.app.declare.declared import Declared
+from openmessaging.app.run.pool import entry, importing, posix, serving
+from openmessaging.app.run.pool.child import Launcher
+from openmessaging.app.run.pool.inherited import Inherited
+from openmessaging.runtime.failures import text_of
+
+logger = logging.getLogger("openmessaging.app")
+_ADVICE = "Open connections in the app's lifespan or in the job"
+
+
+class StartMethod:
+    """The way to start children that have the app as it is now.
+
+    `state` is the app's from before its lifespan. `has_sole_user` is as for `Inherited`.
+    """
+
+    def __init__(self, app: Declared, state: dict[str, Any], *, may_fork: bool, has_sole_user: bool) -> None:
+        self._app = app
+        self._inherited: Inherited | None = None
+        self._entry_module = entry.module_of(app)
+        self._recipe = b""
+        self._is_announced = False
+        self._is_reported = False
+
+        self._launchers: list[Launcher] = []
+        self._fallback: Launcher | None = None
+        """Starts forks if the app turns out not to be importable. It too must be made before the lifespan begins."""
+
+        self.imports = True
+        """Whether each child imports the app."""
+
+        if may_fork and sys.platform != "win32":
+            inherited = self._inherited = Inherited(has_sole_user=has_sole_user)
+            self._launchers.append(Launcher(partial(serving.forked, app, state, inherited), inherited.before_fork))
+
+            has_connections = bool(inherited.connections or inherited.databases)
+            self.imports = has_connections and self._entry_module is not None
+            if self.imports:
+                self._fallback = self._launchers[0]
+
+        if self.imports:
+            self._launchers.append(_importing_launcher())
+        self.launcher = self._launchers[-1]
+
+    def recipe(self) -> bytes:
+        """The recipe for `Setup`. It is made for the first child, since the lifespan may set up logging."""
+        if not self.imports:
+            return b""
+
+        if not self._recipe:
+            self._recipe = importing.recipe_of(self._app, self._entry_module)
+        return self._recipe
+
+    def announce(self) -> None:
+        """Log once why children are not forked. This comes before their import, which may hang."""
+        if self._inherited is None or not self.imports or self._is_announced:
+            return
+
+        self._is_announced = True
+        text = "each child process imports the app again, because forks would share %s. %s to avoid that"
+        logger.warning(text, ", ".join(self._inherited.connections + self._inherited.databases), _ADVICE)
+
+    def fall_back(self, failure: Exception) -> None:
+        """Change to forks after a failed start, unless a child has imported the app before."""
+        if self._fallback is None:
+            return
+
+        logger.warning("child processes are forked, since one that imports the app fails: %s", text_of(failure))
+        self.launcher = self._fallback
+        self._fallback = None
+        self.imports = False
+
+    def confirm(self) -> None:
+        """Keep this method, since a child has started. The first time, log which connections forks lose or share."""
+        self._fallback = None
+        if self._inherited is not None and not self.imports and not self._is_reported:
+            self._is_reported = True
+            self._report_forks(self._inherited)
+
+    def _report_forks(self, inherited: Inherited) -> None:
+        if inherited.connections:
+            if inherited.first_child_keeps:
+                text = "only the first child process inherits %s, which the rest of the program must not use. %s"
+            else:
+                text = "child processes must not share %s, so a job that uses it finds it closed after the fork. %s"
+            logger.warning(text, ", ".join(inherited.connections), _ADVICE)
+
+        if shared := inherited.databases + inherited.socket_pairs:
+            text = "child processes inherit %s, which is not safe for two processes to use. %s"
+            logger.warning(text, ", ".join(shared), _ADVICE)
+
+    async def close(self) -> None:
+        """Start no more children, and wait until the last has ended."""
+        await asyncio.gather(*(each.close() for each in self._launchers))
+
+
+def _importing_launcher() -> Launcher:
+    if sys.platform == "win32":
+        return Launcher(importing.command())
+    return Launcher(posix.executing(importing.command()))
