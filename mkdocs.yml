@@ -144,6 +144,7 @@ nav:
   - Internals:
       - architecture.md
       - CONTRIBUTING.md
+      - SECURITY.md
       - how-to/write-a-driver.md
       - Test a cluster under faults: how-to/chaos.md
       - The replicated log as a library: how-to/replicated-log.md

@@ -36,7 +36,7 @@ from tests.platforms import (
 ROOT = Path(__file__).parent.parent
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 SERIES = Path("docs/tutorial/orders")
-PROSE = [*PAGES, ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md"]
+PROSE = [*PAGES, ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md", ROOT / "SECURITY.md"]
 BLOCK = re.compile(r"^( *)```(\S*)[^\n]*\n(.*?)^\1```$", re.MULTILINE | re.DOTALL)
 SAVED = re.compile(r"# (\w+\.(?:py|yaml))\n")
 WITH_SYSTEM = {"amqp": "artemis", "mqtt": "mosquitto", "real-servers": "nats", "emulate-transactions": "nats"}
