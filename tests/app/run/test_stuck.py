@@ -199,7 +199,16 @@ if __name__ == "__main__": step.enqueue(0)
     until(lambda: not alive(child))
 
 
+@pytest.fixture
+def sighup_not_ignored():
+    """Under nohup, programs would inherit that the signal is ignored. They do not inherit a handler."""
+    before = signal.signal(signal.SIGHUP, lambda *_: None)
+    yield
+    signal.signal(signal.SIGHUP, before)
+
+
 @windows_lacks("SIGHUP")
+@pytest.mark.usefixtures("sighup_not_ignored")
 def test_a_sole_worker_has_the_input_and_the_signals(shop: Shop) -> None:
     process = shop.run("""
 signal.signal(signal.SIGHUP, lambda *_: note("hup"))
