@@ -29,7 +29,7 @@ class Runs(NamedTuple):
 
 
 class Section(NamedTuple):
-    """A section. All but `SYSTEMS` are measured by the program `benchmarks.<name>`."""
+    """A section. All but `SYSTEMS` are measured by the program `measurements.<name>`."""
 
     name: str
     title: str
@@ -59,5 +59,12 @@ PROGRAMS = (
     Section("postgresql", "Tasks on PostgreSQL"),
     Section("rate_limit", "A shared rate limit"),
     Section("cluster", "Fail-over and changes of a cluster"),
+    Section(
+        "recovery",
+        "Recovery from faults",
+        "The longest time for which a producer of [`oms chaos`](../docs/how-to/chaos.md#the-report) had no confirmed "
+        "send, in each round.\nWhere the quorum was lost, it counts from the end of the fault, and includes the start "
+        "of killed nodes.\nAll nodes share the cores and the disk with the clients.",
+    ),
 )
 SECTIONS = (SYSTEMS, *PROGRAMS)
