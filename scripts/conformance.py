@@ -42,7 +42,7 @@ CLIENTS = {"go": "[Go](../how-to/go.md)", "cpp": "[C++](../how-to/cpp.md)"}
 CLIENTS_HEAD = """## Clients in other languages
 
 The same cases through each client's adapter: on one `oms serve` (`make clients`), and on three nodes whose leader
-the cases on faults kill (`make nightly-clients-long`). Those that cut connections are skipped on a cluster, and one
+the cases on faults kill (`make suite-clients`). Those that cut connections are skipped on a cluster, and one
 case needs an embedded store.
 """
 

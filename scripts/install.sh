@@ -19,8 +19,9 @@ file() { compgen -G "$1" >/dev/null || missing+=("$2"); }
 
 for name; do
     case $name in
-    base) # The client of AMQP 1.0 is compiled.
-        program make; program git; program openssl; program python3 python3-venv; program cc gcc
+    base) program make; program git; program openssl; program python3 python3-venv ;;
+    proton) # The client of AMQP 1.0, which is compiled.
+        program cc gcc
         file "$(python3 -c 'import sysconfig; print(sysconfig.get_path("include"))' 2>/dev/null)/Python.h" python3-dev ;;
     chromium | curl | kcat | mosquitto | strace) program "$name" ;;
     redis | rabbitmq) program "$name-server" ;;
@@ -71,6 +72,8 @@ for name; do
     artemis | kafka | pulsar | rocketmq) python -c "from openmessaging.testing.servers import SYSTEMS; SYSTEMS['$name'].fetched()" ;;
     nats) from_go nats-server github.com/nats-io/nats-server/v2@v2.15.3 ;; # Debian's is too old to sync each message.
     h2spec) from_go h2spec github.com/summerwind/h2spec/cmd/h2spec@v2.2.1+incompatible ;;
+    proton) .venv/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation \
+        --constraint requirements/dev.lock python-qpid-proton ;;
     wine) scripts/wine.sh --version ;;
     spark) make --silent spark ;;
     esac

@@ -40,8 +40,8 @@ install_python() {
     # Later versions call functions that Wine 8 lacks.
     micromamba create --yes --quiet --prefix "$home/python" --platform win-64 --override-channels -c conda-forge python=3.11
     rm -rf "$home/python/lib" # It would hide Lib.
-    local tools=$root/build/lock
-    [ -x "$tools/bin/uv" ] || { python3 -m venv "$tools" && "$tools/bin/pip" install --quiet 'uv>=0.5'; }
+    local tools=$root/.venv
+    [ -x "$tools/bin/uv" ] || fail "uv is not installed. Run make setup, then try again"
     { grep -v '^python-qpid-proton=' "$root/requirements/dev.lock"; echo pip; } |
         "$tools/bin/uv" pip install --quiet --python "$tools/bin/python" --python-platform x86_64-pc-windows-msvc \
             --python-version 3.11 --no-deps --target "$home/python/Lib/site-packages" --requirement -

@@ -8,7 +8,7 @@ import pytest
 
 from openmessaging.testing.servers import SYSTEMS, Missing, OmsServer, Server
 from openmessaging.testing.servers.server import NotStarted
-from scripts.ci.results import Outcome
+from scripts.ci.outcome import Outcome
 
 
 def system_of(item: pytest.Item) -> str:

@@ -1,4 +1,4 @@
-"""The selection of tests by part and system, and how they are spread over workers."""
+"""The selection of tests by suite and system, and how they are spread over workers."""
 
 import json
 import sys
@@ -13,7 +13,7 @@ from hypothesis import settings
 from hypothesis.internal.conjecture import providers
 from xdist.scheduler import LoadScopeScheduling
 
-from scripts.ci.parts import PARTS, Case, part_of
+from scripts.ci.suites import SUITES, Case, suite_of
 from tests.systems import system_of
 
 _UNITS = pytest.StashKey[Path]()
@@ -21,8 +21,8 @@ _UNITS = pytest.StashKey[Path]()
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--system", action="append", metavar="NAME", help="run only the tests that need this system")
-    parser.addoption("--part", action="append", choices=PARTS, metavar="NAME", help="run only this part's tests")
-    parser.addoption("--write-parts", type=Path, metavar="FILE", help="write each part's test files, by system")
+    parser.addoption("--suite", action="append", choices=SUITES, metavar="NAME", help="run only this suite's tests")
+    parser.addoption("--write-suites", type=Path, metavar="FILE", help="only write each suite's tests to a file")
 
 
 def pytest_sessionstart() -> None:
@@ -46,27 +46,45 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None]:
         return (yield)
 
 
-def _part_of(item: pytest.Item) -> str:
+def _case_of(item: pytest.Item) -> Case:
     system = system_of(item)
-    slow = system or item.get_closest_marker("slow")
-    tier = "soak" if item.get_closest_marker("soak") else "slow" if slow else "quick"
-    if part := part_of(Case(item.nodeid, tier, system)):
-        return part
-    raise pytest.UsageError(f"{item.nodeid} ({tier}, on {system}) is in no part of CI. Add it to scripts/ci/parts.py")
+    if item.get_closest_marker("soak"):
+        return Case(item.nodeid, "soak", system)
+    if system or item.get_closest_marker("slow"):
+        return Case(item.nodeid, "slow", system)
+    return Case(item.nodeid, "quick", system)
+
+
+def _suite_of(item: pytest.Item) -> str:
+    case = _case_of(item)
+    if suite := suite_of(case):
+        return suite
+    raise pytest.UsageError(f"{case.id} ({case.tier}, on {case.system}) is in no suite. Add it to scripts/ci/suites.py")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtestloop(session: pytest.Session) -> bool | None:
+    """With `--write-suites`, list the tests instead of running them."""
+    listing = session.config.getoption("--write-suites")
+    if listing is None:
+        return None
+
+    suites: dict[str, list[Case]] = {}
+    for item in session.items:
+        suites.setdefault(_suite_of(item), []).append(_case_of(item))
+
+    listing.write_text(json.dumps(suites))
+    return True
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    for option, value_of in (("--system", system_of), ("--part", _part_of)):
+    for option, value_of in (("--system", system_of), ("--suite", _suite_of)):
         if wanted := config.getoption(option):
             kept = {item: value_of(item) in wanted for item in items}
             config.hook.pytest_deselected(items=[item for item in items if not kept[item]])
             items[:] = filter(kept.get, items)
-    if listing := config.getoption("--write-parts"):
-        parts: dict[str, dict[str, list[str]]] = {}
-        for part, system, file in dict.fromkeys((_part_of(item), system_of(item), _file_of(item)) for item in items):
-            parts.setdefault(part, {}).setdefault(system, []).append(file)
-        listing.write_text(json.dumps(parts))
+
     worker = getattr(config, "workerinput", {})
     if worker.get("workerid") == "gw0":
         Path(worker["units"]).write_text(json.dumps({item.nodeid: _unit_of(item) for item in items}))

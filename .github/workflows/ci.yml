@@ -1,4 +1,4 @@
-# The gate. It installs what it needs with the runner's sudo.
+# What every change must pass. It installs what it needs with the runner's sudo.
 name: CI
 on:
   push: { branches: [main] }
@@ -6,21 +6,20 @@ on:
 permissions:
   contents: read
 jobs:
-  gate:
+  ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
-        with: { fetch-depth: 0 } # for the releases, and for what has changed
-      - uses: actions/setup-python@v5
-        with: { python-version: "3.13" } # for Django 6; the last one set up is `python`
+        with: { fetch-depth: 0 } # tests take the releases from the history
       - uses: actions/setup-python@v5
         with: { python-version: "3.11" }
       - name: Allow the user namespaces in which tests cut the network
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      # A pull request counts from its base. Main counts from each part's last pass, so a red push is not forgotten.
-      - run: .ci/run ${BASE:+"origin/$BASE"}
-        env: { BASE: "${{ github.base_ref }}" }
+      - run: .ci/run
+        timeout-minutes: 90
+      - if: ${{ !cancelled() }}
+        uses: actions/upload-artifact@v4
+        with: { name: logs, path: build/logs }
   # The demo and the README's programs. The night runs more there.
   laptop:
     strategy:
@@ -39,4 +38,4 @@ jobs:
           grep -v qpid-proton requirements/dev.lock > "$RUNNER_TEMP/dev.txt"
           python -m pip install --no-deps -r "$RUNNER_TEMP/dev.txt" -e .
       - run: oms demo
-      - run: python -m pytest --part test tests/test_docs.py
+      - run: python -m pytest --suite core --suite quick tests/test_docs.py

@@ -1,4 +1,4 @@
-"""Continuous integration: the gate that every change passes, and the nightly parts. See docs/design/testing.md."""
+"""Continuous integration: the suites for every change, and those for every night. See docs/design/testing.md."""
 
 from pathlib import Path
 

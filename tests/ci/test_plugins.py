@@ -71,10 +71,20 @@ def test_a_failed_test_and_our_own_server_still_fail(run):
     assert "2 not started" in done.stdout
 
 
-def test_a_test_that_no_part_would_run_is_refused(run):
-    done = run("--collect-only", "--write-parts=parts.json")
+def test_a_test_that_no_suite_would_run_is_refused(run):
+    done = run("--write-suites=suites.json")
     assert done.returncode == pytest.ExitCode.USAGE_ERROR
-    assert "test_stray (slow, on cassandra) is in no part" in done.stderr
+    assert "test_stray (slow, on cassandra) is in no suite" in done.stderr
+
+
+def test_a_file_that_cannot_be_imported_fails_the_listing(run, tmp_path):
+    assert run("--write-suites=suites.json", "-k", "not stray").returncode == 0
+
+    (tmp_path / "tests/test_broken.py").write_text("import no_such_module")
+    done = run("--write-suites=suites.json", "-k", "not stray")
+
+    assert done.returncode == 1
+    assert "no_such_module" in done.stdout
 
 
 PROPERTY = """

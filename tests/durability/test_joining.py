@@ -1,4 +1,4 @@
-"""A short run of what `make nightly` does longer, and that it tells of one that is forgotten."""
+"""A short run of what `make suite-store` does longer, and that it tells of one that is forgotten."""
 
 import asyncio
 

@@ -21,7 +21,6 @@ import tempfile
 import time
 import tomllib
 from collections.abc import Collection, Iterable
-from functools import cache
 from itertools import chain
 from pathlib import Path
 
@@ -34,11 +33,12 @@ from tests.installed import ROOT, interpreter
 
 OLDEST_PYTHON, NEWEST_PYTHON = "3.11", "3.14"
 LOCK = ROOT / "requirements" / "dev.lock"
+UV = ROOT / ".venv" / "bin" / "uv"
 PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 EXTRAS = PYPROJECT["project"]["optional-dependencies"]
 SUITE_EXTRAS = [extra for extra in EXTRAS if extra != "spark"]
 LEFT_OUT = {"import-linter", "mutmut", "schemathesis"}
-"""Tools that allow fewer versions of click, rich or jsonschema-rs than we do. `make test` runs none of them."""
+"""Tools that allow fewer versions of click, rich or jsonschema-rs than we do. No quick test runs them."""
 TOOLS = [each for each in PYPROJECT["dependency-groups"]["dev"] if Requirement(each).name not in LEFT_OUT]
 STEP_SECONDS = 900
 
@@ -58,16 +58,6 @@ def step(*command: str | Path, cwd: str | Path = ROOT, env: dict[str, str] | Non
             output.seek(0)
             end = f"exit code {cause.returncode}" if isinstance(cause, subprocess.CalledProcessError) else "timed out"
             raise StepFailed(f"{shlex.join(map(str, command))}: {end}\n{output.read()}") from None
-
-
-@cache
-def uv() -> Path:
-    """The uv of scripts/lock.sh, installed if it is missing."""
-    programs = ROOT / "build" / "lock" / "bin"
-    if not (programs / "uv").exists():
-        step(sys.executable, "-m", "venv", programs.parent)
-        step(programs / "pip", "install", "uv>=0.5")
-    return programs / "uv"
 
 
 def lower_bounds(extras: Iterable[str]) -> dict[str, Version]:
@@ -90,7 +80,7 @@ class Environment:
         self.python = self.folder / "bin" / "python"
         self.requirements = self.folder / "requirements.txt"
         shutil.rmtree(self.folder, ignore_errors=True)
-        step(uv(), "venv", "--python", interpreter(python), self.folder)
+        step(UV, "venv", "--python", interpreter(python), self.folder)
 
     def written(self, name: str, lines: Iterable[str]) -> Path:
         (self.folder / name).write_text("\n".join(lines))
@@ -100,14 +90,14 @@ class Environment:
         """Write `requirements`, keeping its versions where they fit. Returns the versions of direct dependencies."""
         wanted = "pyproject.toml", *arguments, *(f"--extra={extra}" for extra in extras)
         output = "--no-header", "--no-annotate", "--output-file", self.requirements
-        step(uv(), "pip", "compile", "--python", self.python, *wanted, *output)
+        step(UV, "pip", "compile", "--python", self.python, *wanted, *output)
         versions = dict(line.split("==") for line in self.requirements.read_text().splitlines())
         return {name: versions[name] for name in sorted(versions.keys() & lower_bounds(extras))}
 
     def install(self, *options: str) -> None:
         """Install `requirements`, and the package in editable form."""
         wanted = "--no-deps", "--requirement", self.requirements, "--editable", ROOT
-        step(uv(), "pip", "install", "--python", self.python, *wanted, *options)
+        step(UV, "pip", "install", "--python", self.python, *wanted, *options)
 
     def variables(self) -> dict[str, str]:
         """With these, `python` and `oms` are its own, and each library is compiled once, not by every process."""

@@ -1,26 +1,21 @@
-"""The tables of CI, its stored results and the hosted workflows name the same parts."""
+"""The suites fit the package and the hosted workflows."""
 
 import yaml
 
-from scripts.ci import ROOT, results
-from scripts.ci.changes import EVERYTHING, TABLE
-from scripts.ci.parts import NIGHT, PORTABLE
-
-NIGHTLY = {part.name for part in NIGHT}
+from scripts.ci import ROOT
+from scripts.ci.core import CORE_TESTS
+from scripts.ci.suites import NIGHTLY, PORTABLE
 
 
-def test_the_hosted_night_runs_every_part():
-    workflow = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())
-    assert set(workflow["jobs"]["part"]["strategy"]["matrix"]["part"]) == NIGHTLY
-    assert workflow["jobs"]["laptop"]["strategy"]["matrix"]["tests"] == list(PORTABLE)
+def test_the_nightly_workflow_runs_every_suite():
+    jobs = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())["jobs"]
+
+    assert set(jobs["suite"]["strategy"]["matrix"]["suite"]) == {suite.name for suite in NIGHTLY}
+    assert jobs["laptop"]["strategy"]["matrix"]["tests"] == list(PORTABLE)
 
 
-def test_results_are_of_parts_that_exist():
-    assert set(results.read(ROOT)) <= NIGHTLY
+def test_make_test_covers_every_package():
+    packages = {path.parent.name for path in ROOT.glob("openmessaging/*/__init__.py")}
+    covered = {path.partition("/")[0] for path in CORE_TESTS}
 
-
-def test_the_table_of_changes_names_what_exists():
-    """After a rename, a row would otherwise call for nothing."""
-    assert [prefix for prefix in TABLE if not any(ROOT.glob(f"{prefix}*"))] == []
-    called = {each for calls in TABLE.values() for each in calls} - set(EVERYTHING.split())
-    assert [each for each in called if not (each.startswith("tests/") and (ROOT / each).exists())] == []
+    assert not packages - covered, "add their main tests to scripts/ci/core.py"

@@ -1,4 +1,4 @@
-"""The session's Artemis for the tests of the driver. Its client comes as source: where that could not be built, files
+"""The session's Artemis for the tests of the driver. Its client comes as source: where that was not built, files
 are skipped by name, and fail in CI on Linux."""
 
 import asyncio
@@ -20,7 +20,7 @@ NUMBERS = itertools.count()
 
 class Lacking(pytest.Module):
     def collect(self) -> Any:
-        pytest.skip("python-qpid-proton is not installed: it needs a C compiler; then `make setup`")
+        pytest.skip("python-qpid-proton is not installed. Build it with: scripts/install.sh proton")
 
 
 def pytest_pycollect_makemodule(module_path: Path, parent: Any) -> pytest.Module | None:
