@@ -85,6 +85,9 @@ class TaskWorker(Tracker):
 
     async def serve(self, given: ReceivedMessage, context: Any) -> None:
         """The push consumer's listener."""
+        if _is_for_celery(given):
+            self._leave_to_celery(given)
+
         name, call = _read(given)
         self._prepare(given, context, name, call)
         if name == JOIN:
@@ -103,6 +106,14 @@ class TaskWorker(Tracker):
             await self._end_cancelled([given], context)
         else:
             await self._attempt(given, context, task, call)
+
+    def _leave_to_celery(self, message: ReceivedMessage) -> None:
+        """Raise the `Retry` that returns a job of Celery to a shared queue. Celery could not read its dead letter."""
+        self._warnings.suppressed(now := self._loop.time())
+        if self._warnings.passes("celery", now):
+            text = "%s has jobs of Celery, whose workers delete ours. Use another virtual host or another queue name"
+            logger.error(text, self._queue)
+        raise _Unknown(_UNKNOWN_RETRY.delay(message.delivery_count or 1, 0.5), "it is a job of Celery")
 
     def prepare(self, message: ReceivedMessage, context: Context) -> None:
         """Say what a failure means for a message that has failed before it came to `serve`."""
@@ -273,6 +284,11 @@ class _Versioned(msgspec.Struct):
 
 
 _read_version = msgspec.json.Decoder(_Versioned).decode
+
+
+def _is_for_celery(message: Message) -> bool:
+    """Whether a message has the headers of Celery's protocol 2 instead of ours."""
+    return task_of(message) is None and all(name in message.properties for name in ("lang", "task", "id"))
 
 
 def _read(message: Message) -> tuple[str, Call]:
