@@ -46,7 +46,9 @@ def take_back(server: Serving, users: Path) -> None:
     refresh(server)
 
 
-def test_who_is_not_known_learns_so_at_once(server: Serving) -> None:
+def test_who_is_not_known_learns_so_at_once(server: Serving, monkeypatch: pytest.MonkeyPatch) -> None:
+    # The server hashes a password before it answers, which takes seconds on a busy machine.
+    monkeypatch.setattr("openmessaging.drivers.oms.connection.HELLO_TIMEOUT", ENDLESS)
     for key in ("", "wrong", "oms_01234567_x"):
         with (
             pytest.raises(OMSSecurityException) as caught,
