@@ -1,10 +1,13 @@
 """Jobs, workers and schedules, in `oms dashboard` beside a running app."""
 
 import re
+from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import patch
 
 import pytest
+from pydantic import SecretStr
 
+import openmessaging as oms
 from tests.app.jobs.shop import ORDER, Shop
 from tests.cli.conftest import oms_cli  # noqa: F401 - a fixture
 from tests.cli.test_dashboard import started, stop
@@ -105,3 +108,21 @@ def test_pictures_and_access(visit, shop):
                 page.screenshot(path=PICTURES / f"{file}.png", full_page=True)
                 assert page.evaluate("document.documentElement.scrollWidth <= document.documentElement.clientWidth")
                 assert violations(page) == []
+
+
+def test_the_page_of_a_job_masks_its_secrets(visit):
+    with serving(memory(), http={"listen": "127.0.0.1:0"}) as node:
+        app = oms.App(node.url)
+
+        @app.task
+        async def renew(token: SecretStr) -> SecretStr:
+            return token
+
+        with ThreadPoolExecutor() as threads:  # Playwright's event loop runs in this thread.
+            job = threads.submit(renew.enqueue, SecretStr("sesame")).result()
+            threads.submit(app.run_sync, once=True).result()
+
+        with visit(f"#/jobs/{job.id}", http=node.http) as page:
+            expect(page.get_by_role("region", name="Arguments")).to_contain_text("**********")
+            expect(page.get_by_role("region", name="Result")).to_contain_text("**********")
+            assert "sesame" not in page.content()

@@ -75,7 +75,7 @@ function Details({ job }: { job: Job }) {
 
 export function JobPage({ id }: { id: string }) {
   const given = place.value.query;
-  const address = path("jobs", id) + query({ queue: given.get("queue") ?? "", group: given.get("group") ?? "" });
+  const address = path("jobs", id) + query({ queue: given.get("queue") ?? "", group: given.get("group") ?? "", mask: "true" });
   const { data, failure, reload } = useLoaded(address, (signal) => getExact<Job>(address, signal), 2);
   return (
     <Page title={data ? titleOf(data) : "Job"} above={<a href={to("jobs")}>← Jobs</a>} aside={data && <JobButtons job={data} changed={reload} deleted={() => go("jobs")} />}>

@@ -1,4 +1,4 @@
-"""Secrets reach the task and whoever waits for its result, and are masked wherever a job is shown."""
+"""Secrets reach the task and whoever asks for its result, and are masked wherever a job is shown."""
 
 import subprocess
 import sys
@@ -144,9 +144,13 @@ def test_jobs_that_come_over_http(app, caplog):
         app.run_sync(once=True)
         CLIENT.post(f"{invalid}/retry").raise_for_status()
 
-        for url in (valid, invalid, misspelt, f"{node.http}/v1/jobs"):
+        for url in (f"{valid}?mask=true", invalid, misspelt, f"{node.http}/v1/jobs"):
             assert PASSWORD not in CLIENT.get(url).raise_for_status().text
-        assert CLIENT.get(f"{valid}?wait=1").json()["result"] == PASSWORD
+
+        for url in (valid, f"{valid}?wait=1"):  # Programs poll for a result, or wait for it.
+            job = CLIENT.get(url).json()
+            assert job.pop("result") == PASSWORD
+            assert PASSWORD not in str(job)
 
     assert "Field required" in caplog.text
     assert PASSWORD not in caplog.text

@@ -83,6 +83,7 @@ class JobQuery(JobPlace, forbid_unknown_fields=True):
     """Where to look for a job, and for how long."""
 
     wait: Annotated[float, Meta(ge=0, description="Seconds to wait for its end, up to `http.max_wait`.")] = 0.0
+    mask: Annotated[bool, Meta(description="Also mask the secrets in the result, for display.")] = False
 
 
 async def enqueue(request: Request) -> Response:
@@ -121,7 +122,7 @@ async def describe(request: Request) -> Response:
     [(jobs, job)] = await request.app.long_poll(ended()) or [await _find(request)]
 
     shown = masked(job)
-    if request.query.wait:  # A program that waits for the result needs its value. The dashboard never waits.
+    if not request.query.mask:  # A program needs the real result.
         shown = msgspec.structs.replace(shown, result=job.result)
 
     try:
@@ -226,8 +227,8 @@ ROUTES: list[Route] = tagged(
     Route(
         method="GET", path=JOB, handler=describe, query=JobQuery, answer=JobView, errors=(1404, 1405),
         summary="Get a job, or wait for its result",
-        description="A job that has not ended after `wait` is returned as it is. Secrets are masked, except in the "
-        "result if `wait` is more than 0.",
+        description="A job that has not ended after `wait` is returned as it is. Secrets are masked, but not in the "
+        "result unless `mask` is set.",
     ),
     Route(
         method="POST", path=f"{JOB}/cancel", handler=cancel, query=JobPlace, status=204, errors=(1404, 1405, 409),
