@@ -13,7 +13,13 @@ import msgspec
 from openmessaging.app.jobs.format import DEFAULT_QUEUE
 from openmessaging.app.jobs.index import Index, stored_ms
 from openmessaging.app.tasks.definition import Tasks
-from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, bad_argument, unless_exists
+from openmessaging.model.errors import (
+    OMSDestinationException,
+    OMSRuntimeException,
+    OMSSecurityException,
+    bad_argument,
+    unless_exists,
+)
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Driver
 from openmessaging.runtime.aio.access_point import AccessPoint
@@ -103,8 +109,13 @@ async def publish_queues(title: str, tasks: Tasks, access_point: AccessPoint) ->
         body = b"" if current is None else msgspec.json.encode(current)
         await access_point.send(TABLE, body, key=title)
     except OMSRuntimeException as failure:
-        if current is not None:
-            logger.info("the queues of the tasks were not published, so HTTP senders should name them: %s", failure)
+        if current is None:
+            return
+
+        reason = str(failure)
+        if isinstance(failure, OMSSecurityException):  # The server names only the first right that is missing.
+            reason = f"grant this account 'browse,send,manage {access_point.full(TABLE)}'"
+        logger.warning("HTTP senders must name the queue of each task, since this worker cannot publish it: %s", reason)
 
 
 def _queues_of(tasks: Tasks, access_point: AccessPoint) -> AppQueues | None:

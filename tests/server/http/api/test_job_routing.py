@@ -60,6 +60,21 @@ def test_the_sender_needs_rights_on_the_tasks_queue(office, options):
     assert office.payments == 1
 
 
+def test_a_worker_is_told_the_whole_grant_that_lets_it_publish(tmp_path, caplog):
+    users = tmp_path / "users.json"
+    advised = "browse,send,manage default://app.task-queues"
+    limited = add_user(users, "limited", "* default://payroll*")
+    granted = add_user(users, "granted", "* default://payroll*", advised)
+
+    with serving(memory(), security={"users": str(users)}) as node:
+        office = Office(node.url, None, {})
+        office.work(greet_queue="payroll", attributes={"ACCOUNT_KEY": granted})
+        assert "cannot publish" not in caplog.text
+
+        office.work(greet_queue="payroll", attributes={"ACCOUNT_KEY": limited})
+        assert advised in caplog.text
+
+
 def test_a_deploy_changes_the_queue(office):
     for queue in ("payroll", "wages", "tasks"):
         office.work(queue)
