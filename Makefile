@@ -22,6 +22,8 @@ help: ## show this list
 setup: venv ## make .venv with the locked dependencies and this package
 	@# Again after each commit, which has a version of its own.
 	@$(PY) -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation --editable .
+	@# Under PYTHONDONTWRITEBYTECODE, every process would compile its modules. Some files are not meant to compile.
+	@$(PY) -W ignore -m compileall -qq -j 0 -x '/tests?/' .venv/lib openmessaging || true
 
 venv:
 	@$(PYTHON) scripts/environment.py

@@ -28,7 +28,7 @@ def collect() -> dict[str, list[Case]]:
 
     with tempfile.TemporaryDirectory() as folder:
         listing = Path(folder, "suites.json")
-        command = shlex.join(["python", "-m", "pytest", "-m", "", f"--write-suites={listing}"])
+        command = shlex.join(["python", "-m", "pytest", "--quiet", "-m", "", f"--write-suites={listing}"])
         if execute(command, log) is not Outcome.PASSED:
             sys.exit("ci: the tests cannot be collected; see the errors above")
 
