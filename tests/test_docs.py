@@ -89,7 +89,7 @@ def run(command: list[str], directory: Path, where: str) -> Printed:
         env=environment(directory),
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=240,  # only for a hang: some programs take most of a minute on a busy machine
         stdin=subprocess.DEVNULL,
     )
     assert done.returncode == 0, f"{where}: exit code {done.returncode}\n{done.stdout}{done.stderr}"
