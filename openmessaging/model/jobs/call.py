@@ -1,0 +1,145 @@
+"""The message that calls a task, and the steps that it carries. `spec/tasks.md` describes it for other languages."""
+
+from __future__ import annotations
+
+import os
+import zlib
+from enum import StrEnum
+
+import msgspec
+
+from openmessaging.model.dead_letter import REDRIVES
+from openmessaging.model.message import Message
+from openmessaging.model.spi import Backoff
+
+TASK = "task.name"
+"""The property that makes a message the call of a task."""
+JOB_ID = "task.id"
+"""The property with the id of a task's job. Without it, that is the message's id."""
+REQUEUES = "task.requeues"
+"""The property that counts how often workers have sent a call again. It is odd while none of them knows its task."""
+GROUP = "oms.group"
+"""The task of the job that stands for a group of steps."""
+JOIN = "oms.join"
+"""The task of a message that is no job, but asks a worker whether a group is complete."""
+DEFAULT_QUEUE = "tasks"
+"""The queue of a task that declares none."""
+SecretPaths = list[list[str | int]]
+"""Where the JSON of a value has secrets, as the names and indexes that lead to each. An empty path is all of it."""
+
+
+class Routing(StrEnum):
+    """How a job came into its queue, which decides what happens if its task does not declare that queue."""
+
+    CHOSEN = "chosen"
+    """The sender chose the queue."""
+    MOVABLE = "movable"
+    """The sender named no queue, and may send to every one. A worker moves the job to its task's own."""
+    UNMOVABLE = "unmovable"
+    """The sender named no queue, and may lack the right to the task's own. A worker rejects the job."""
+    MOVED = "moved"
+    """A worker has moved it here from the default queue."""
+
+
+class TaskCall(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The body of a task's message. Each argument is written by `values.write`."""
+
+    args: list[msgspec.Raw] = []
+    kwargs: dict[str, msgspec.Raw] = {}
+    retry: Backoff | None = None
+    """None: the task's."""
+    max_processing: float | None = None
+    """None: the task's. 0: no limit."""
+    due_ms: int = 0
+    """The time to which its message is delayed."""
+    ttl: float | None = None
+    """Seconds from `due_ms`, or else from the message's birth, after which no attempt begins."""
+    notes: list[str] = []
+    """The keys of the notes to delete when the job ends."""
+    then: list[TaskStep | GroupStep | JoinStep] = []
+    version: int = 1
+    """Of the format. A worker leaves a call of a later one to another."""
+    routing: Routing = Routing.CHOSEN
+    secret_args: dict[int, SecretPaths] = {}
+    """The secrets in `args`, by position. An empty list says that an argument was searched and has none."""
+    secret_kwargs: dict[str, SecretPaths] = {}
+
+
+class TaskStep(msgspec.Struct, frozen=True, omit_defaults=True, tag="run", tag_field="step"):
+    """The step that enqueues a job."""
+
+    task: str
+    id: str
+    queue: str
+    call: TaskCall
+    delay: float = 0.0
+    priority: int | None = None
+    takes_result: bool = False
+    """Whether it gets the previous step's result first. A failure handler gets the failed job's id and error."""
+    on_failure: bool = False
+    """Whether it is taken only after an earlier step has failed."""
+
+
+class GroupStep(msgspec.Struct, frozen=True, tag="group", tag_field="step"):
+    """The step that begins several lists of steps at once. Its result is the list of their results."""
+
+    id: str
+    queue: str
+    """Where its state and notes are kept."""
+    members: list[list[TaskStep | GroupStep | JoinStep]]
+
+
+class JoinStep(msgspec.Struct, frozen=True, omit_defaults=True, tag="join", tag_field="step"):
+    """The last step of a group's member, which tells the group how it has ended."""
+
+    id: str
+    queue: str
+    index: int
+    priority: int | None = None
+
+
+Steps = list[TaskStep | GroupStep | JoinStep]
+read_call = msgspec.json.Decoder(TaskCall).decode
+
+
+def task_name_of(message: Message) -> str | None:
+    """The name of the task that a message calls, if it calls one."""
+    name = (message.record.properties or {}).get(TASK)
+    return name if isinstance(name, str) else None
+
+
+def job_id_of(message: Message) -> str:
+    """The id of a message's job."""
+    properties = message.record.properties or {}
+    job_id = properties.get(JOB_ID)
+    if TASK in properties and job_id and isinstance(job_id, str):
+        return job_id
+
+    return message.message_id or ""
+
+
+def redrives_of(message: Message) -> int:
+    """How often a job's attempts have begun anew: it was sent back from the dead letters, or on to another worker."""
+    properties = message.record.properties or {}
+    total = 0
+    for name in (REDRIVES, REQUEUES):
+        count = properties.get(name)
+        if isinstance(count, int):
+            total += count
+    return total
+
+
+def stored_ms(message: Message) -> int:
+    """When a message was stored."""
+    found: int = message.get_header("storeTimestamp") or message.get_header("bornTimestamp") or 0
+    return found
+
+
+def new_id(queue: str) -> str:
+    """A random id of 32 hex digits, which begins with `id_prefix`."""
+    return id_prefix(queue) + os.urandom(12).hex()
+
+
+def id_prefix(queue: str) -> str:
+    """How the ids made for a queue begin, so that a lookup need not ask the other queues."""
+    return f"{zlib.crc32(queue.rpartition('://')[2].encode()):08x}"

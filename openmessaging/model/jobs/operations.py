@@ -1,0 +1,104 @@
+"""The operations on jobs that our own broker offers beside those of the driver interface."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+import msgspec
+
+from openmessaging.model.jobs.types import (
+    ClaimStatus,
+    JobClaim,
+    JobCount,
+    JobHeartbeat,
+    JobOutcome,
+    JobPage,
+    JobRecord,
+    JobState,
+)
+from openmessaging.model.spi import OutgoingBatch
+
+LONGEST_WAIT = 60.0
+"""Seconds after which a call that waits for a job is answered at the latest."""
+LARGEST_PAGE = 1_000
+"""The most jobs or notes in one answer."""
+
+
+class JobConditions(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What must hold for new jobs to be stored."""
+
+    unique_key: str = ""
+    """The digest of a key that no waiting or running job of the queue may hold."""
+    ids: list[str] = []
+    """Ids that no job may have in any of `queues`."""
+    queues: list[str] = []
+
+
+class FinishedJob(msgspec.Struct, frozen=True):
+    """The end of an attempt, with all that is stored together with it."""
+
+    claim: JobClaim
+    outcome: JobOutcome
+    reason: str = ""
+    """The reason of its dead letter, as for a rejection."""
+    batches: list[OutgoingBatch] = []
+    """The next steps, and the changes of notes."""
+
+
+class NotePage(msgspec.Struct, frozen=True):
+    """Some of the notes of one subject."""
+
+    offsets: dict[str, int]
+    """By key, the oldest first."""
+    total: int
+    """How many notes the subject has."""
+
+
+class JobOperations(Protocol):
+    """A driver whose broker keeps an index of jobs. A queue is given by its full name.
+
+    An operation raises OMSDestinationException 1404 if its group keeps no results. Where `group` may be None, that
+    stands for a queue of tasks whose first worker has not started yet.
+    """
+
+    async def enqueue_jobs(
+        self, queue: str, group: str, batches: list[OutgoingBatch], conditions: JobConditions, since_ms: int = 0
+    ) -> str | None:
+        """Store batches if the conditions hold. Returns nothing, or the id of the job that holds the unique key.
+
+        Without batches, this only checks. A repeated call has `since_ms`, as a repeated send does.
+
+        Raises OMSDestinationException 1406 for an id that is in use.
+        """
+
+    async def heartbeat_jobs(self, queue: str, group: str, heartbeats: list[JobHeartbeat]) -> list[ClaimStatus]:
+        """Record that jobs start or still run, unless they are cancelled or their leases are lost."""
+
+    async def finish_jobs(self, queue: str, group: str, finished: list[FinishedJob]) -> list[ClaimStatus]:
+        """End attempts. Each one that is still `held` stores its outcome and batches, and settles its message.
+
+        All of that is one atomic change, which is durable when this returns. If this raises, nothing has changed.
+        """
+
+    async def get_job(self, queue: str, group: str | None, job_id: str, wait: float = 0.0) -> JobRecord:
+        """Return a job, after up to `wait` seconds (at most 60) for its end. An unknown job is not waited for."""
+
+    async def list_jobs(
+        self, queue: str, group: str | None, state: JobState | None, task: str | None, limit: int, before: str = ""
+    ) -> JobPage:
+        """List up to `limit` jobs (at most 1,000), the newest first. `before` is the cursor of the last one seen."""
+
+    async def count_jobs(self, queue: str, group: str | None) -> list[JobCount]:
+        """Count the jobs by task and state."""
+
+    async def revoke_job(self, queue: str, group: str, job_id: str) -> bool:
+        """Cancel a job. Returns false if it is done, failed or unknown."""
+
+    async def retry_job(self, queue: str, group: str, job_id: str) -> bool:
+        """Send a failed job's dead letter back to its queue. Returns false if it has none."""
+
+    async def delete_job(self, queue: str, group: str, job_id: str) -> None:
+        """Forget a failed job and its dead letter. A job in any other state stays."""
+
+    async def list_job_notes(self, queue: str, group: str, subject: str, after: int = -1) -> NotePage:
+        """List up to 1,000 of a subject's notes whose offsets are greater than `after`."""

@@ -1,0 +1,256 @@
+"""How the changes of a job are stored as messages, and what follows from them. Nothing here does I/O.
+
+Our broker and the emulation for other systems share this format, which `spec/tasks.md` describes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from openmessaging.model import dead_letter
+from openmessaging.model.jobs.call import SecretPaths, stored_ms, task_name_of
+from openmessaging.model.jobs.types import (
+    ENDED,
+    LOST,
+    AttemptRecord,
+    JobClaim,
+    JobHeartbeat,
+    JobOutcome,
+    JobRecord,
+    JobState,
+)
+from openmessaging.model.message import Message, Record
+
+STATES = ".job-states"
+CANCELLATIONS = ".job-cancellations"
+NOTES = ".job-notes"
+"""The names of a group's three queues are `<queue>.<group>` and these suffixes."""
+
+PROPERTY = "job"
+"""The property of a record that holds its `Report`, as JSON. The record's key is the job's id."""
+NO_TIME = 1e-9
+"""`Report.lasts` of a record that lapses at once."""
+MAX_TRAIL = 40
+"""How many of the latest records of attempts are remembered, beside the two of the first attempt."""
+LOCK_SECONDS = 10.0
+"""How long a lock on a unique key or an id holds without its job, whose sender may have died in between."""
+
+
+class Report(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One change of a job's state. The body of its message is the call, the progress, the result or the traceback."""
+
+    state: JobState
+    lasts: float
+    """Seconds for which a result is kept, or for which `running` holds unless it is renewed."""
+    attempt: int = 0
+    """0 in a request to cancel."""
+    redrives: int = 0
+    partition: int = 0
+    offset: int | None = None
+    """Where the job's message is."""
+    body: str = ""
+    """The encoding of the result or the progress."""
+    error: str | None = None
+    expires_ms: int = 0
+    """When the `ttl` of the job's message ends; 0: never."""
+    task: str | None = None
+    enqueued_ms: int = 0
+    worker: str | None = None
+    """Set in the record that begins an attempt, whose body is a task's call."""
+    exception: str | None = None
+    """Set if the body is a traceback."""
+    moved_to: str | None = None
+    """The full name of the queue to which a worker has moved the job."""
+    secrets: SecretPaths = []
+    """Those of the result."""
+
+
+class RecordedState(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A job's state according to its records, with the offset of the one that is current."""
+
+    state: JobState
+    offset: int
+    stored_ms: int
+    until_ms: int = 0
+    """When the state lapses; 0: never."""
+    redrives: int = 0
+    attempt: int = 0
+    cancelling: bool = False
+    """Whether it was cancelled while running, and its worker has yet to say how it ended."""
+    task: str | None = None
+    trail: tuple[int, ...] = ()
+    """The offsets of the records that begin and end its attempts."""
+
+    def has_lapsed(self, now_ms: int) -> bool:
+        """Whether the state no longer holds."""
+        return 0 < self.until_ms <= now_ms
+
+
+_read_report = msgspec.json.Decoder(Report).decode
+_write_report = msgspec.json.Encoder().encode
+
+
+# ---- writing ---------------------------------------------------------------------------------------------------------
+
+
+def new_record(job_id: str, report: Report, body: bytes = b"") -> Record:
+    """Return the message for one change of a job."""
+    return Record(body, job_id, {PROPERTY: _write_report(report).decode()})
+
+
+def heartbeat_record(heartbeat: JobHeartbeat, lasts: float) -> Record:
+    """Return the record that says for `lasts` seconds that a job runs."""
+    claim = heartbeat.claim
+    report = _report(claim, JobState.RUNNING, lasts)
+    report = replace(report, worker=heartbeat.worker, body=heartbeat.progress.encoding)
+    return new_record(claim.job_id, report, heartbeat.call or heartbeat.progress.data)
+
+
+def outcome_record(claim: JobClaim, outcome: JobOutcome) -> Record:
+    """Return the record that ends an attempt."""
+    if outcome.moved_to:  # It hides the job in the old queue, and leads lookups to the new one.
+        report = Report(JobState.FAILED, NO_TIME, redrives=claim.redrives, moved_to=outcome.moved_to)
+        return new_record(claim.job_id, report)
+
+    report = replace(
+        _report(claim, outcome.state, claim.keep or 0.0),
+        body=outcome.result.encoding,
+        secrets=outcome.secrets,
+        error=outcome.error,
+        exception=outcome.exception,
+    )
+    return new_record(claim.job_id, report, outcome.result.data or outcome.traceback.encode())
+
+
+def _report(claim: JobClaim, state: JobState, lasts: float) -> Report:
+    return Report(
+        state,
+        lasts,
+        claim.attempt,
+        claim.redrives,
+        claim.partition,
+        claim.offset,
+        expires_ms=claim.expires_ms,
+        task=claim.task,
+        enqueued_ms=claim.enqueued_ms,
+    )
+
+
+def waiting_key(job_id: str) -> str:
+    """The key of the note with the call of a job that is delayed, or waits for an earlier step."""
+    return f"job:{job_id}/waiting"
+
+
+def subject_of(key: str) -> str:
+    """The part of a note's key that chooses its partition."""
+    return key.rpartition("/")[0]
+
+
+# ---- reading ---------------------------------------------------------------------------------------------------------
+
+
+def report_of(record: Record) -> Report | None:
+    """Return the report in a record, or None for a message that something else has sent to the queue."""
+    try:
+        return _read_report((record.properties or {})[PROPERTY])
+    except (KeyError, TypeError, msgspec.DecodeError):
+        return None
+
+
+def apply_report(old: RecordedState | None, report: Report, offset: int, at_ms: int) -> RecordedState:
+    """Return a job's state after one more record, which was stored at this offset and time."""
+    trail = old.trail if old else ()
+    is_renewal = report.state is JobState.RUNNING and not report.worker
+    if not is_renewal:
+        trail = (*trail[:2], *trail[2:][1 - MAX_TRAIL :], offset)
+
+    lapses = report.state is JobState.RUNNING or report.state in ENDED
+    until_ms = at_ms + int(report.lasts * 1000) if lapses else 0
+    task = report.task or (old.task if old else None)
+
+    new = RecordedState(report.state, offset, at_ms, until_ms, report.redrives, report.attempt, False, task, trail)
+    return current_state(old, new)
+
+
+def current_state(old: RecordedState | None, new: RecordedState) -> RecordedState:
+    """Choose between a job's state and that of its next record.
+
+    The newest record does not always win. Where no store checks its claim, a worker that has lost its lease may write
+    after its successor.
+    """
+    if old is None or new.state is JobState.DONE:
+        return new
+    if old.state is JobState.DONE:
+        return old
+
+    if new.state is JobState.CANCELLED:
+        is_request = not new.attempt
+        if is_request and old.state is JobState.RUNNING:  # The job may finish before its worker hears of this.
+            return replace(old, cancelling=True)
+        return new
+
+    old_attempt = (old.redrives, old.attempt)
+    new_attempt = (new.redrives, new.attempt)
+    if old.state is JobState.CANCELLED or new_attempt < old_attempt:
+        return old
+    if not old.cancelling:
+        return new
+
+    if new.state is JobState.RUNNING and new_attempt == old_attempt:
+        return replace(new, cancelling=True)
+    return replace(new, state=JobState.CANCELLED, until_ms=0)
+
+
+def add_history(job: JobRecord, records: Sequence[Message]) -> None:
+    """Add the call, the times and the attempts that a job's records tell. The oldest record comes first."""
+    attempts: dict[tuple[int, int], AttemptRecord] = {}
+    for record in records:
+        report = report_of(record.record)
+        if report is None:
+            continue
+
+        job.task = report.task or job.task
+        job.enqueued_ms = job.enqueued_ms or report.enqueued_ms
+        if job.state in ENDED:
+            job.ended_ms = stored_ms(record)
+
+        key = (report.redrives, report.attempt)
+        if report.worker:
+            job.call = record.data or job.call
+            attempts[key] = AttemptRecord(report.attempt, report.worker, stored_ms(record))
+        elif report.state is JobState.WAITING:  # It was given back, so it does not count.
+            attempts.pop(key, None)
+        elif report.state is not JobState.RUNNING and key in attempts:
+            attempts[key] = _ended(attempts[key], report, record)
+
+    job.attempts = [attempts[key] for key in sorted(attempts)]
+    over = job.attempts[:-1] if job.state is JobState.RUNNING else job.attempts
+    for index, attempt in enumerate(over):
+        if not attempt.ended_ms:
+            job.attempts[index] = replace(attempt, error=LOST)
+
+
+def _ended(attempt: AttemptRecord, report: Report, record: Message) -> AttemptRecord:
+    traceback = record.data.decode(errors="replace") if report.exception else None
+    ended_ms = stored_ms(record)
+    return replace(attempt, ended_ms=ended_ms, error=report.error, exception=report.exception, traceback=traceback)
+
+
+def add_message(job: JobRecord, message: Message) -> None:
+    """Add what the records have not told from a job's own message, its note or its dead letter."""
+    job.enqueued_ms = job.enqueued_ms or message.get_header("bornTimestamp") or 0
+
+    task = task_name_of(message)
+    if task is not None:
+        job.task = task
+        job.call = job.call or message.data
+
+    has_outlived_records = job.state is JobState.FAILED and not job.ended_ms
+    if has_outlived_records:
+        job.ended_ms = stored_ms(message)
+        traceback = message.properties.get(dead_letter.TRACEBACK)
+        if isinstance(traceback, str):
+            job.attempts = [AttemptRecord(job.attempt, "", 0, job.ended_ms, job.error, None, traceback)]

@@ -1,0 +1,166 @@
+"""The values that a job store takes and returns. Arguments, progress and results stay encoded."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+import msgspec
+
+from openmessaging.model.jobs.call import SecretPaths
+
+LOST = "its worker has stopped without ending it"
+EXPIRED = "its ttl has ended before the next attempt"
+TAGGED = "tagged"
+"""The encoding of a task's result."""
+LISTED_PROGRESS_BYTES = 200
+"""A list of jobs leaves out progress that is longer than this."""
+
+
+class JobState(StrEnum):
+    """Where a job is. The members equal their names in lower case."""
+
+    WAITING = "waiting"
+    """In the queue, or delayed."""
+    RUNNING = "running"
+    RETRYING = "retrying"
+    """An attempt has failed or its worker has died, and another will follow."""
+    DONE = "done"
+    FAILED = "failed"
+    """It is a dead letter, which a redrive makes wait again. Or its `ttl` has ended between two attempts."""
+    CANCELLED = "cancelled"
+    UNKNOWN = "unknown"
+    """Never sent, purged, or ended more than `keep_results` ago without leaving a dead letter."""
+
+
+ENDED = frozenset((JobState.DONE, JobState.FAILED, JobState.CANCELLED))
+
+
+class EncodedValue(msgspec.Struct, frozen=True, gc=False):
+    """A result or a progress report."""
+
+    encoding: str = ""
+    """`tagged`, `codec`, `text` or `bytes`. It is empty if there is no value."""
+    data: bytes = b""
+
+
+class AttemptRecord(msgspec.Struct, frozen=True):
+    """One attempt at a job."""
+
+    number: int
+    worker: str
+    started_ms: int
+    ended_ms: int = 0
+    """0 while it runs, and if its worker has died."""
+    error: str | None = None
+    exception: str | None = None
+    traceback: str | None = None
+
+
+class JobRecord(msgspec.Struct, omit_defaults=True):
+    """All that a store knows of one job. A time is 0 if it is not known."""
+
+    id: str
+    state: JobState
+    attempt: int = 0
+    task: str | None = None
+    call: bytes | None = None
+    """The body of its message, if it calls a task."""
+    value: EncodedValue = EncodedValue()
+    """The progress while it runs, and the result once it is done."""
+    secrets: SecretPaths = []
+    """Where the result has secrets."""
+    error: str | None = None
+    enqueued_ms: int = 0
+    ended_ms: int = 0
+    attempts: list[AttemptRecord] = []
+    """The first attempt and the latest 20."""
+    moved_to: str | None = None
+    """Of an unknown job, the full name of the queue to which a worker has moved it."""
+
+
+class JobRow(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A job in a list."""
+
+    id: str
+    state: JobState
+    task: str | None
+    since_ms: int
+    """When it came into its state."""
+    attempt: int = 0
+    worker: str | None = None
+    due_ms: int | None = None
+    progress: EncodedValue = EncodedValue()
+    error: str | None = None
+    cursor: str = ""
+    """Its place in the list. The cursor of a newer job is the greater text, also across queues."""
+
+
+class JobPage(msgspec.Struct, frozen=True):
+    """A page of jobs, the newest first."""
+
+    jobs: list[JobRow]
+    more: bool
+    """Whether there may be older ones."""
+
+
+class JobCount(msgspec.Struct, frozen=True):
+    """The number of one task's jobs in one state."""
+
+    task: str | None
+    state: JobState
+    count: int
+
+
+class JobClaim(msgspec.Struct, frozen=True, gc=False):
+    """A worker's claim on a job, for one attempt. The lease and the offset are the token that a store checks."""
+
+    job_id: str
+    task: str | None
+    lease_id: int
+    """0 if the worker has already settled the message. Then there is nothing to check, and only a record is stored."""
+    partition: int
+    offset: int
+    attempt: int
+    redrives: int = 0
+    enqueued_ms: int = 0
+    expires_ms: int = 0
+    keep: float | None = None
+    """Seconds for which the job is kept after its end. With null, it gets no records."""
+
+
+class ClaimStatus(StrEnum):
+    """A store's answer to the holder of a claim."""
+
+    HELD = "held"
+    CANCELLED = "cancelled"
+    """The worker should stop the job, and finish it as cancelled."""
+    LOST = "lost"
+    """The lease has ended, so nothing was stored. The worker should stop the job."""
+
+
+class JobHeartbeat(msgspec.Struct, frozen=True, gc=False):
+    """A worker's report that a job runs. The first one of an attempt has `worker` and `call`."""
+
+    claim: JobClaim
+    worker: str | None = None
+    """`host:pid`."""
+    call: bytes = b""
+    progress: EncodedValue = EncodedValue()
+
+
+class JobOutcome(msgspec.Struct, frozen=True, omit_defaults=True):
+    """How an attempt has ended."""
+
+    state: JobState
+    """The job's next state. With `waiting`, the attempt does not count."""
+    result: EncodedValue = EncodedValue()
+    secrets: SecretPaths = []
+    """Where the result has secrets."""
+    error: str | None = None
+    exception: str | None = None
+    """The full name of the class of what was raised. A job that has failed with one becomes a dead letter."""
+    traceback: str = ""
+    delay: float = 0.0
+    """Seconds until a job that is `retrying` or `waiting` can be claimed again."""
+    moved_to: str | None = None
+    """With `failed`, the full name of the queue in which the job goes on."""
