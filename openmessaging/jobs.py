@@ -1,12 +1,12 @@
 """Background jobs: tasks, steps, their state, state per key, and the modules that an app is put together from."""
 
-from openmessaging.app.jobs.context import JobContext, current_job
-from openmessaging.app.jobs.state import Attempt, Job, JobState
 from openmessaging.app.module import Module
 from openmessaging.app.state import KeyState
-from openmessaging.app.tasks.handle import JobHandle
-from openmessaging.app.tasks.steps import Step, group
-from openmessaging.app.tasks.task import Task
+from openmessaging.tasks.context import JobContext, current_job
+from openmessaging.tasks.handle import JobHandle
+from openmessaging.tasks.job import Attempt, Job, JobState
+from openmessaging.tasks.steps import Step, group
+from openmessaging.tasks.task import Task
 
 __all__ = [
     "Attempt",

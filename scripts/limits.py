@@ -4,9 +4,6 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from openmessaging.app.jobs.context import MAX_PROGRESS_BYTES
-from openmessaging.app.tasks.options import MAX_JOB_ID
-from openmessaging.app.tasks.working import UNKNOWN_SECONDS
 from openmessaging.broker.atomic.idempotent import MAX_PRODUCERS
 from openmessaging.broker.draft import Limits
 from openmessaging.broker.replay.copies import MAX_KEPT
@@ -18,6 +15,9 @@ from openmessaging.model.driver import schedule
 from openmessaging.routing.validation import MAX_OPERATORS, MAX_TARGETS
 from openmessaging.server.http.api import messages, sends
 from openmessaging.server.http.settings import HttpLimits
+from openmessaging.tasks.context import MAX_PROGRESS_BYTES
+from openmessaging.tasks.options import MAX_JOB_ID
+from openmessaging.tasks.worker.policy import UNKNOWN_SECONDS
 
 _BROKER, _SERVER, _HTTP = Limits(), ServerLimits(), HttpLimits()
 

@@ -25,8 +25,6 @@ from openmessaging.app.run.limits import Limits
 from openmessaging.app.run.providing import create_queues, provide
 from openmessaging.app.run.runner import AppResources, Health, check
 from openmessaging.app.sender import Connection, StandaloneConnection
-from openmessaging.app.tasks.definition import Tasks
-from openmessaging.app.tasks.options import Options, TaskOptions, checked
 from openmessaging.model.access_point import PathLike, resolve
 from openmessaging.model.arguments.conversion import convert
 from openmessaging.model.arguments.other_words import explains_attributes, explains_keywords
@@ -39,6 +37,8 @@ from openmessaging.model.timing import Seconds, seconds
 from openmessaging.runtime.aio.access_point import AccessPoint, connect
 from openmessaging.runtime.aio.producing.producer import Producer
 from openmessaging.runtime.state import ServiceState, not_started
+from openmessaging.tasks.definition import TaskRegistry
+from openmessaging.tasks.options import Options, TaskOptions, checked
 
 if TYPE_CHECKING:
     from openmessaging.schemas import Registry
@@ -121,7 +121,7 @@ class App(Declared, Declarations):
                 "tasks: a dict of options is wanted", next_step='Write tasks={"queue": "shop"}', field="tasks"
             )
         defaults = Options(**checked("App(tasks=…)", tasks or {}, TaskOptions.__annotations__))
-        super().__init__(Tasks(defaults, restricted=convert(restrict_tasks, bool, "restrict_tasks")))
+        super().__init__(TaskRegistry(defaults, restricted=convert(restrict_tasks, bool, "restrict_tasks")))
         self.attributes = attributes
         self.url = resolve(url).url if isinstance(url, os.PathLike) else url
         self.namespace = namespace

@@ -8,11 +8,11 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
-from openmessaging.app.declare.signature import name_of
-from openmessaging.app.jobs.format import TASK, task_of
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.formats.codec import JsonCodec
+from openmessaging.model.jobs.call import TASK, task_name_of
 from openmessaging.model.message import Message
+from openmessaging.runtime.listener import name_of
 
 if TYPE_CHECKING:
     from openmessaging.app.declare.declared import Declared
@@ -35,7 +35,11 @@ def check_message(app: Declared, namespace: str, message: Message, value: Any, h
     """Check a message that was made of a value. Raises OMSRuntimeException 1418 if it could only be a dead letter."""
     if not isinstance(queue := message.destination, str):  # the send converts or refuses it
         return
-    if app.tasks.by_name and queue.removeprefix(f"{namespace}://") in app.tasks.queues and task_of(message) is None:
+    if (
+        app.tasks.by_name
+        and queue.removeprefix(f"{namespace}://") in app.tasks.queues
+        and task_name_of(message) is None
+    ):
         step = f"Write task.enqueue(…), or await task.aenqueue(…). A call made by hand needs the property {TASK}"
         raise bad_argument(f"the queue {queue} is for tasks", next_step=step, field="queue")
     if headers and (headers.get("message_id") or headers.get("messageId")):

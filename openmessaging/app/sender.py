@@ -28,10 +28,10 @@ from openmessaging.runtime.result import SendResult
 from openmessaging.runtime.state import ServiceState, not_started
 from openmessaging.system.greenlets import is_patched
 from openmessaging.system.loops import block_on, runs_here
+from openmessaging.tasks.client import JobClient
 
 if TYPE_CHECKING:
     from openmessaging.app.declare.declared import Declared
-    from openmessaging.app.jobs.group import GroupJobs
     from openmessaging.runtime.aio.access_point import AccessPoint
 
 logger = logging.getLogger("openmessaging.app")
@@ -100,8 +100,7 @@ class Connection:
         self.producer = access_point.create_producer()
         self.loop = loop
         """None: the bridge's background loop."""
-        self.jobs: dict[tuple[str, str], GroupJobs] = {}
-        """What was read of the jobs of a queue and group."""
+        self.jobs = JobClient(access_point, self.producer)
         self.unawaited: set[asyncio.Task[Any]] = set()
         """The calls of `in_background` that have not ended."""
 

@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, get_args, get_origin, overload
 
 from openmessaging.app.declare.signature import Parameter, without_none
-from openmessaging.app.run.results import is_pending, replies_of
+from openmessaging.app.run.results import replies_of
 from openmessaging.model.arguments.conversion import shown
 from openmessaging.model.errors import Code, OMSDestinationException, OMSUnsupportException, bad_argument
 from openmessaging.model.formats.codec import Decode, decoder, encode
@@ -18,6 +18,7 @@ from openmessaging.runtime.aio.consuming.message import ReceivedMessage
 from openmessaging.runtime.aio.consuming.results import send_result
 from openmessaging.runtime.aio.consuming.table import LiveTable, provide_table
 from openmessaging.runtime.listener import ListenerContext, Refusal
+from openmessaging.runtime.sending import is_pending
 
 if TYPE_CHECKING:
     from openmessaging.app.declare.callee import Call

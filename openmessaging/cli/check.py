@@ -27,8 +27,8 @@ def command(target: str, url: str | None, strict: bool, as_json: bool) -> int:
     \b
     oms check shop:app --url 'kafka://a,b,c?emulate=all'
     """
-    from openmessaging.app.tasks.restriction import restriction_advice
     from openmessaging.model.driver.checking import NotChecked
+    from openmessaging.tasks.restriction import restriction_advice
 
     app = load_app(target, url)
     problems = sorted(asyncio.run(app.check()), key=lambda each: (not each.fatal, isinstance(each, NotChecked)))

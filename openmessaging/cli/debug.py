@@ -65,8 +65,8 @@ def command(target: str, queue: str, message_id: str, debugger: bool, as_json: b
 
 def _find(app: App, queue: str, message_id: str) -> Message:
     from openmessaging import blocking
-    from openmessaging.app.jobs.format import job_id_of
     from openmessaging.model.errors import error
+    from openmessaging.model.jobs.call import job_id_of
 
     with blocking.connect(app.url, app.attributes, namespace=app.namespace, emulate=app.emulate) as access_point:
         found = access_point.resource_manager().browse(queue)
@@ -85,10 +85,10 @@ def _find(app: App, queue: str, message_id: str) -> Message:
 
 async def _handle(app: App, message: Message) -> Outcome:
     """Run the app on the message alone."""
-    from openmessaging.app.jobs.format import JOIN, job_id_of, task_of
-    from openmessaging.app.jobs.queues import CANCELLATIONS, NOTES, STATES
     from openmessaging.app.run.providing import OWNERS
     from openmessaging.model.batch import encode_own
+    from openmessaging.model.jobs.call import JOIN, job_id_of, task_name_of
+    from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
     from openmessaging.model.message import Record
     from openmessaging.model.spi import OutgoingBatch
     from openmessaging.testing import TestApp
@@ -97,7 +97,7 @@ async def _handle(app: App, message: Message) -> Outcome:
     own = {name: message.get_header(name) for name in ("messageId", "bornTimestamp", "bornHost")}
     headers = {name: value for name, value in (record.headers or {}).items() if name not in _TIMES} | own
     properties = dict(message.properties)
-    if task_of(message) or "schedule.time" in properties:
+    if task_name_of(message) or "schedule.time" in properties:
         properties[REDRIVES] = 1  # or its ttl may drop it
     batch = encode_own([Record(record.data, record.message_key, properties, headers)], own["bornTimestamp"])
     outcome = Outcome([], [], [])
@@ -119,7 +119,7 @@ async def _handle(app: App, message: Message) -> Outcome:
                 reason = found.properties.get(f"{PREFIX}reason")
                 if reason is not None:
                     outcome.sent.append(f"dead letter in {name}: {reason!s}")
-                elif job_id_of(found) != job_id_of(message) and (task := task_of(found)) != JOIN:
+                elif job_id_of(found) != job_id_of(message) and (task := task_name_of(found)) != JOIN:
                     outcome.sent.append(f"to {name}: {f'{task} ' if task else ''}{as_text(found.data)}")
     return outcome
 

@@ -10,15 +10,15 @@ from typing import Any, TypeVar
 import click
 import msgspec
 
-from openmessaging.app.jobs import failed
-from openmessaging.app.jobs.catalog import Catalog
-from openmessaging.app.jobs.listing import SCAN, ListedJob, Listing, list_jobs
-from openmessaging.app.jobs.state import Attempt, JobState, masked
-from openmessaging.app.sender import Connection
 from openmessaging.cli.failure import NOTHING
 from openmessaging.cli.options import connection, duration, store_options
 from openmessaging.cli.output import as_text, as_time, escape_controls, print_fields, print_json, print_table
+from openmessaging.model.jobs.types import JobState
 from openmessaging.runtime.aio.access_point import connect
+from openmessaging.tasks.catalog import Catalog, ListedJob
+from openmessaging.tasks.client import JobClient
+from openmessaging.tasks.job import Attempt, masked
+from openmessaging.tasks.store.interface import SCAN, JobFilter
 
 T = TypeVar("T")
 Named = tuple[str, str | None]
@@ -38,7 +38,7 @@ group_option = click.option("--group", help="Its consumer group, if several keep
 
 @click.group("job")
 def command() -> None:
-    """List, show, cancel and retry jobs.
+    """List, count, show, cancel and retry jobs.
 
     A job is a call of a task, or a message to a listener with keep_results. Exit code 3: it is unknown.
     """
@@ -49,25 +49,55 @@ def command() -> None:
 @click.option("--task", help="Only jobs of the task with this name.")
 @click.option("--queue", help="Only jobs in this queue.")
 @click.option("--limit", type=click.IntRange(1), default=50, show_default=True, help="The most jobs to list.")
-@click.option("--scan", type=click.IntRange(1), default=SCAN, show_default=True, help="The most records to search.")
+@click.option("--before", default="", metavar="CURSOR", help="Go on after the page that has named this cursor.")
+@click.option(
+    "--scan",
+    type=click.IntRange(1),
+    default=SCAN,
+    show_default=True,
+    help="On other systems, the most records to search.",
+)
 @store_options
 def list_(
-    state: str | None, task: str | None, queue: str | None, limit: int, scan: int, url: str | None, as_json: bool
+    state: str | None,
+    task: str | None,
+    queue: str | None,
+    limit: int,
+    before: str,
+    scan: int,
+    url: str | None,
+    as_json: bool,
 ) -> None:
     """List jobs, the newest first."""
-
-    async def read(catalog: Catalog) -> Listing:
-        driver, groups = await catalog.connection.access_point.get_driver(), await catalog.groups(queue)
-        return await list_jobs(driver, groups, JobState(state) if state else None, task, limit, scan)
-
-    found = asyncio.run(_with_catalog(url, read))
+    wanted = JobFilter(JobState(state) if state else None, task, limit, before, scan)
+    found = asyncio.run(_with_catalog(url, lambda catalog: catalog.page(queue, wanted)))
     if as_json:
         print_json(found)
         return
     rows = [(e.id, e.state, e.task, e.queue, as_time(e.since_ms), e.attempt, e.worker, _remark(e)) for e in found.jobs]
     print_table(("id", "state", "task", "queue", "since", "attempt", "worker", "details"), rows)
     if found.more:
-        click.echo(f"oms: there may be more; raise {'--limit' if len(rows) == limit else '--scan'}", err=True)
+        advice = f"raise --limit, or go on with --before {found.cursor}" if len(rows) == limit else "raise --scan"
+        click.echo(f"oms: there may be more; {advice}", err=True)
+
+
+@command.command("count")
+@click.option("--queue", help="Only jobs in this queue.")
+@store_options
+def count(queue: str | None, url: str | None, as_json: bool) -> None:
+    """Count the jobs of each task by state."""
+    found = asyncio.run(_with_catalog(url, lambda catalog: catalog.count(queue)))
+
+    rows: dict[object, dict[str, Any]] = {}
+    for found_in, counts in found.items():
+        for each in sorted(counts, key=lambda each: each.task or ""):
+            empty = {"queue": found_in.name, "group": found_in.group, "task": each.task, **dict.fromkeys(_STATES, 0)}
+            rows.setdefault((found_in, each.task), empty)[each.state.value] = each.count
+
+    if as_json:
+        print_json(list(rows.values()))
+    else:
+        print_table(("queue", "group", "task", *_STATES), [tuple(row.values()) for row in rows.values()])
 
 
 @command.command("show")
@@ -112,10 +142,10 @@ def retry(named: Named, group: str | None, url: str | None, as_json: bool) -> in
     """Run the failed job ID again, with all its attempts. Exit code 3: it is not a dead letter."""
 
     async def send_back(catalog: Catalog) -> str | None:
-        jobs, job = await catalog.find(*named, group)
-        if jobs is None or job.state is not JobState.FAILED:
+        queue, job = await catalog.find(*named, group)
+        if queue is None or job.state is not JobState.FAILED:
             return f"is {job.state}; only a failed job can be retried"
-        if await failed.retry(await catalog.connection.access_point.get_driver(), jobs, job.id):
+        if await catalog.retry(queue, job.id):
             return None
         return "has left no dead letter; retry the step that failed, or enqueue it again"
 
@@ -124,10 +154,8 @@ def retry(named: Named, group: str | None, url: str | None, as_json: bool) -> in
 
 async def _with_catalog(url: str | None, use: Callable[[Catalog], Awaitable[T]]) -> T:
     where, attributes, emulate = connection(url, create=False)
-    async with connect(where, attributes, emulate=emulate) as access_point:
-        opened = Connection(access_point, asyncio.get_running_loop())
-        async with opened.producer:
-            return await use(Catalog(opened))
+    async with connect(where, attributes, emulate=emulate) as access_point, access_point.create_producer() as producer:
+        return await use(Catalog(JobClient(access_point, producer)))
 
 
 def _report(job_id: str, done: str, why_not: str | None, as_json: bool) -> int:

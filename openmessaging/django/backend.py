@@ -18,13 +18,14 @@ from django.tasks.signals import task_enqueued
 from msgspec.structs import replace
 
 from openmessaging.app.application import App
-from openmessaging.app.jobs.state import Job, JobState
 from openmessaging.app.sender import Connection
 from openmessaging.django.calling import Adapter
 from openmessaging.django.registry import registry_of
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSUnsupportException
+from openmessaging.model.jobs.types import JobState
 from openmessaging.model.spi import Capability
 from openmessaging.system.loops import runs_here
+from openmessaging.tasks.job import Job
 
 
 class Backend(BaseTaskBackend):
@@ -105,7 +106,7 @@ class Backend(BaseTaskBackend):
         return adapter
 
     def _require_results(self) -> None:
-        if not any(each.keep_results for each in self.app.tasks.queues.values()):
+        if self.app.tasks.keep_results is None:
             raise NotImplementedError("This backend does not support retrieving or refreshing results.")
 
     def _result(self, job: Job[Any]) -> TaskResult:

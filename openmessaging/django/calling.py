@@ -20,16 +20,16 @@ from django.utils.json import normalize_json
 from msgspec.structs import replace
 
 from openmessaging.app.application import App
-from openmessaging.app.jobs.annotations import LAZILY
-from openmessaging.app.jobs.context import current_job
-from openmessaging.app.jobs.details import time_of
-from openmessaging.app.jobs.group import now_ms
-from openmessaging.app.jobs.state import Attempt, Job, JobState
-from openmessaging.app.tasks.steps import Step
 from openmessaging.django.results import SENT, Sent, result_of
 from openmessaging.model.headers import DEFAULT_PRIORITY
+from openmessaging.model.jobs.types import JobState
+from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.failures import class_and_traceback
 from openmessaging.runtime.listener import Reject, Retry
+from openmessaging.tasks.arguments.annotations import LAZILY
+from openmessaging.tasks.context import current_job
+from openmessaging.tasks.job import Attempt, Job, time_of
+from openmessaging.tasks.steps import Step
 
 
 def priority_of(given: int) -> int | None:
@@ -50,16 +50,12 @@ class Adapter:
         self._rules: dict[Any, Any] = {} if "retry" in options else {BaseException: Reject}
         function: Any = self._acall if inspect.iscoroutinefunction(task.func) else self._call
         self._own = app.task(function, name=task.module_path, on_error=self._rules, **options)
+        self._own._parameters.check_forwarded = lambda call: self._check_arguments(call.args, call.kwargs)
         self.options = app.tasks.by_name[task.module_path].options
 
     def prepare(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Step[Any], Job[Any]]:
         """The step of a send, and its job without an id. Raises TypeError for arguments that do not fit."""
-        try:
-            inspect.signature(task.func, follow_wrapped=False, **LAZILY).bind(
-                *[None] * task.takes_context, *args, **kwargs
-            )
-        except TypeError as cause:
-            raise TypeError(f"{task.name}(): {cause}") from None
+        self._check_arguments(args, kwargs)
         sent = Sent(time_of(now_ms()), int(task.priority), str(task.queue_name), task.run_after)
         named = {**normalize_json(kwargs), SENT: msgspec.to_builtins(sent)}
         job: Job[Any] = Job("", JobState.WAITING, args=tuple(normalize_json(args)), kwargs=named)
@@ -67,6 +63,14 @@ class Adapter:
         if self.database:
             own = own.using(connection=connections[self.database])
         return own.step(*job.args, **named), job
+
+    def _check_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+        context = [None] if self.task.takes_context else []
+        named = {name: value for name, value in kwargs.items() if name != SENT}
+        try:
+            inspect.signature(self.task.func, follow_wrapped=False, **LAZILY).bind(*context, *args, **named)
+        except TypeError as cause:
+            raise TypeError(f"{self.task.name}(): {cause}") from None
 
     def result(self, job: Job[Any]) -> TaskResult:
         """One of its jobs as Django's result."""

@@ -18,9 +18,9 @@ from django.tasks.exceptions import InvalidTask, InvalidTaskBackend
 from django.utils.module_loading import autodiscover_modules
 
 from openmessaging.app.application import App
-from openmessaging.app.tasks.options import checked
 from openmessaging.django.calling import Adapter
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.tasks.options import checked
 
 TASK_OPTIONS = ("retry", "max_processing", "keep_results", "ttl", "run_in", "on_commit", "connection")
 """Queue, priority and time are Django's to give."""

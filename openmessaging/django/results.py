@@ -14,8 +14,9 @@ from django.tasks.base import Task, TaskError, TaskResult, TaskResultStatus
 from django.tasks.exceptions import InvalidTask
 from django.utils import timezone
 
-from openmessaging.app.jobs.state import Job, JobState
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.jobs.types import JobState
+from openmessaging.tasks.job import Job
 
 SENT = "django.tasks"
 """The keyword argument that holds a `Sent`. No parameter can have that name, and other senders may leave it out."""

@@ -8,7 +8,7 @@ from math import inf
 from types import FrameType, TracebackType
 from typing import Any
 
-from openmessaging.model.spi import Backoff
+from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.listener import ListenerContext
 from openmessaging.system.stacks import current_frames
 
@@ -18,8 +18,8 @@ MAX_COPIES = 2
 """Abandoned calls of one message. One hung call gets a retry; a message that always hangs costs no more threads."""
 HORIZON = 0.1
 """Seconds of work that a consumer fetches ahead: enough to hide a round trip."""
-LINGER = 0.01
-"""Seconds between the fetches of a consumer that lingers."""
+CLEANUP = (1.0, 5.0)
+"""A cancelled call gets its time limit once more to end, but at least and at most these seconds."""
 
 
 class Call(ListenerContext):
@@ -31,17 +31,8 @@ class Call(ListenerContext):
     """That clock."""
     wake: Callable[[], object]
     """Makes the dispatcher look at its calls."""
-    wake_by: Callable[[float], object]
-    """Makes it look at them by a time."""
     limit: float
     """Its time limit in seconds."""
-    has_own_limit = False
-    retry: Backoff | None = None
-    """Set by a listener whose messages have their own retries, which must be fewer than the group's."""
-    giving_up: Callable[[BaseException], Any] | None = None
-    """Called and awaited before its message becomes a dead letter. If that raises, the message comes again."""
-    subject: tuple[str, str] | None = None
-    """What logs call the listener and its message, if not that."""
     results: Any
     """The dispatcher's `ResultSender`."""
     is_timed = True
@@ -50,19 +41,13 @@ class Call(ListenerContext):
     """The listener's coroutine, if it has one."""
     give_up_at = inf
     """When it is abandoned if it has not ended; infinite until it is interrupted."""
-    failure: TimeoutError | None = None
+    failure: BaseException | None = None
     """Set if it exceeded its time limit."""
 
     def cancel(self) -> None:
         """See `ListenerContext.cancel`."""
         self._cancelled = True
         self.wake()
-
-    def limit_to(self, seconds: float) -> None:
-        """Replace its time limit."""
-        if seconds < self.limit:
-            self.wake_by(self.since + seconds)
-        self.limit, self.has_own_limit = seconds, True
 
     def has_pending(self) -> bool:
         """Whether one of its messages has yet to be settled."""
@@ -73,9 +58,8 @@ class Call(ListenerContext):
         for each in self._messages:
             each.lease.release((each.leased_offset,))
 
-    def time_out(self, limit: float, thread: int) -> None:
+    def time_out(self, limit: float, thread: int, who: str = "the listener") -> None:
         """Mark it as over its time limit. The failure's traceback says where its coroutine, or else `thread`, is."""
-        who = self.subject[0] if self.subject else "the listener"
         self.failure = TimeoutError(f"{who} took longer than {limit:g} s")
         self.failure.__traceback__ = _traceback(_awaiting(self.awaited) or _stack(thread))
         self._timed_out = self._cancelled = True
@@ -139,33 +123,32 @@ class Abandoned:
         """How many still run beyond their time limit, by that limit."""
         return Counter(limit for _, (since, limit), is_running in self._calls if since + limit < now and is_running())
 
+    def log(self, subject: str, flag: str, *, timed_out: bool) -> None:
+        """Warn of the call that was added last. `flag` is what its code should check."""
+        logger.warning(
+            "%s is cancelled but still runs, and a thread cannot be killed. Its result is ignored%s. "
+            "Give its waits a timeout, check `%s`, and do not swallow CancelledError",
+            subject,
+            ", and a retry may run beside it" if timed_out else "",
+            flag,
+        )
+        if self.is_full():
+            text = "%d cancelled calls still run: no more start until one ends. Restart the process"
+            logger.error(text, MAX_ABANDONED)
+
+    def problems(self, now: float) -> list[str]:
+        """Describe them for a health check."""
+        found = [
+            f"{count} call(s) of the listener take longer than {limit:g} s and cannot be ended"
+            for limit, count in self.overdue(now).items()
+        ]
+        if self.is_full():
+            found.append("it starts no more calls until a cancelled one ends")
+        return found
+
     def is_full(self) -> bool:
         """Whether no more calls may be started."""
         return len(self._calls) >= MAX_ABANDONED and sum(each[2]() for each in self._calls) >= MAX_ABANDONED
-
-
-class Linger:
-    """Tells a consumer that keeps up with a quick stream to pause between fetches, as a producer lingers between sends.
-
-    Otherwise each message has a fetch, an acknowledgement and a sync of its own. A backlog or a lone message does
-    not wait.
-    """
-
-    _STREAK = 16
-
-    def __init__(self) -> None:
-        self.asked = 0
-        """For how many messages the running fetch has asked."""
-        self.until = 0.0
-        """When to fetch again."""
-        self._last = -inf
-        self._quick = 0
-
-    def fetched(self, count: int, now: float) -> None:
-        """Note what a fetch has brought."""
-        self._quick = self._quick + 1 if now - self._last < count * LINGER / 2 else 0
-        self._last = now
-        self.until = now + LINGER if self._quick >= self._STREAK and count < self.asked else 0.0
 
 
 class FetchSize:

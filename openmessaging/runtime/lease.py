@@ -226,6 +226,10 @@ class Lease:
         with self._mutex:
             self._check_pending((offset,))
 
+    def was_returned(self, offset: int) -> bool:
+        """Whether a message was nacked, rejected or released."""
+        return offset in self._failed
+
     def settled(self, offsets: Iterable[int]) -> None:
         """Record that a transaction acknowledged these messages."""
         with self._mutex:

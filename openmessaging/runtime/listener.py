@@ -14,6 +14,7 @@ from typing import Any, Protocol
 from openmessaging.model.arguments.other_words import explains_keywords
 from openmessaging.model.errors import bad_argument, bad_receipt
 from openmessaging.model.timing import Seconds, seconds
+from openmessaging.runtime.failures import storable
 from openmessaging.runtime.lease import Lease, MessageReceipt
 
 NOT_RUN = (GeneratorType, AsyncGeneratorType, CoroutineType)
@@ -118,6 +119,18 @@ class Retry(Exception):
         super().__init__(delay, reason)
         self.delay = None if delay is None else seconds(delay, "delay")
         self.reason = reason or ASKED
+
+
+def reason_of(failure: BaseException) -> str:
+    """The text of a failure in a job's state."""
+    return storable(failure.reason if isinstance(failure, Reject | Retry) else failure)
+
+
+def name_of(function: Callable[..., Any]) -> str:
+    """A function's name for logs and errors."""
+    if isinstance(function, partial) and not hasattr(function, "__name__"):
+        return name_of(function.func)
+    return getattr(function, "__name__", None) or type(function).__name__
 
 
 def function_of(callee: Callable[..., Any]) -> Callable[..., Any]:

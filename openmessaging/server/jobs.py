@@ -5,18 +5,18 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
-from openmessaging.app.jobs import values
-from openmessaging.app.jobs.catalog import Catalog
-from openmessaging.app.sender import Connection
 from openmessaging.endpoint.spi import Driver
 from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
+from openmessaging.model.jobs.operations import LONGEST_WAIT
 from openmessaging.runtime.aio.access_point import AccessPoint
+from openmessaging.runtime.aio.producing.producer import Producer
 from openmessaging.server.http.clients import RequestAccessPoint
+from openmessaging.tasks.arguments import values
+from openmessaging.tasks.catalog import Catalog
+from openmessaging.tasks.client import JobClient
 from openmessaging.wire.jobs import JobStatus
 
-LONGEST_WAIT = 60.0
-"""Seconds after which `find_job` answers at the latest."""
 _KEEP = 600.0
 """Seconds for which an unused catalog is kept at least, since it is costly to read again."""
 
@@ -27,21 +27,23 @@ class Jobs:
     def __init__(self) -> None:
         self.access_point: AccessPoint | None = None
         """The connection of `oms dashboard`, whose driver all its requests have."""
-        self._catalogs: dict[Driver, Catalog] = {}
+        self._catalogs: dict[Driver, tuple[Catalog, Producer]] = {}
         self._used: set[Driver] = set()
         self._sweeping = asyncio.create_task(self._sweep())
 
     async def catalog(self, driver: Driver) -> Catalog:
         """Return a client's catalog of jobs."""
-        catalog = self._catalogs.get(driver)
-        if catalog is None:
-            access_point = self.access_point or RequestAccessPoint(driver, DEFAULT_NAMESPACE)
-            opened = Connection(access_point, asyncio.get_running_loop())
-            await opened.producer.start()
-            catalog = self._catalogs.setdefault(driver, Catalog(opened))
-            if catalog.connection is not opened:
-                await opened.producer.stop()
         self._used.add(driver)
+        if driver in self._catalogs:
+            return self._catalogs[driver][0]
+
+        access_point = self.access_point or RequestAccessPoint(driver, DEFAULT_NAMESPACE)
+        producer = access_point.create_producer()
+        await producer.start()
+
+        catalog, kept = self._catalogs.setdefault(driver, (Catalog(JobClient(access_point, producer)), producer))
+        if kept is not producer:  # Another request was quicker.
+            await producer.stop()
         return catalog
 
     async def find_job(self, driver: Driver, job_id: str, queue: str, group: str | None, wait: float) -> JobStatus:
@@ -65,9 +67,9 @@ class Jobs:
             await self._release(self._catalogs.keys() - used)
 
     async def _release(self, drivers: set[Driver]) -> None:
-        for catalog in [self._catalogs.pop(driver) for driver in drivers]:
+        for _, producer in [self._catalogs.pop(driver) for driver in drivers]:
             with suppress(OMSRuntimeException):  # the store has closed or lost its leadership
-                await catalog.connection.producer.stop()
+                await producer.stop()
 
     async def close(self) -> None:
         """Release the catalogs."""

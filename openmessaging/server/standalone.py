@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import cast
 
-from openmessaging.app.jobs.queues import require_support
 from openmessaging.endpoint.security import Identity
 from openmessaging.endpoint.spi import Driver
 from openmessaging.model.access_point import is_loopback
@@ -23,6 +22,7 @@ from openmessaging.server.http.listener import HttpListener
 from openmessaging.server.http.protocol.request import Request
 from openmessaging.server.http.protocol.router import Route
 from openmessaging.server.node import Node
+from openmessaging.tasks.store.queues import require_support
 
 TOKEN = "OMS_DASHBOARD_TOKEN"  # noqa: S105 - the variable's name
 _MIN_TOKEN = 16

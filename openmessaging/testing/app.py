@@ -15,11 +15,7 @@ import msgspec
 from openmessaging.app.application import App
 from openmessaging.app.declare.callee import Call as Planned
 from openmessaging.app.declare.callee import Callee
-from openmessaging.app.jobs.format import job_id_of, read_call, task_of
-from openmessaging.app.jobs.queues import NOTES
-from openmessaging.app.jobs.state import JobState
 from openmessaging.app.run.injection import waits
-from openmessaging.app.tasks.task import Task
 from openmessaging.broker.store import Store, StoreOptions, open_memory
 from openmessaging.drivers.embedded import driver
 from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
@@ -27,6 +23,9 @@ from openmessaging.model.arguments.keywords import Properties, SendHeaders
 from openmessaging.model.destination import full_name
 from openmessaging.model.errors import OMSDestinationException
 from openmessaging.model.formats.codec import Codec, decoder
+from openmessaging.model.jobs.call import job_id_of, read_call, task_name_of
+from openmessaging.model.jobs.records import NOTES
+from openmessaging.model.jobs.types import JobState
 from openmessaging.model.message import Message
 from openmessaging.runtime.aio.access_point import connect
 from openmessaging.runtime.drivers import resolve
@@ -35,6 +34,7 @@ from openmessaging.runtime.lease import DeliveryOrigin
 from openmessaging.runtime.listener import ListenerContext
 from openmessaging.runtime.result import SendResult
 from openmessaging.system.threads import in_thread
+from openmessaging.tasks.task import Task
 from openmessaging.testing.chaos import Chaos
 from openmessaging.testing.time import Stopwatch, VirtualTime
 
@@ -78,7 +78,7 @@ class _SentJobs(ProducerInterceptor):
         self.messages: list[Message] = []
 
     def post_send(self, message: Message, context: InterceptContext) -> None:  # noqa: ARG002
-        if task_of(message) is not None and not message.destination.endswith(NOTES):
+        if task_name_of(message) is not None and not message.destination.endswith(NOTES):
             self.messages.append(message)
 
 
@@ -110,7 +110,9 @@ class Recording:
         if not isinstance(task, Task):
             raise TypeError(f"enqueued() takes a task, not {task!r}. For a queue's messages, write test.sent(queue)")
         stored = [message for queue in self.app.tasks.queues for message in self.messages(queue)]  # of schedules too
-        jobs = {job_id_of(each): each for each in (*self._kit._jobs.messages, *stored) if task_of(each) == task.name}
+        jobs = {
+            job_id_of(each): each for each in (*self._kit._jobs.messages, *stored) if task_name_of(each) == task.name
+        }
         return [task._parameters.read(read_call(each.data or b"{}")) for each in jobs.values()]
 
     def messages(self, queue: str) -> list[Message]:

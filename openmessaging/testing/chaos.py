@@ -21,10 +21,11 @@ from msgspec.structs import replace
 
 from openmessaging.app.declare.callee import Call, Callee, Handler, Rules
 from openmessaging.app.run.injection import waits
-from openmessaging.app.run.results import is_pending
-from openmessaging.app.tasks.parameters import Arguments
 from openmessaging.model.arguments.conversion import shown
 from openmessaging.runtime.listener import Reject, Retry
+from openmessaging.runtime.sending import is_pending
+from openmessaging.tasks.arguments.parameters import Arguments
+from openmessaging.tasks.worker.execution import Execution
 from openmessaging.testing.interruption import Interrupted, Interruption
 from openmessaging.testing.time import Stopwatch, VirtualTime
 
@@ -104,8 +105,8 @@ class Chaos:
             self._arrivals[position] += 1
             chance = Random(f"{self._seed} {position} {self._arrivals[position]}")  # noqa: S311
             delivery = _Delivery(given, position, chance)
-            if context.retry is not None:  # a worker draws it from the system
-                context.retry = replace(context.retry, jitter=0.0)
+            if isinstance(context, Execution):  # a worker draws it from the system
+                context.job.retry = replace(context.job.retry, jitter=0.0)
             token = _delivery.set(delivery)
             try:
                 return await self._deliver(delivery, handle, given, context)

@@ -10,7 +10,6 @@ from click.testing import CliRunner
 
 import openmessaging as oms
 from openmessaging import blocking
-from openmessaging.app.jobs.queues import Cancellations
 from openmessaging.broker.entry import Entry, Placed
 from openmessaging.broker.kafka import decisions
 from openmessaging.cli import backup, restore
@@ -22,6 +21,7 @@ from openmessaging.model.kafka import stored
 from openmessaging.records.record import Record
 from openmessaging.runtime.threads.consuming.reader import Reader
 from openmessaging.streaming import Scan
+from openmessaging.tasks.store.emulated.cancellations import Cancellations
 from openmessaging.testing.servers import free_port
 from tests.connectors.worker.support import Collected, pipeline, run, running
 from tests.servers import serving

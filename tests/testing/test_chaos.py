@@ -11,7 +11,7 @@ from unittest import mock
 import pytest
 
 import openmessaging as oms
-from openmessaging.app.jobs.tracker import Tracker
+from openmessaging.app.run.tracker import Tracker
 from openmessaging.testing import SyncTestApp, TestApp
 
 SEEDS = range(4)

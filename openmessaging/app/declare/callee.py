@@ -9,12 +9,13 @@ from typing import Annotated, Any, get_args, get_origin
 import msgspec
 
 from openmessaging.app.declare import fields
-from openmessaging.app.declare.signature import Parameter, Signature, bad, name_of, without_none
+from openmessaging.app.declare.signature import Parameter, Signature, bad, without_none
 from openmessaging.app.sender import Sender
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.formats.codec import Codec, Decode, JsonCodec, MessagePackCodec, decoder
 from openmessaging.model.message import Message
-from openmessaging.runtime.listener import ListenerContext, Refusal, Reject, Retry, yields
+from openmessaging.runtime.listener import ListenerContext, Refusal, Reject, Retry, name_of, yields
+from openmessaging.tasks.definition import TaskDefinition
 
 BODY, MESSAGE, CONTEXT, APP = range(4)
 Call = Callable[[Any, Any, Any], Awaitable[Any]]
@@ -23,7 +24,7 @@ Handler = Callable[[Any, ListenerContext], Any]
 """The coroutine function that middleware wraps. It takes a message (a list, for a batch) and its context."""
 Middleware = Callable[[Handler], Handler]
 """A function that wraps a handler."""
-Watch = Callable[["Callee", Call], Call]
+Watch = Callable[["Callee | TaskDefinition", Call], Call]
 """Wraps a planned call, so that a test kit can record it."""
 Rule = type[Reject] | type[Retry] | Reject | Retry | Callable[[Any, Any], Any] | None
 """What to do when a listener raises an exception. It is `Reject` or `Retry`, as a class or an instance; a function of

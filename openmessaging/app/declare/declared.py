@@ -14,10 +14,10 @@ from openmessaging.app.declare.route import AppRoute
 from openmessaging.app.declare.service import Service
 from openmessaging.app.outbox.relay import Relay
 from openmessaging.app.sender import Connection, Publisher
-from openmessaging.app.tasks.definition import Definition, Tasks
 from openmessaging.model.formats.codec import Codec
 from openmessaging.runtime.drivers import split_password
 from openmessaging.runtime.listener import function_of
+from openmessaging.tasks.definition import TaskDefinition, TaskRegistry
 
 if TYPE_CHECKING:
     from openmessaging.streaming.windows.definition import Definition as Window
@@ -54,7 +54,7 @@ class Declared:
     _child_imports: ClassVar[Literal["module", "script"] | None] = None
     """Set while a child process imports the app: whether that is in a module or in the main script."""
 
-    def __init__(self, tasks: Tasks) -> None:
+    def __init__(self, tasks: TaskRegistry) -> None:
         self._all.add(self)
         self._at_work: Callable[[], AbstractContextManager[object]] = nullcontext
         """Entered inside the lifespan, but not by children. A supervised worker reports with it."""
@@ -91,9 +91,9 @@ class Declared:
     def attributes(self, attributes: Mapping[str, Any] | None) -> None:
         self._attributes = attributes
 
-    def _in_children(self) -> dict[str, Definition | Listener]:
+    def _in_children(self) -> dict[str, TaskDefinition | Listener]:
         """The functions that run in child processes, by `key_of`."""
-        functions: list[Definition | Listener] = [*self.tasks.by_name.values(), *self.listeners]
+        functions: list[TaskDefinition | Listener] = [*self.tasks.by_name.values(), *self.listeners]
         return {key_of(each): each for each in functions if runs_in_child(each)}
 
     def _become_child(self, url: str) -> Connection:
@@ -105,14 +105,14 @@ class StartedInChild(BaseException):
     """Ends a child's import of a script at the line that starts the app."""
 
 
-def runs_in_child(callee: Definition | Listener) -> bool:
+def runs_in_child(callee: TaskDefinition | Listener) -> bool:
     """Whether a worker calls a function in a child process."""
-    run_in = callee.options.run_in if isinstance(callee, Definition) else callee.run_in
+    run_in = callee.options.run_in if isinstance(callee, TaskDefinition) else callee.run_in
     return run_in == "process" and not inspect.iscoroutinefunction(function_of(callee.function))
 
 
-def key_of(callee: Definition | Listener) -> str:
+def key_of(callee: TaskDefinition | Listener) -> str:
     """What a worker and its children call a function."""
-    if isinstance(callee, Definition):
+    if isinstance(callee, TaskDefinition):
         return f"the task {callee.name}"
     return f"the listener of {', '.join(sorted(callee.queues))} in group {callee.group}"

@@ -13,21 +13,15 @@ import msgspec
 from msgspec.structs import replace
 
 from openmessaging.app.declare.callee import Callee, Middleware, Rules, is_body
-from openmessaging.app.declare.listener import Listener, kept_for, queues_of
+from openmessaging.app.declare.listener import Listener, queues_of
 from openmessaging.app.declare.listener import listener as make_listener
 from openmessaging.app.declare.route import route as make_route
 from openmessaging.app.declare.service import Service
 from openmessaging.app.declare.service import service as make_service
-from openmessaging.app.declare.signature import bad, name_of, signature
-from openmessaging.app.jobs.calls import JobCalls
-from openmessaging.app.jobs.format import TASK
+from openmessaging.app.declare.signature import bad, marker, signature, without_none
+from openmessaging.app.job_methods import JobMethods
 from openmessaging.app.run import cron as crons
 from openmessaging.app.sender import Publisher
-from openmessaging.app.tasks.definition import NO_SIGNATURE, Definition, task_name
-from openmessaging.app.tasks.options import TaskOptions, checked
-from openmessaging.app.tasks.parameters import Parameters
-from openmessaging.app.tasks.steps import Invocation, Step
-from openmessaging.app.tasks.task import Task, task_of
 from openmessaging.model.arguments.keywords import QueueSettings, ScheduleSettings
 from openmessaging.model.arguments.other_words import explains_keywords, unknown_keyword
 from openmessaging.model.arguments.rate import per_second
@@ -37,10 +31,17 @@ from openmessaging.model.errors import bad_argument
 from openmessaging.model.formats.codec import Codec, JsonCodec, encode
 from openmessaging.model.formats.pydantic_types import is_field
 from openmessaging.model.headers import FIELDS, NAMES
+from openmessaging.model.jobs.call import TASK
 from openmessaging.model.spi import Backoff
 from openmessaging.model.timing import Seconds, seconds
 from openmessaging.runtime.arguments import NO_BODY, backoff_of, count_of, either
-from openmessaging.runtime.listener import yields
+from openmessaging.runtime.listener import ListenerContext, name_of, yields
+from openmessaging.tasks.arguments.parameters import Parameters
+from openmessaging.tasks.context import JobContext
+from openmessaging.tasks.definition import TaskDefinition, task_name
+from openmessaging.tasks.options import TaskOptions, checked, kept_for
+from openmessaging.tasks.steps import Invocation, Step
+from openmessaging.tasks.task import Task, new_task
 
 if TYPE_CHECKING:
     from openmessaging.app.declare.declared import Declared
@@ -52,7 +53,7 @@ _CALLER = 2
 """The depth of the frame that calls a decorator, past that of `explains_keywords`."""
 
 
-class Declarations(JobCalls):
+class Declarations(JobMethods):
     """The declaring methods of `App` and `Module`."""
 
     @overload
@@ -114,17 +115,19 @@ class Declarations(JobCalls):
             if not callable(function) or isinstance(function, type | Task) or yields(function):
                 step = 'Decorate a function that does not yield, with @app.task or @app.task(queue="mails")'
                 raise bad_argument(f"{function!r} cannot be a task", next_step=step, field="function")
-            title, parameters = task_name(function, name), Parameters(function, names)
+
+            title = task_name(function, name)
+            parameters = Parameters(function, names)
+            _refuse_injection(function, parameters)
 
             def add(app: Declared) -> None:
-                its = replace(app.tasks.defaults, **own)
-                shared = app.group, app.codec, on_error or {}
-                made = Definition(function, its.queue, *shared, (), NO_SIGNATURE, title, parameters, its)
+                made = TaskDefinition(title, function, parameters, replace(app.tasks.defaults, **own), on_error or {})
+                app.tasks.group = app.group
                 _make_room(app, made)
                 app.tasks.add(made)
 
             self._declare(add)
-            return task_of(self, function, title, parameters)
+            return new_task(self, function, title, parameters)
 
         return decorate if function is None else decorate(function)
 
@@ -585,19 +588,34 @@ def _replaces(function: Callable[..., Any], other: Callee) -> bool:
     return has_its_name and code is not before and not is_namesake
 
 
-def _make_room(app: Declared, made: Listener | Service | Definition) -> None:
+def _refuse_injection(function: Callable[..., Any], parameters: Parameters) -> None:
+    """Raise OMSRuntimeException 1418 for a parameter of a task that only a listener could have."""
+    for parameter in parameters.signature.parameters.values():
+        kind = without_none(parameter.annotation)
+        is_dependency = any(map(marker, (parameter.default, *getattr(kind, "__metadata__", ()))))
+        if is_dependency or kind in (JobContext, ListenerContext):
+            step = "Call oms.jobs.current_job(), or the dependency, inside the task"
+            raise bad(function, parameter.name, "all arguments of a task come from its sender", step)
+
+
+def _group_of(app: Declared, part: Listener | Service | TaskDefinition) -> str:
+    return app.tasks.group if isinstance(part, TaskDefinition) else part.group
+
+
+def _make_room(app: Declared, made: Listener | Service | TaskDefinition) -> None:
     """Remove a function's earlier version. Raises OMSRuntimeException 1418 if another has its messages or state."""
     earlier = []
-    tasks = () if isinstance(made, Definition) else app.tasks.by_name.values()
+    group = _group_of(app, made)
+    tasks = () if isinstance(made, TaskDefinition) else app.tasks.by_name.values()
     for other in (*app.listeners, *app.services, *tasks):
         shared = set(made.queues) & set(other.queues)
-        is_rival = bool(shared) and made.group == other.group
+        is_rival = bool(shared) and group == _group_of(app, other)
         state = made.state if isinstance(made, Listener) else None
         has_its_state = state is not None and isinstance(other, Listener) and other.state == state
-        if (is_rival or has_its_state) and not isinstance(other, Definition) and _replaces(made.function, other):
+        if (is_rival or has_its_state) and not isinstance(other, TaskDefinition) and _replaces(made.function, other):
             earlier.append(other)
         elif is_rival:
-            text = f"{made.name} and {other.name} would share the messages of {min(shared)} in group {made.group}"
+            text = f"{made.name} and {other.name} would share the messages of {min(shared)} in group {group}"
             step = "Give each a queue of its own. If both are to get every message, give one of them another group"
             raise bad_argument(text, next_step=step, field="group")
         elif has_its_state:
@@ -619,7 +637,7 @@ def _schedule_task(name: str, step: Step[Any], settings: Mapping[str, Any], app:
     fields = {**settings, "properties": {**(settings.get("properties") or {}), TASK: first.task.name}}
     if options.priority is not None:
         fields.setdefault("priority", options.priority)
-    app.schedules[name] = options.queue[0], msgspec.json.encode(first.call()), fields
+    app.schedules[name] = options.queue[0], msgspec.json.encode(first.to_step().call), fields
 
 
 def _add_listener(app: Declared, made: Listener) -> None:

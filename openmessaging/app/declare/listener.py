@@ -10,17 +10,17 @@ from msgspec.structs import replace
 
 from openmessaging.app.declare.callee import Callee, decoder_of
 from openmessaging.app.declare.signature import Depends, Signature, bad, signature, without_none
-from openmessaging.app.jobs.context import JobContext, job_context
 from openmessaging.app.state import state_of, value_type
 from openmessaging.filters import compile_condition
 from openmessaging.model.errors import bad_argument
-from openmessaging.model.formats.codec import decoder
+from openmessaging.model.formats.codec import Codec, decoder
 from openmessaging.model.spi import Backoff
-from openmessaging.model.timing import Seconds, seconds
 from openmessaging.runtime.aio.consuming.consumer import is_pattern
 from openmessaging.runtime.listener import function_of
-
-_MAX_KEEP = 100 * 365 * 86_400.0
+from openmessaging.tasks.context import JobContext, job_context
+from openmessaging.tasks.definition import GROUP_RETRY, TaskRegistry
+from openmessaging.tasks.store.interface import LEASE_SECONDS, JobQueue
+from openmessaging.tasks.store.queues import retention_for
 
 
 class Listener(Callee, frozen=True, eq=False):
@@ -65,22 +65,57 @@ class Listener(Callee, frozen=True, eq=False):
         return kind.__args__[0] if self.batch is not None and hasattr(kind, "__args__") else kind
 
 
+class TaskQueue(Listener, frozen=True, eq=False):
+    """A queue of tasks, described as a listener for choosing and checking the parts of an app."""
+
+    @property
+    def name(self) -> str:
+        """The queue's name."""
+        return self.queues[0]
+
+
+def task_queues(tasks: TaskRegistry, codec: Codec) -> list[TaskQueue]:
+    """Describe the queues of an app's tasks."""
+    functions = {queue: task.function for task in tasks.by_name.values() for queue in task.queues}
+    return [
+        TaskQueue(
+            function=functions[queue],
+            queues=(queue,),
+            group=tasks.group,
+            codec=codec,
+            rules={},
+            middleware=(),
+            signature=Signature((), Any),
+            sends_to=None,
+            concurrency=8,
+            order="none",
+            start="earliest",
+            filter=None,
+            retry=GROUP_RETRY,
+            batch=None,
+            prefetch=0,
+            invisible_time=LEASE_SECONDS,
+            max_processing=900.0,
+            rate_limit=rate_limit,
+            keep_results=tasks.keep_results,
+            has_tasks=True,
+        )
+        for queue, rate_limit in tasks.queues.items()
+    ]
+
+
+def job_queue(listener: Listener, name: str) -> JobQueue:
+    """One of a listener's queues as the job store knows it, by its full name."""
+    retention = retention_for(listener.keep_results, listener.retry, listener.invisible_time)
+    return JobQueue(name, listener.group, retention, listener.has_tasks)
+
+
 def queues_of(given: str | Iterable[str], what: str) -> tuple[str, ...]:
     """Validate a decorator's queues. Raises OMSRuntimeException 1418 for other values, as when `(…)` is missing."""
     names = tuple(given) if isinstance(given, Iterable) and not isinstance(given, str) else (given,)
     if all(isinstance(name, str) for name in names):
         return names
     raise bad_argument(f"a {what} needs the name of its queue", next_step=f"Write @app.{what}('orders')", field="queue")
-
-
-def kept_for(given: Seconds | None) -> float | None:
-    """Convert `keep_results`. Raises OMSRuntimeException 1418."""
-    if given is None:
-        return None
-    if isinstance(given, bool) or not 0 < (length := seconds(given, "keep_results")) <= _MAX_KEEP:
-        step = "Write keep_results=86400 for a day, or None"
-        raise bad_argument(f"keep_results: {given!r} is not a number of seconds", next_step=step, field="keep_results")
-    return length
 
 
 def listener(function: Callable[..., Any], names: Mapping[str, Any] | None, **settings: Any) -> Listener:

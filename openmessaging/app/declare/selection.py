@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, NamedTuple
 
+from openmessaging.app.declare.listener import task_queues
 from openmessaging.model.errors import bad_argument
 
 if TYPE_CHECKING:
@@ -35,7 +36,7 @@ def select(app: Declared, only: Names = None, exclude: Names = None) -> Selectio
 
     Raises OMSRuntimeException 1418 for an unknown name, and if nothing is left.
     """
-    listeners = [*app.listeners, *app.tasks.queues.values()]
+    listeners = [*app.listeners, *task_queues(app.tasks, app.codec)]
     names: dict[object, set[str]] = {each: {each.name, *each.queues} for each in (*listeners, *app.services)}
     names |= {each: {each.name, each.title, *each.queues} for each in app.routes}
     names |= {each: {each.queue.removeprefix("outbox.")} for each in app.relays}

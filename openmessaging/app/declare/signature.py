@@ -11,9 +11,9 @@ from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from openmessaging.app.jobs.annotations import LAZILY, resolved
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
-from openmessaging.runtime.listener import function_of
+from openmessaging.runtime.listener import function_of, name_of
+from openmessaging.tasks.arguments.annotations import LAZILY, resolved
 
 
 class Depends(msgspec.Struct, frozen=True):
@@ -59,13 +59,6 @@ class Signature(msgspec.Struct, frozen=True):
 
     parameters: tuple[Parameter, ...]
     result: Any
-
-
-def name_of(function: Callable[..., Any]) -> str:
-    """A function's name for logs and errors."""
-    if isinstance(function, partial) and not hasattr(function, "__name__"):
-        return name_of(function.func)
-    return getattr(function, "__name__", None) or type(function).__name__
 
 
 def signature(function: Callable[..., Any], names: Mapping[str, Any] | None = None) -> Signature:

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from openmessaging.app.declare.listener import Listener
     from openmessaging.app.declare.route import AppRoute
     from openmessaging.app.declare.service import Service
-    from openmessaging.app.tasks.definition import Definition as TaskDefinition
     from openmessaging.streaming.windows.definition import Definition
+    from openmessaging.tasks.definition import TaskDefinition
 
 REFERENCE = "#/components/schemas/{name}"
 

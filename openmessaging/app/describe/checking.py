@@ -9,9 +9,8 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from openmessaging.app.declare.listener import Listener
+from openmessaging.app.declare.listener import Listener, job_queue
 from openmessaging.app.describe.feature_calls import STEPS, feature_calls
-from openmessaging.app.jobs import queues as job_queues
 from openmessaging.app.outbox.relay import checkpoint_settings
 from openmessaging.app.run.results import has_messages
 from openmessaging.app.state import lack_of_support
@@ -31,12 +30,13 @@ from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.spi import Capability, GroupConfig, capabilities_of, next_step_for
 from openmessaging.runtime.aio.consuming.consumer import is_pattern, matches
 from openmessaging.runtime.aio.requesting import mailboxes
+from openmessaging.tasks.store import queues as job_queues
 
 if TYPE_CHECKING:
     from openmessaging.app.declare.declared import Declared
     from openmessaging.app.declare.selection import Selection
-    from openmessaging.app.tasks.definition import Definition
     from openmessaging.runtime.aio.access_point import AccessPoint
+    from openmessaging.tasks.definition import TaskDefinition
 
 logger = logging.getLogger("openmessaging.app")
 SEE_ALL = "`oms check MODULE:APP --url URL` shows this list without starting anything"
@@ -104,12 +104,12 @@ def _of_steps(access_point: AccessPoint, for_transactions: str) -> list[Problem]
     return []
 
 
-def _tasks(app: Declared, chosen: Selection) -> list[Definition]:
+def _tasks(app: Declared, chosen: Selection) -> list[TaskDefinition]:
     queues = {each.queues[0] for each in chosen.listeners if each.has_tasks}
     return [each for each in app.tasks.by_name.values() if not queues.isdisjoint(each.queues)]
 
 
-def _needs_of_tasks(tasks: Sequence[Definition]) -> Iterator[tuple[str, Capability]]:
+def _needs_of_tasks(tasks: Sequence[TaskDefinition]) -> Iterator[tuple[str, Capability]]:
     delayed = [each.name for each in tasks if each.options.delay]
     ranked = [each.name for each in tasks if each.options.priority not in (None, DEFAULT_PRIORITY)]
     for names, capability in ((delayed, Capability.DELAY), (ranked, Capability.PRIORITY)):
@@ -257,7 +257,7 @@ async def _own_queues(chosen: Selection, access_point: AccessPoint) -> tuple[lis
         if listener.has_tasks and job_queues.obstacle_to_tasks(access_point):
             continue
         for queue in listener.queues if listener.keep_results is not None else ():
-            needed |= job_queues.needed_queues(access_point, driver, listener, queue)
+            needed |= job_queues.needed_queues(access_point, driver, job_queue(listener, access_point.full(queue)))
     uses = []
     unknown: list[Problem] = []
     for queue, (partitions, settings) in needed.items():

@@ -10,14 +10,14 @@ import re
 from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
-from openmessaging.app.jobs.format import JOB_ID, TASK
-from openmessaging.app.jobs.values import PLAIN
-from openmessaging.app.tasks.definition import Definition
+from openmessaging.model.jobs.call import JOB_ID, TASK
+from openmessaging.tasks.arguments.values import PLAIN
+from openmessaging.tasks.definition import TaskDefinition
 
 _TYPES = {str: "string", int: "integer", float: "number", bool: "boolean", NoneType: "null"}
 
 
-def task_message(task: Definition) -> dict[str, Any]:
+def task_message(task: TaskDefinition) -> dict[str, Any]:
     """The Message Object of a task. No argument is required in the schema, since it may come by place or by name."""
     args: dict[str, Any] = {"type": "array", "items": [], "additionalItems": False}
     kwargs: dict[str, Any] = {"type": "object", "properties": {}, "additionalProperties": False}

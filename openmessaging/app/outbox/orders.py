@@ -7,17 +7,16 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.app.jobs.format import JOB_ID, TASK, Group, Run, Steps
-from openmessaging.app.jobs.group import now_ms
 from openmessaging.app.sender import Connection
-from openmessaging.app.tasks.definition import Tasks
-from openmessaging.app.tasks.handle import JobHandle
-from openmessaging.app.tasks.outgoing import Outgoing
-from openmessaging.app.tasks.sending import Order, check_ids
-from openmessaging.app.tasks.steps import Step
 from openmessaging.model.arguments.conversion import shown
 from openmessaging.model.errors import Code, bad_argument, error
+from openmessaging.model.jobs.call import JOB_ID, TASK, GroupStep, Steps, TaskStep
 from openmessaging.model.message import Message
+from openmessaging.runtime.clock import now_ms
+from openmessaging.tasks.definition import TaskRegistry
+from openmessaging.tasks.handle import JobHandle
+from openmessaging.tasks.request import EnqueueRequest
+from openmessaging.tasks.steps import Step
 
 R = TypeVar("R")
 ORDERS = "/tasks (needs a relay after 0.3.0)"
@@ -25,7 +24,7 @@ ORDERS = "/tasks (needs a relay after 0.3.0)"
 
 
 class _Body(msgspec.Struct, frozen=True):
-    order: Order
+    order: EnqueueRequest
     written_ms: int
 
 
@@ -33,20 +32,25 @@ def written(step: Step[R]) -> tuple[bytes, dict[str, Any], JobHandle[R]]:
     """The body and the properties of a step's row, and its handle. Raises TypeError, OMSRuntimeException 1418."""
     if not isinstance(step, Step):
         raise TypeError(f"an outbox takes task.step(…), not {shown(step)}")
-    if step._given_connection() is not None:
+
+    submission = step._submission()
+    if submission.connection is not None:
         text = "a step with connection= needs no outbox"
         raise bad_argument(text, next_step="Call its enqueue(), or leave the connection out", field="connection")
-    task, order, handle = step._order()
+
+    task = next(step._invocations()).task
+    order = submission.request
+    handle = submission.handle
     if order.unique:
         text = f"{task.name} is unique, so the id of its job cannot be known in the transaction"
         raise bad_argument(text, next_step="Write task.using(unique=False).step(…)", field="unique")
     return msgspec.json.encode(_Body(order, now_ms())), {TASK: task.name, JOB_ID: handle.id}, handle
 
 
-async def messages_of(body: bytes, tasks: Tasks, connection: Connection, taken: set[str]) -> list[Message]:
+async def messages_of(body: bytes, tasks: TaskRegistry, connection: Connection, taken: set[str]) -> list[Message]:
     """The messages of a row. `taken` collects the chosen ids of one transaction.
 
-    Raises ValueError for a damaged row, and as `sending.enqueue`.
+    Raises ValueError for a damaged row, and as `JobClient.enqueue`.
     """
     row = msgspec.json.decode(body, type=_Body)
     if not tasks.by_name:
@@ -54,17 +58,16 @@ async def messages_of(body: bytes, tasks: Tasks, connection: Connection, taken: 
     if twice := taken & row.order.chosen_ids:
         raise error(Code.DESTINATION_ALREADY_EXISTS, f"an earlier row has the job {min(twice)}", field="job_id")
     taken |= row.order.chosen_ids
-    out = Outgoing(connection, tasks)
-    await check_ids(out, row.order)
-    await out.begin(_since(row.order.steps, min(row.written_ms, now_ms())))
-    return out.messages
+
+    steps = _since(row.order.steps, min(row.written_ms, now_ms()))
+    return await connection.jobs.messages(tasks, replace(row.order, steps=steps))
 
 
 def _since(steps: Steps, at_ms: int) -> Steps:
     """Let the delay and the ttl of the first jobs count from a time, however late the relay is."""
     match steps:
-        case [Group() as group, *rest]:
+        case [GroupStep() as group, *rest]:
             return [replace(group, members=[_since(each, at_ms) for each in group.members]), *rest]
-        case [Run(call=call) as run, *rest] if (run.delay or call.ttl) and not call.due_ms:
+        case [TaskStep(call=call) as run, *rest] if (run.delay or call.ttl) and not call.due_ms:
             return [replace(run, delay=0.0, call=replace(call, due_ms=at_ms + round(run.delay * 1000))), *rest]
     return steps

@@ -29,7 +29,7 @@ from openmessaging.model.message import Message
 from openmessaging.runtime.failures import LogLimiter
 
 if TYPE_CHECKING:
-    from openmessaging.app.jobs.calls import JobCalls
+    from openmessaging.app.job_methods import JobMethods
     from openmessaging.runtime.aio.producing.producer import Producer
 
 logger = logging.getLogger("openmessaging.app")
@@ -95,7 +95,7 @@ class Relay:
         batch: maximum rows per transaction.
     """
 
-    def __init__(self, app: JobCalls, outbox: Outbox, name: str, interval: float, batch: int) -> None:
+    def __init__(self, app: JobMethods, outbox: Outbox, name: str, interval: float, batch: int) -> None:
         self.queue = f"outbox.{name}"
         self._app = app
         self._outbox = outbox

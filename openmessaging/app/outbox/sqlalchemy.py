@@ -35,12 +35,12 @@ from sqlalchemy import (
 
 from openmessaging.app.outbox import orders
 from openmessaging.app.outbox.relay import OutboxRow
-from openmessaging.app.tasks.handle import JobHandle
-from openmessaging.app.tasks.steps import Step
 from openmessaging.model.formats.codec import Codec, JsonCodec, encode
 from openmessaging.model.key_value import KeyValue, PropertyValue
 from openmessaging.model.message import Message
 from openmessaging.runtime import clock
+from openmessaging.tasks.handle import JobHandle
+from openmessaging.tasks.steps import Step
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine

@@ -6,10 +6,10 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
-from openmessaging.app.jobs.group import now_ms
 from openmessaging.model.dead_letter import REDRIVES
 from openmessaging.model.spi import Driver
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage
+from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.listener import ListenerContext
 
 if TYPE_CHECKING:

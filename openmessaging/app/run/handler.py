@@ -9,7 +9,19 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from openmessaging.app.declare.callee import BODY, Call, Callee, Handler, Rule, Rules, Watch, decoder_of, given, is_body
+from openmessaging.app.declare.callee import (
+    BODY,
+    Call,
+    Callee,
+    Handler,
+    Middleware,
+    Rule,
+    Rules,
+    Watch,
+    decoder_of,
+    given,
+    is_body,
+)
 from openmessaging.app.declare.fields import field_of
 from openmessaging.app.run import orm
 from openmessaging.app.run.injection import Overrides, Planner, waits
@@ -18,6 +30,7 @@ from openmessaging.model.formats.field_map import typed_body
 from openmessaging.model.message import Message
 from openmessaging.runtime.aio.primitives import call
 from openmessaging.runtime.listener import NOT_RUN, ListenerContext, Reject, Retry, not_run
+from openmessaging.tasks.definition import TaskDefinition
 
 if TYPE_CHECKING:
     from openmessaging.app.declare.declared import Declared
@@ -41,17 +54,18 @@ def handler(of: Callee, app: Declared, overrides: Overrides, watch: Watch) -> Ha
     call = planner.call(of.invoked, tuple(arguments), app)
     call = watch(of, call if waits(of.function) else _without_repeated_requests(call, of))
     decode = decoder_of(of)
-    return in_middleware(_batch(call, decode, of) if of.takes_batches else _single(call, decode, of), of, app)
+    handle = _batch(call, decode, of) if of.takes_batches else _single(call, decode, of)
+    return in_middleware(handle, [*app.middlewares, *of.middleware])
 
 
-def unwatched(_: Callee, call: Call) -> Call:
+def unwatched(_: Callee | TaskDefinition, call: Call) -> Call:
     """The `Watch` outside of tests."""
     return call
 
 
-def in_middleware(made: Handler, of: Callee, app: Declared) -> Handler:
-    """Wrap a handler in the middleware of the app and of its function."""
-    for middleware in reversed((*app.middlewares, *of.middleware)):
+def in_middleware(made: Handler, middlewares: Sequence[Middleware]) -> Handler:
+    """Wrap a handler in middleware, the first outermost."""
+    for middleware in reversed(middlewares):
         made = middleware(made)
     return _with_thread_for_orm(made) if orm.is_in_use() else made
 
@@ -145,7 +159,7 @@ def _unreadable(of: Callee, failure: Exception) -> str:
     return f"{of.name} cannot read the body: {failure}"
 
 
-def with_rules(handle: Handler, of: Callee, app: Declared) -> Handler:
+def with_rules(handle: Handler, of: Callee | TaskDefinition, app: Declared) -> Handler:
     """Wrap a handler in the exception rules of its function and of the app."""
     rules = (of.rules, app.rules)
 

@@ -11,10 +11,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from openmessaging.app.run import cron
-from openmessaging.app.tasks.directory import publish_queues
 from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.errors import OMSDestinationException, OMSSecurityException, unless_exists
 from openmessaging.model.spi import Capability
+from openmessaging.tasks.directory import publish_queues
 
 if TYPE_CHECKING:
     from openmessaging.app.declare.declared import Declared

@@ -1,14 +1,12 @@
-"""What a listener returns: the messages that it becomes, and sending them with the acknowledgement."""
+"""What a listener returns: the messages that it becomes."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, get_args
 
 from openmessaging.model.formats.codec import encode
 from openmessaging.model.message import Message
-from openmessaging.model.spi import Capability
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage
 
 if TYPE_CHECKING:
@@ -56,33 +54,3 @@ def has_messages(kind: Any) -> bool:
     if arguments := get_args(kind):
         return any(map(has_messages, arguments))
     return isinstance(kind, type) and issubclass(kind, Message)
-
-
-def is_pending(message: ReceivedMessage) -> bool:
-    """Whether a message has yet to be settled."""
-    return message.leased_offset in message.lease.pending
-
-
-async def send_and_ack(producer: Producer, received: Sequence[ReceivedMessage], messages: list[Message]) -> None:
-    """Send messages and acknowledge those that the listener has not settled, in one transaction."""
-    async with producer.transaction() as transaction:
-        await transaction.send(messages)
-        await transaction.ack(list(filter(is_pending, received)))
-
-
-async def send_each(producer: Producer, unsent: list[Message]) -> None:
-    """Send messages one by one. If some fail, leave only those in `unsent`, and raise the first error."""
-    outcomes = await asyncio.gather(*[producer.send(each) for each in unsent], return_exceptions=True)
-    failed = [(each, end) for each, end in zip(unsent, outcomes, strict=True) if isinstance(end, BaseException)]
-    unsent[:] = [each for each, _ in failed]
-    if failed:
-        raise failed[0][1]
-
-
-async def send_in_order(producer: Producer, capabilities: frozenset[Capability], messages: list[Message]) -> None:
-    """Send messages atomically if the system can, and otherwise each after the one before it is stored."""
-    if len(messages) > 1 and Capability.ATOMIC_BATCH in capabilities:
-        await producer.send(messages)
-    else:
-        for message in messages:
-            await producer.send(message)

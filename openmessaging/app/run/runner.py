@@ -1,4 +1,4 @@
-"""A running app and its health: a connection, a producer, a push consumer per listener, an endpoint per service."""
+"""A running app and its health: a connection, the workers of its tasks, and the consumers of its other parts."""
 
 from __future__ import annotations
 
@@ -15,26 +15,22 @@ import msgspec
 
 from openmessaging.app.declare.callee import Handler, Watch
 from openmessaging.app.declare.declared import Declared, runs_in_child
-from openmessaging.app.declare.listener import Listener
+from openmessaging.app.declare.listener import Listener, job_queue
 from openmessaging.app.declare.selection import Selection
 from openmessaging.app.declare.service import Service
 from openmessaging.app.describe import checking
-from openmessaging.app.jobs import queues as job_queues
-from openmessaging.app.jobs.tracker import Tracker
-from openmessaging.app.jobs.workers import present
 from openmessaging.app.run.cron import Serve, skipping
 from openmessaging.app.run.handler import handler, with_rules
 from openmessaging.app.run.limits import OTHER_TASKS, Limits
 from openmessaging.app.run.providing import create_queues, provide
-from openmessaging.app.run.results import replies_of, send_and_ack, send_each
+from openmessaging.app.run.results import replies_of
 from openmessaging.app.run.routes import routing
 from openmessaging.app.run.services import answering
+from openmessaging.app.run.tasks import task_handler
+from openmessaging.app.run.tracker import Tracker
 from openmessaging.app.run.windows import have_caught_up, open_job
 from openmessaging.app.sender import Connection
 from openmessaging.app.state import StateKeeper, provide_state
-from openmessaging.app.tasks.calling import task_handler
-from openmessaging.app.tasks.definition import Definition
-from openmessaging.app.tasks.working import TaskWorker
 from openmessaging.model.arguments.rate import rate_text
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Message
@@ -49,8 +45,12 @@ from openmessaging.runtime.aio.primitives import settled
 from openmessaging.runtime.aio.requesting.service import ServiceEndpoint
 from openmessaging.runtime.listener import ListenerContext
 from openmessaging.runtime.requirements import require
+from openmessaging.runtime.sending import send_and_ack, send_each
 from openmessaging.runtime.slots import Slots
 from openmessaging.system.threads import in_thread
+from openmessaging.tasks.definition import TaskDefinition
+from openmessaging.tasks.presence import present
+from openmessaging.tasks.worker.worker import Worker
 
 if TYPE_CHECKING:
     from openmessaging.app.declare.callee import Callee
@@ -80,7 +80,7 @@ class AppResources(Connection):
         self._stack = AsyncExitStack()
         self.chosen = chosen
         """What runs here; None if the app only sends."""
-        self.consumers: dict[Listener, PushConsumer] = {}
+        self.consumers: dict[Listener, PushConsumer | Worker] = {}
         self.endpoints: dict[Service, ServiceEndpoint] = {}
         self.windows: list[Job] = []
         self.router: Router | None = None
@@ -175,8 +175,7 @@ class AppResources(Connection):
             await relay.start()
             self._stack.push_async_callback(relay.stop)
         for listener in chosen.listeners:
-            consumer = self._consumer(listener)
-            await (self._bind_tasks if listener.has_tasks else self._bind)(consumer, listener)
+            consumer = await (self._worker(listener) if listener.has_tasks else self._consumer(listener))
             self.consumers[listener] = consumer
             await consumer.start()
         for service in chosen.services:
@@ -193,8 +192,9 @@ class AppResources(Connection):
     async def _prepare(self, listener: Listener) -> None:
         """Create what a listener needs, before any listener runs."""
         if listener.keep_results is not None:
-            for queue in listener.queues:
-                await job_queues.provide(self.access_point, listener, queue, update=True)
+            store = await self.jobs.store()
+            for queue in map(self.access_point.full, listener.queues):
+                await store.prepare(job_queue(listener, queue), update=True)
         if listener.state is not None:
             await provide_state(self.access_point, listener, listener.state)
         if listener.rate_limit is not None:
@@ -265,19 +265,22 @@ class AppResources(Connection):
         pairs = [(queue, listener) for queues, listener in bound for queue in sorted(queues)]
         return [(listener, await manager.describe_group(queue, listener.group)) for queue, listener in pairs]
 
-    def _consumer(self, listener: Listener) -> PushConsumer:
-        slots = self._task_slots if listener.has_tasks else None
+    def _slots_of(self, listener: Listener) -> Slots | None:
         if self._limits.concurrency or self._uses_children(listener):
-            slots = self._child_slots
+            return self._child_slots
+        return self._task_slots if listener.has_tasks else None
+
+    async def _consumer(self, listener: Listener) -> PushConsumer:
         consumer = self.access_point.create_push_consumer(
             **_group_settings(listener),
-            concurrency=slots.size if slots and listener.has_tasks else listener.concurrency,
+            concurrency=listener.concurrency,
             batch_size=listener.batch or 1,
             prefetch=listener.prefetch,
             max_processing=listener.max_processing,
             grace=self._app.grace,
         )
-        consumer._slots, consumer._lingers = slots, listener.has_tasks and not self._is_test
+        consumer._slots = self._slots_of(listener)
+        await self._bind(consumer, listener)
         return consumer
 
     def _endpoint(self, service: Service) -> ServiceEndpoint:
@@ -291,20 +294,17 @@ class AppResources(Connection):
             grace=self._app.grace,
         )
 
-    async def _bind_tasks(self, consumer: PushConsumer, listener: Listener) -> None:
-        def build(task: Definition) -> Handler:
-            if self._is_test:
-                return task_handler(task, self._app, self._watch)
-            made = self._children().handler(task) if runs_in_child(task) else task_handler(task, self._app, self._watch)
-            return made if task.options.keep_results is None else _making_way(made)
+    async def _worker(self, queue: Listener) -> Worker:
+        if queue.keep_results is not None:
+            await self._stack.enter_async_context(present(self.access_point, queue.name, queue.group))
 
-        worker = TaskWorker(listener, self._app.tasks, self, await self.access_point.get_driver(), build)
-        self._stack.push_async_callback(worker.stop)
-        consumer._prepare = worker.prepare
-        if listener.keep_results is not None:
-            consumer.add_interceptor(worker)
-            await self._stack.enter_async_context(present(self.access_point, listener.queues[0], listener.group))
-        await consumer.bind_queue(listener.queues, worker.serve)
+        slots = self._slots_of(queue) or Slots(queue.concurrency or 1)
+        return Worker(self.jobs, self._app.tasks, queue.name, self._task_handler, slots, self._app.grace)
+
+    def _task_handler(self, task: TaskDefinition) -> Handler:
+        if runs_in_child(task) and not self._is_test:
+            return self._children().handler(task)
+        return task_handler(task, self._app, self._watch)
 
     async def _bind(self, consumer: PushConsumer, listener: Listener) -> None:
         """Bind the function that calls the handler, applies exception rules and sends the result."""
@@ -369,17 +369,6 @@ class AppResources(Connection):
         await send_and_ack(self.producer, received, replies)
 
 
-def _making_way(inner: Handler) -> Handler:
-    """Free a job's slot as soon as its function has returned, so that the next job runs during its commit."""
-
-    async def handle(message: Any, context: ListenerContext) -> Any:
-        result = await inner(message, context)
-        make_way.get()()
-        return result
-
-    return handle
-
-
 def _group_settings(listener: Listener) -> dict[str, Any]:
     return {
         "group": listener.group,
@@ -408,7 +397,7 @@ def check(running: AppResources | None) -> Health:
     """Check an app's health; `running` is None if it is not started."""
     if running is None or not running.ready:
         return Health(live=True, ready=False, reasons=["the app is starting, stopping or stopped"])
-    parts: list[tuple[Callee, PushConsumer | ServiceEndpoint]] = [
+    parts: list[tuple[Callee, PushConsumer | Worker | ServiceEndpoint]] = [
         *running.consumers.items(),
         *running.endpoints.items(),
     ]

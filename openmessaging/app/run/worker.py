@@ -12,9 +12,9 @@ from openmessaging.app.declare.listener import Listener
 from openmessaging.app.declare.selection import Selection
 from openmessaging.app.run import channel
 from openmessaging.app.run.line import UNTIMED, Line
-from openmessaging.app.tasks.definition import Definition
 from openmessaging.drivers.embedded.ownership import leave_to
 from openmessaging.runtime.drivers import resolve
+from openmessaging.tasks.definition import TaskDefinition
 
 if TYPE_CHECKING:
     from openmessaging.app.application import App
@@ -47,7 +47,7 @@ def attach(app: App, chosen: Selection, line: Line, started: Callable[[], object
 
 def runs_users_code(app: Declared, chosen: Selection) -> bool:
     """Whether functions of the app run in the worker's own process."""
-    callees: list[Definition | Listener] = [each for each in chosen.listeners if not each.has_tasks]
+    callees: list[TaskDefinition | Listener] = [each for each in chosen.listeners if not each.has_tasks]
     if len(callees) < len(chosen.listeners):  # any task may come through any queue of tasks
         callees += app.tasks.by_name.values()
         if app.tasks.defaults.run_in != "process":  # for those that are declared later

@@ -129,6 +129,31 @@ def redrives_of(message: Message) -> int:
     return total
 
 
+def requeues_of(message: Message) -> int:
+    """How often workers have replaced a job's message with a copy."""
+    count = (message.record.properties or {}).get(REQUEUES)
+    return count if isinstance(count, int) else 0
+
+
+def is_parked(message: Message) -> bool:
+    """Whether a message is the copy in which a job waits for a worker that can run it."""
+    return requeues_of(message) % 2 == 1
+
+
+def priority_of(message: Message) -> int | None:
+    """The priority that a job was sent with."""
+    return (message.record.headers or {}).get("priority")
+
+
+def due_ms_of(message: Message, call: TaskCall) -> int:
+    """When a job was first due."""
+    if call.due_ms:
+        return call.due_ms
+
+    born_ms = message.get_header("bornTimestamp") or stored_ms(message)
+    return born_ms + (message.get_header("delayTime") or 0)
+
+
 def stored_ms(message: Message) -> int:
     """When a message was stored."""
     found: int = message.get_header("storeTimestamp") or message.get_header("bornTimestamp") or 0

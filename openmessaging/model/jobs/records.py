@@ -144,6 +144,11 @@ def waiting_key(job_id: str) -> str:
     return f"job:{job_id}/waiting"
 
 
+def unique_lock_key(digest: str, job_id: str) -> str:
+    """The key of the note by which a job holds a unique key."""
+    return f"unique:{digest}/{job_id}"
+
+
 def subject_of(key: str) -> str:
     """The part of a note's key that chooses its partition."""
     return key.rpartition("/")[0]

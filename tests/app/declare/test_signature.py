@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 import pytest
 
 from openmessaging import Depends, OMSRuntimeException
-from openmessaging.app.declare.signature import name_of, signature
+from openmessaging.app.declare.signature import signature
+from openmessaging.runtime.listener import name_of
 
 if TYPE_CHECKING:
     from somewhere import Unknown  # type: ignore[import-not-found]

@@ -7,7 +7,6 @@ import msgspec
 import pytest
 
 import openmessaging as oms
-from openmessaging.app.jobs.queues import provide
 from openmessaging.jobs import Job, JobContext
 from openmessaging.testing import TestApp
 from tests.waiting import PATIENCE, until, until_async

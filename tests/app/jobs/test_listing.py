@@ -3,14 +3,12 @@
 import asyncio
 
 import openmessaging as oms
-from openmessaging.app.jobs import failed
-from openmessaging.app.jobs.catalog import Catalog
-from openmessaging.app.jobs.listing import list_jobs
-from openmessaging.app.jobs.queues import record
-from openmessaging.app.jobs.state import Report
-from openmessaging.app.jobs.tail import Tail
 from openmessaging.app.sender import Connection
 from openmessaging.jobs import JobState
+from openmessaging.model.jobs.records import Report
+from openmessaging.tasks.catalog import Catalog
+from openmessaging.tasks.store.emulated import failed
+from openmessaging.tasks.store.emulated.tail import Tail
 from tests.app.jobs.shop import Shop
 from tests.servers import memory
 from tests.waiting import PATIENCE, until_async

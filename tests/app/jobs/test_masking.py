@@ -10,10 +10,10 @@ import pytest
 from pydantic import BaseModel, Field, PostgresDsn, Secret, SecretBytes, SecretStr
 
 import openmessaging as oms
-from openmessaging.app.jobs.state import masked
 from openmessaging.jobs import current_job, group
 from openmessaging.model.formats.codec import JsonCodec, MessagePackCodec
 from openmessaging.model.formats.secrets import MASK
+from openmessaging.tasks.job import masked
 from openmessaging.testing import TestApp
 from tests.server.http.clients import CLIENT
 from tests.servers import memory, serving

@@ -3,7 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from openmessaging.app.jobs.state import Entry, JobState, after
+from openmessaging.model.jobs.records import RecordedState, current_state
+from openmessaging.model.jobs.types import JobState
 
 WAITING, RUNNING, RETRYING, DONE, FAILED, CANCELLED, _ = JobState
 
@@ -11,7 +12,7 @@ WAITING, RUNNING, RETRYING, DONE, FAILED, CANCELLED, _ = JobState
 def total(*records):
     entry = None
     for offset, (state, attempt, *redrives) in enumerate(records):
-        entry = after(entry, Entry(state, offset, 0, 0, sum(redrives), attempt))
+        entry = current_state(entry, RecordedState(state, offset, 0, 0, sum(redrives), attempt))
     return entry
 
 

@@ -9,8 +9,8 @@ from contextlib import ExitStack
 import pytest
 
 from openmessaging import blocking
-from openmessaging.app.tasks.joining import completing
 from openmessaging.jobs import group
+from openmessaging.tasks.store.groups import completing
 from openmessaging.testing.servers import OmsServer
 from openmessaging.testing.servers.oms import child_environment
 from tests.waiting import PATIENCE, until

@@ -3,7 +3,6 @@
 import logging
 
 import openmessaging as oms
-from openmessaging.app.tasks.working import TaskWorker
 from openmessaging.model.errors import error
 from openmessaging.testing import TestApp
 

@@ -16,9 +16,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from openmessaging.app.jobs import values
-from openmessaging.app.jobs.format import read_call
-from openmessaging.app.tasks.parameters import Parameters
+from openmessaging.model.jobs.call import read_call
+from openmessaging.tasks.arguments import values
+from openmessaging.tasks.arguments.parameters import Parameters
 
 BERLIN = ZoneInfo("Europe/Berlin")
 

@@ -7,8 +7,8 @@ import sys
 import pytest
 
 import openmessaging as oms
-from openmessaging.app.jobs.notes import Notes
 from openmessaging.jobs import group
+from openmessaging.tasks.store.emulated.notes import Notes
 from openmessaging.testing import TestApp
 
 PAY = {"step": "run", "task": "pay", "id": "forged", "queue": "payroll", "call": {}}

@@ -9,9 +9,9 @@ from types import SimpleNamespace
 import pytest
 
 import openmessaging as oms
-from openmessaging.app.jobs.queues import CANCELLATION_AGE
 from openmessaging.jobs import current_job, group
 from openmessaging.model.arguments.url_options import with_options
+from openmessaging.tasks.store.queues import CANCELLATION_AGE
 from openmessaging.testing.servers.oms import child_environment
 from tests.waiting import ENDLESS, PATIENCE, until_async
 

@@ -13,12 +13,13 @@ from zoneinfo import ZoneInfo
 import pytest
 
 import openmessaging as oms
-from openmessaging.app.jobs import values
-from openmessaging.app.jobs.format import Call, Group, Join, Run, new_id
-from openmessaging.app.jobs.state import Entry, Report, after, report_of
-from openmessaging.app.tasks.outgoing import Ending, Plan
 from openmessaging.jobs import current_job, group
+from openmessaging.model.jobs.call import GroupStep, JoinStep, TaskStep, new_id
+from openmessaging.model.jobs.records import RecordedState, Report, current_state, report_of
 from openmessaging.model.message import partition_of_key
+from openmessaging.runtime.rpc import TaskCall
+from openmessaging.tasks.arguments import values
+from openmessaging.tasks.store.changes import GroupPlan, StepOutcome
 from openmessaging.testing import TestApp
 from tests.model.vectors import SPEC, load
 
@@ -65,7 +66,11 @@ def masked(text):
 
 
 def test_every_field_and_tag_is_specified():
-    names = [name for kind in (Call, Run, Group, Join, Report, Ending, Plan) for name in kind.__struct_fields__]
+    names = [
+        name
+        for kind in (TaskCall, TaskStep, GroupStep, JoinStep, Report, StepOutcome, GroupPlan)
+        for name in kind.__struct_fields__
+    ]
     text = (SPEC / "tasks.md").read_text("utf-8")
     assert [name for name in (*names, *values._TAGS) if f"`{name}`" not in text] == []
     assert [tag for tag in values._TAGS if f'"{tag}"' not in str(VECTORS["values"])] == []
@@ -191,7 +196,9 @@ async def test_histories(app, vector):
             await consumer.flush()
         entry = None
         for report in filter(None, map(report_of, test.messages(STATES))):
-            entry = after(entry, Entry(report.state, 0, 0, redrives=report.redrives, attempt=report.attempt))
+            entry = current_state(
+                entry, RecordedState(report.state, 0, 0, redrives=report.redrives, attempt=report.attempt)
+            )
         assert (entry and entry.state) == vector["recorded"]
         job = await app.job(job_id, queue="tasks")
         assert (job.state if job.ended else None) == vector["outcome"]

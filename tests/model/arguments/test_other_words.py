@@ -10,10 +10,10 @@ import pytest
 
 import openmessaging
 from openmessaging import blocking as oms
-from openmessaging.app.tasks.options import SendOptions, TaskOptions
 from openmessaging.model.arguments.keywords import MessageFields
 from openmessaging.model.arguments.other_words import ATTRIBUTES, KEYWORDS, explains_keywords, keyword_advice
 from openmessaging.runtime import packer
+from openmessaging.tasks.options import SendOptions, TaskOptions
 
 
 @pytest.fixture

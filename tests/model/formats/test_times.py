@@ -7,8 +7,8 @@ import pydantic
 import pytest
 
 import openmessaging as oms
-from openmessaging.app.jobs import values
 from openmessaging.model.formats.codec import JsonCodec, MessagePackCodec
+from openmessaging.tasks.arguments import values
 from openmessaging.testing import TestApp
 
 

@@ -12,11 +12,11 @@ from django.db import close_old_connections
 from openmessaging.app.outbox import orders
 from openmessaging.app.outbox.django.models import HandledMessage, OutboxMessage
 from openmessaging.app.outbox.relay import OutboxRow
-from openmessaging.app.tasks.handle import JobHandle
-from openmessaging.app.tasks.steps import Step
 from openmessaging.model.formats.codec import Codec, JsonCodec, encode
 from openmessaging.model.key_value import KeyValue, PropertyValue
 from openmessaging.model.message import Message
+from openmessaging.tasks.handle import JobHandle
+from openmessaging.tasks.steps import Step
 
 R = TypeVar("R")
 JSON = JsonCodec()

@@ -11,11 +11,9 @@ from time import monotonic
 from typing import Any, cast
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from openmessaging.app.declare.listener import Listener
-from openmessaging.app.jobs.state import written
-from openmessaging.app.jobs.tracker import reason_of
 from openmessaging.app.run.pool.protocol import Frame, Progress, Request, Returned, Settle
 from openmessaging.app.run.pool.status import STOP, TIMED_OUT, Status
 from openmessaging.app.run.results import is_to_send
@@ -24,7 +22,8 @@ from openmessaging.model.message import Message, Record
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage
 from openmessaging.runtime.interceptor import for_consumers
 from openmessaging.runtime.lease import MessageReceipt
-from openmessaging.runtime.listener import ListenerContext, Refusal
+from openmessaging.runtime.listener import ListenerContext, Refusal, reason_of
+from openmessaging.tasks.job import encode_value
 
 PROGRESS_INTERVAL = 0.1
 """Seconds between two reports of progress to the worker."""
@@ -137,9 +136,9 @@ def returned(listener: Listener, result: Any) -> Returned:
         parts = [(None if isinstance(each, ReceivedMessage) else each.destination, each.record) for each in several]
         return Returned(False, how, messages=tuple(parts))
     if listener.keep_results is None:
-        return Returned(False, *written(listener.codec, result if listener.sends_to else None))
+        return Returned(False, *astuple(encode_value(listener.codec, result if listener.sends_to else None)))
     try:
-        return Returned(False, *written(listener.codec, result))
+        return Returned(False, *astuple(encode_value(listener.codec, result)))
     except Exception as failure:
         raise Refusal(f"the result of {listener.name} cannot be kept: {reason_of(failure)}") from failure
 

@@ -10,7 +10,6 @@ import sys
 from contextlib import ExitStack, suppress
 from typing import Any
 
-from openmessaging.app.jobs.context import job_context
 from openmessaging.app.run.pool import logs
 from openmessaging.app.run.pool.protocol import (
     LENGTH,
@@ -29,6 +28,7 @@ from openmessaging.runtime.calls import Call
 from openmessaging.runtime.failures import raised_in_child, text_of
 from openmessaging.system.fork import keep_private
 from openmessaging.system.loops import settle
+from openmessaging.tasks.context import job_context
 
 if sys.platform == "win32":
     from openmessaging.app.run.pool.windows import Launcher as Launcher
@@ -156,7 +156,7 @@ class Child(asyncio.Protocol):
             self._process.interrupt(self._status, TIMED_OUT if call.timed_out else CANCELLED)
             self._kill_in(CLEANUP if call.cancelled else CLEANUP / 2)  # a consumer that stops waits only a second
             await asyncio.wait([self._gone])
-        if call.failure is not None:
+        if isinstance(call.failure, TimeoutError):
             self._located(call.failure)
 
     def _kill_in(self, seconds: float) -> None:

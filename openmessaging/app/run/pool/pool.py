@@ -16,13 +16,11 @@ from typing import Any
 from openmessaging.app.declare.callee import Handler
 from openmessaging.app.declare.declared import Declared, key_of
 from openmessaging.app.declare.listener import Listener
-from openmessaging.app.jobs.context import job_context
 from openmessaging.app.run.limits import Limits
 from openmessaging.app.run.pool.calls import request_of, result_of
 from openmessaging.app.run.pool.child import EXIT_TIMEOUT, Child, Launcher
-from openmessaging.app.run.pool.protocol import Raised, Returned, Setup
+from openmessaging.app.run.pool.protocol import Raised, Returned, Setup, TaskReturned
 from openmessaging.app.run.pool.starting import StartMethod
-from openmessaging.app.tasks.definition import Definition
 from openmessaging.drivers.embedded import driver as embedded
 from openmessaging.drivers.embedded.ownership import directory_of
 from openmessaging.model.errors import bad_argument
@@ -35,6 +33,8 @@ from openmessaging.system.greenlets import is_patched
 from openmessaging.system.heap import keep_buffers_on_heap
 from openmessaging.system.loops import settle
 from openmessaging.system.threads import in_thread
+from openmessaging.tasks.context import job_context
+from openmessaging.tasks.definition import TaskDefinition
 
 logger = logging.getLogger("openmessaging.app")
 FORKS = sys.platform not in ("win32", "darwin")
@@ -117,14 +117,14 @@ class Pool:
             return []
         return [f"no child process can start: {text_of(self._failure)}"]
 
-    def handler(self, callee: Definition | Listener) -> Handler:
+    def handler(self, callee: TaskDefinition | Listener) -> Handler:
         """The handler that has a child run a function's own handler, with its middleware and rules."""
         if callee not in self._known:  # declared after the start
             self._is_outdated = True
             self._retire_idle()
         app, key = self._app, key_of(callee)
         has_handlers = any(callable(it) and it not in (Reject, Retry) for it in {**app.rules, **callee.rules}.values())
-        is_plain = isinstance(callee, Definition) and not (app.middlewares or callee.middleware or has_handlers)
+        is_plain = isinstance(callee, TaskDefinition) and not (app.middlewares or has_handlers)
 
         async def handle(message: ReceivedMessage, call: Any) -> Any:
             request = request_of(key, message, job_context(call).id if is_plain else None).framed()
@@ -140,6 +140,8 @@ class Pool:
                 raise asyncio.CancelledError
             if isinstance(answer, Raised):
                 raise answer.exception()
+            if isinstance(answer, TaskReturned):
+                return answer.result
             assert isinstance(answer, Returned)
             return result_of(answer, message)
 

@@ -10,6 +10,7 @@ import msgspec
 from openmessaging.model.message import Record
 from openmessaging.runtime.failures import class_and_traceback, raised_in_child, storable
 from openmessaging.runtime.listener import Refusal, Reject, Retry
+from openmessaging.tasks.arguments.parameters import TaskResult
 
 LENGTH = Struct("<I")
 _encode = msgspec.msgpack.Encoder().encode
@@ -79,12 +80,18 @@ class Answer(Frame):
 
 
 class Returned(Answer):
-    """A result. `how` is that of `jobs.state.written`, or `message` or `messages`."""
+    """The result of a listener. `how` is an `EncodedValue.encoding`, or `message` or `messages`."""
 
     how: str
     body: bytes = b""
     messages: tuple[tuple[str | None, Record], ...] = ()
     """With their queues; None for the received one."""
+
+
+class TaskReturned(Answer):
+    """The result of a task."""
+
+    result: TaskResult
 
 
 class Raised(Answer):
@@ -121,4 +128,4 @@ class Raised(Answer):
 _VERDICTS: dict[str, type[Exception]] = {"Refusal": Refusal, "Reject": Reject, "Retry": Retry}
 read_setup = msgspec.msgpack.Decoder(Setup).decode
 read_request = msgspec.msgpack.Decoder(Request).decode
-read_from_child = msgspec.msgpack.Decoder(Ready | Progress | Settle | Logged | Returned | Raised).decode
+read_from_child = msgspec.msgpack.Decoder(Ready | Progress | Settle | Logged | Returned | TaskReturned | Raised).decode

@@ -28,7 +28,6 @@ import msgspec
 from openmessaging.app.declare.callee import Handler
 from openmessaging.app.declare.declared import Declared
 from openmessaging.app.declare.listener import Listener
-from openmessaging.app.jobs.context import ATTRIBUTE, JobContext, current
 from openmessaging.app.run import orm
 from openmessaging.app.run.handler import apply_rules, handler, unwatched, with_rules
 from openmessaging.app.run.injection import own_thread
@@ -43,14 +42,14 @@ from openmessaging.app.run.pool.protocol import (
     Raised,
     Ready,
     Request,
-    Returned,
+    TaskReturned,
     read_request,
     read_setup,
 )
 from openmessaging.app.run.pool.status import BEGUN, STOP, Status
-from openmessaging.app.tasks.calling import arguments_of, task_handler, written_result
-from openmessaging.app.tasks.definition import Definition
+from openmessaging.app.run.tasks import arguments_of, task_handler, written_result
 from openmessaging.drivers.embedded.ownership import never_own
+from openmessaging.model.jobs.call import read_call
 from openmessaging.runtime.bridge import bridge_loop
 from openmessaging.runtime.listener import Reject, Retry
 from openmessaging.runtime.state import ServiceState
@@ -60,6 +59,9 @@ from openmessaging.system.machine import used_memory
 from openmessaging.system.pipes import write_utf8
 from openmessaging.system.signals import SIGNALS, Signals
 from openmessaging.system.threads import Job
+from openmessaging.tasks.arguments.parameters import TaskResult
+from openmessaging.tasks.context import ATTRIBUTE, JobContext, current
+from openmessaging.tasks.definition import TaskDefinition
 
 logger = logging.getLogger("openmessaging.app")
 
@@ -230,22 +232,22 @@ class _Server:
 
                 tracing.attach(propagate.extract(request.trace))
             callee = self._functions[request.function]
-            if isinstance(callee, Definition) and request.is_plain:
+            if isinstance(callee, TaskDefinition) and request.is_plain:
                 current.set(job)
                 context.attributes.clear()  # a cycle would keep the arguments until a collection
-                return Returned(False, "bytes", self._call_plainly(callee, context.message))
+                return TaskReturned(False, self._call_plainly(callee, context.message))
             result = _in_loop(lambda: self._handler(callee)(context.message, context))
-            return returned(callee, result) if isinstance(callee, Listener) else Returned(False, "bytes", result)
+            return returned(callee, result) if isinstance(callee, Listener) else TaskReturned(False, result)
         except BaseException as failure:
             exit_if_forked(self._pid, failure)
             return Raised.of(failure)
         finally:
             link.end()
 
-    def _call_plainly(self, task: Definition, message: ChildMessage) -> bytes:
+    def _call_plainly(self, task: TaskDefinition, message: ChildMessage) -> TaskResult:
         """Do what `task_handler` does, without the event loop unless a rule has to be applied."""
         try:
-            given = arguments_of(task, message.data)
+            given = arguments_of(task, read_call(message.data or b"{}"))
             made = orm.with_fresh_connections(partial(task.function, *given.args, **given.kwargs))
             exit_if_forked(self._pid, None)
             result = _in_loop(lambda: made) if is_awaitable(made) else made
@@ -256,9 +258,9 @@ class _Server:
             result = _in_loop(partial(apply_rules, rules, failure, message))
         return written_result(task, result)
 
-    def _build(self, callee: Definition | Listener) -> Handler:
+    def _build(self, callee: TaskDefinition | Listener) -> Handler:
         app = self._app
-        if isinstance(callee, Definition):
+        if isinstance(callee, TaskDefinition):
             return task_handler(callee, app, unwatched)
         return with_rules(handler(callee, app, app.dependency_overrides, unwatched), callee, app)
 

@@ -52,7 +52,7 @@ from openmessaging.runtime.aio.primitives import (
     isolated,
     sleep,
 )
-from openmessaging.runtime.calls import MAX_ABANDONED, MAX_COPIES, Abandoned, Call, Linger, calls_ahead
+from openmessaging.runtime.calls import CLEANUP, MAX_COPIES, Abandoned, Call, calls_ahead
 from openmessaging.runtime.failures import is_interrupt, text_of
 from openmessaging.runtime.interceptor import (
     ON_ERROR,
@@ -77,8 +77,6 @@ MAX_BYTES = 8 << 20
 """Maximum bytes per fetch."""
 PATIENCE = 0.5
 """Seconds after which fetched messages that no call has taken go back to the group."""
-CLEANUP = (1.0, 5.0)
-"""A cancelled call gets its time limit once more to end, but at least and at most these seconds."""
 
 Unit = list[ReceivedMessage]
 """The messages of one listener call."""
@@ -200,7 +198,6 @@ class Dispatcher:
         self._results = ResultSender(queue, consumer.group, consumer.intervals.retry, self._now)
         self._fetch = Fetcher(self._on_fetched)
         self._share = None if consumer._slots is None else Share(consumer._slots, self._wake, self._fetch.interrupt)
-        self._linger = Linger() if consumer._lingers else None
         self._keeper = Heartbeat(consumer.invisible_time / 3, self._renew, self._renew_from_thread)
         subscription.on_revoke(self._release_partitions)
         with self._mutex:  # workers read `_main`, so they must not start before it is set
@@ -222,8 +219,6 @@ class Dispatcher:
                 await sleep(self._consumer.intervals.retry)
 
     async def _fetch_or_wait(self) -> None:
-        if (linger := self._linger) is not None and (pause := linger.until - self._now()) > 0:
-            await sleep(pause)
         self._room.clear()
         wait = self._consumer.intervals.fetch
         share = self._share
@@ -249,8 +244,6 @@ class Dispatcher:
         elif room <= 0:
             await self._room.wait()
         else:
-            if linger is not None:
-                linger.asked = room
             await self._fetch.run([(None, partial(self._subscription.fetch, room, MAX_BYTES))], wait)
 
     def _unused_places(self) -> int:
@@ -303,8 +296,6 @@ class Dispatcher:
         fetched: list[Unit] = []
         if self._share is not None and deliveries:
             self._share.has_fetched()
-        if self._linger is not None:
-            self._linger.fetched(sum(len(offsets_of(each)) for each in deliveries), self._now())
         for lease, delivery in leased(self._subscription, deliveries):
             try:
                 messages = lease.decode(delivery, ReceivedMessage, before)
@@ -511,19 +502,14 @@ class Dispatcher:
                 except BaseException as failure:
                     if not is_failure(failure, ending=self._is_ending()):
                         raise
-                    await self._fail(unit, contexts, failure, self._unmade_call(unit, contexts))
+                    await self._fail(unit, contexts, failure)
         except BaseException as failure:
             if not is_failure(failure, ending=self._is_ending()):
                 if not is_interrupt(failure):  # after Ctrl-C the delivery counts: the message may have caused it
                     release(unit)
                 raise
             # Raised by an interceptor's `around`.
-            await self._failure_handler.fail(unit, failure, self._unmade_call(unit, contexts))
-
-    def _unmade_call(self, unit: Unit, contexts: list[InterceptContext]) -> Call:
-        call = Call(unit, contexts[0].attributes if contexts else {})
-        self._consumer._prepare(unit[0], call)
-        return call
+            await self._failure_handler.fail(unit, failure)
 
     async def _listen(self, worker: _Worker, unit: Unit, contexts: list[InterceptContext]) -> None:
         """Call the listener and settle the messages."""
@@ -532,7 +518,7 @@ class Dispatcher:
             attributes.update(other.attributes)
         call = Call(unit, attributes)
         call.since, call.wake, call.results = self._now(), self._alarm.ring_soon, self._results
-        call.limit, call.wake_by, call.now = self._consumer.max_processing, self._alarm.ring_by, self._now
+        call.limit, call.now = self._consumer.max_processing, self._now
         worker.part, worker.contexts, worker.call = unit, contexts, call
         if (deadline := call.since + call.limit) < self._alarm.at:
             self._alarm.ring_by(deadline)
@@ -547,7 +533,7 @@ class Dispatcher:
             if not is_failure(failure, ending=self._is_ending()):
                 raise
             if not call.cancelled:
-                await self._bisect(worker, unit, contexts, failure, call)
+                await self._bisect(worker, unit, contexts, failure)
                 return
         worker.call = call.awaited = None
         if call.cancelled:
@@ -556,14 +542,14 @@ class Dispatcher:
             self._succeed(unit, contexts, ack=self._consumer.auto_ack)
 
     async def _bisect(
-        self, worker: _Worker, unit: Unit, contexts: list[InterceptContext], failure: BaseException, call: Call
+        self, worker: _Worker, unit: Unit, contexts: list[InterceptContext], failure: BaseException
     ) -> None:
         """Handle a failed call. A batch is tried in halves until the bad message is isolated."""
         rest = [index for index, message in enumerate(unit) if message.leased_offset in message.lease.pending]
         if self._has_qos_1:
             self._report_lost(unit, contexts, failure)
         if len(rest) == 1:
-            await self._fail([unit[rest[0]]], [contexts[rest[0]]], failure, call)
+            await self._fail([unit[rest[0]]], [contexts[rest[0]]], failure)
         for part in halves(rest) if len(rest) > 1 else ():
             if not worker.is_abandoned:
                 await self._listen(worker, [unit[index] for index in part], [contexts[index] for index in part])
@@ -575,8 +561,8 @@ class Dispatcher:
             for message, context in zip(unit, contexts, strict=True):
                 run_post(interceptors, POST_RECEIVE, message, context)
 
-    async def _fail(self, unit: Unit, contexts: list[InterceptContext], failure: BaseException, call: Call) -> None:
-        await self._failure_handler.fail(unit, failure, call)
+    async def _fail(self, unit: Unit, contexts: list[InterceptContext], failure: BaseException) -> None:
+        await self._failure_handler.fail(unit, failure)
         for message, context in zip(unit, contexts, strict=False):
             run_post(self._consumer.interceptors(), ON_ERROR, message, context, failure)
 
@@ -608,7 +594,7 @@ class Dispatcher:
                 if now >= call.give_up_at:
                     self._abandon(worker, call)
                     continue
-                limit = call.limit = call.limit if call.has_own_limit else self._consumer.max_processing
+                limit = call.limit = self._consumer.max_processing
                 if not call.is_timed:
                     call.since = now
                 elif not call.cancelled and now >= call.since + limit:
@@ -648,7 +634,7 @@ class Dispatcher:
                 self._leave_running(unit, call, lambda: any(each.running for each in threads))
         if call.failure is not None and len(unit) > 1 and not threads:
             logger.warning("a batch of %d messages is tried in halves: %s", len(unit), call.failure)
-            await self._bisect(worker, unit, contexts, call.failure, call)
+            await self._bisect(worker, unit, contexts, call.failure)
         else:
             await self._settle_cancelled(unit, contexts, call)
 
@@ -658,23 +644,13 @@ class Dispatcher:
         if call.failure is None:
             self._succeed(unit, contexts, ack=True)
         else:
-            await self._fail(unit, contexts, call.failure, call)
+            await self._fail(unit, contexts, call.failure)
 
     def _leave_running(self, unit: Unit, call: Call, is_running: Callable[[], bool]) -> None:
         """Put a call on record that cannot be ended. Called under the mutex."""
         self._abandoned.add([message.message_id for message in unit], call.since, call.limit, is_running)
-        logger.warning(
-            "the call with %s of %s (group %s) is cancelled but still runs, and a thread cannot be killed. Its result "
-            "is ignored%s. Give its waits a timeout, check `context.cancelled`, and do not swallow CancelledError",
-            unit[0].message_id,
-            unit[0].destination,
-            self._consumer.group,
-            ", and a retry may run beside it" if call.timed_out else "",
-        )
-        if self._abandoned.is_full():
-            logger.error(
-                "%d cancelled calls still run: no more start until one ends. Restart the process", MAX_ABANDONED
-            )
+        subject = f"the call with {unit[0].message_id} of {unit[0].destination} (group {self._consumer.group})"
+        self._abandoned.log(subject, "context.cancelled", timed_out=call.timed_out)
 
     def _renew(self) -> None:
         for lease in self._leases():
@@ -711,11 +687,7 @@ class Dispatcher:
             found += self._reception.problems(outages=outages)
         if outages:
             found += self._results.problems()
-        for limit, overdue in self._abandoned.overdue(self._now()).items():
-            found.append(f"{overdue} call(s) of the listener take longer than {limit:g} s and cannot be ended")
-        if self._abandoned.is_full():
-            found.append("it starts no more calls until a cancelled one ends")
-        return found
+        return found + self._abandoned.problems(self._now())
 
     def suspend(self) -> None:
         """Pause fetching and release waiting messages; their deliveries do not count."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from random import SystemRandom
 from time import monotonic
 from typing import Any
 
@@ -11,20 +10,18 @@ import msgspec
 
 from openmessaging.model.dead_letter import queue_of
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.model.spi import Backoff, GroupInfo
+from openmessaging.model.spi import GroupInfo
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage, by_lease
 from openmessaging.runtime.aio.primitives import call_within
-from openmessaging.runtime.calls import Call
 from openmessaging.runtime.failures import LogLimiter, for_log, text_of, traceback_of
 from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.intervals import INTERVALS, Intervals
-from openmessaging.runtime.listener import ASKED, Refusal, Reject, Retry
+from openmessaging.runtime.listener import Refusal, Reject, Retry
 
 LOOKUP_TIMEOUT = 2.0
 """Timeout in seconds for looking up a group's `max_delivery` for a log line."""
 CROWDED = 24 << 10
 """Bytes of properties from which a dead letter gets no traceback, so that it fits the smallest limit of any system."""
-_LISTENER = "the listener"
 
 
 class FailureHandler:
@@ -58,24 +55,15 @@ class FailureHandler:
         """The number of deliveries that a message gets, as far as it is known."""
         return self._max_delivery
 
-    async def fail(self, messages: Sequence[ReceivedMessage], failure: BaseException, call: Call | None = None) -> None:
+    async def fail(self, messages: Sequence[ReceivedMessage], failure: BaseException) -> None:
         """Settle the messages of a failed listener call and log the exception."""
         count = messages[0].delivery_count or 1
-        who = call.subject[0] if call is not None and call.subject else _LISTENER
-        if who != _LISTENER and isinstance(failure, Retry) and failure.reason == ASKED:
-            failure.reason = "the task asked for another attempt"
-        verdict = failure if call is None or call.retry is None else _verdict(failure, call.retry, count)
-        if call is not None and call.giving_up is not None and isinstance(verdict, Reject):
-            try:
-                await call.giving_up(failure)
-            except OMSRuntimeException as refused:
-                logger.warning("a message that has failed for good will be delivered again: %s", refused)
-                verdict = Retry(None, verdict.reason)
-        returned = self._settle_failed(messages, verdict)
+        returned = self._settle_failed(messages, failure)
+
         self.log_suppressed()
-        last = isinstance(verdict, Reject) or count >= self._max_delivery
-        if self._limiter.passes((type(failure).__name__, last, who), monotonic()):
-            await self._log(messages, failure, verdict, returned, call)
+        last = isinstance(failure, Reject) or count >= self._max_delivery
+        if self._limiter.passes((type(failure).__name__, last), monotonic()):
+            await self._log(messages, failure, returned)
 
     def _settle_failed(self, messages: Sequence[ReceivedMessage], failure: BaseException) -> bool:
         """Nack or reject messages; return whether the listener had left any unsettled."""
@@ -112,41 +100,29 @@ class FailureHandler:
         for kind, count in self._limiter.suppressed(monotonic()):
             what = "exceptions of other kinds" if kind is None else kind[0]
             then = f"dead letters are in {self._dead_letters}" if kind and kind[1] else "they come again"
-            text = "%s of %s (group %s) failed %d more times within %g s with %s; %s"
-            who = kind[2] if kind else _LISTENER
-            logger.error(text, who, self._queue, self._group, count, self._limiter.interval, what, then)
+            text = "the listener of %s (group %s) failed %d more times within %g s with %s; %s"
+            logger.error(text, self._queue, self._group, count, self._limiter.interval, what, then)
 
-    async def _log(
-        self,
-        messages: Sequence[ReceivedMessage],
-        failure: BaseException,
-        verdict: BaseException,
-        returned: bool,
-        call: Call | None,
-    ) -> None:
+    async def _log(self, messages: Sequence[ReceivedMessage], failure: BaseException, returned: bool) -> None:
         """Log one failure, with its traceback unless it is a deliberate `Retry` or `Reject`."""
         count = messages[0].delivery_count or 1
         most = await self._limit(count) if returned else self._max_delivery
-        dead = returned and (count >= most or isinstance(verdict, Reject))
-        if call is not None and call.retry is not None:
-            most = call.retry.max_delivery
+        dead = returned and (count >= most or isinstance(failure, Reject))
         first = messages[0].message_id
         what = first if len(messages) == 1 else f"{len(messages)} messages, the first {first}"
-        who, what = (call and call.subject) or (_LISTENER, what)
-        by = "its listener" if who == _LISTENER else who
-        if who != _LISTENER and isinstance(failure, Reject) and not isinstance(failure, Refusal):
-            failure = failure.__cause__ or failure  # what a rule has made final is still a failure of the task
         where = f"in the dead-letter queue {self._dead_letters}"
         if dead and isinstance(failure, Refusal):
             logger.error("%s of %s is %s: %s", what, self._queue, where, failure.reason)
         elif dead and isinstance(failure, Reject):
-            logger.warning("%s of %s is %s, because %s rejected it: %s", what, self._queue, where, by, failure.reason)
+            logger.warning(
+                "%s of %s is %s, because its listener rejected it: %s", what, self._queue, where, failure.reason
+            )
         elif isinstance(failure, Retry) and returned and not dead:
-            logger.info("%s of %s comes again, as %s asked: %s", what, self._queue, by, failure.reason)
+            logger.info("%s of %s comes again, as its listener asked: %s", what, self._queue, failure.reason)
         else:
             then = f"it is {where}" if dead else "it comes again" if returned else "it was settled before"
-            text = "%s of %s (group %s) failed on delivery %d of %d of %s; %s"
-            logger.error(text, who, self._queue, self._group, count, most, what, then, exc_info=for_log(failure))
+            text = "the listener of %s (group %s) failed on delivery %d of %d of %s; %s"
+            logger.error(text, self._queue, self._group, count, most, what, then, exc_info=for_log(failure))
 
     async def _limit(self, count: int) -> int:
         """The group's `max_delivery`, looked up on the first failure and whenever delivery `count` may be the last."""
@@ -159,14 +135,3 @@ class FailureHandler:
             except Exception:  # fall back to the consumer's setting
                 logger.debug("the settings of group %s are not known", self._group, exc_info=True)
         return self._max_delivery
-
-
-def _verdict(failure: BaseException, retry: Backoff, count: int) -> Reject | Retry:
-    """Decide by a message's own back-off whether to retry or reject it after delivery number `count` has failed."""
-    if isinstance(failure, Reject):
-        return failure
-    asked = failure if isinstance(failure, Retry) else Retry(None, text_of(failure))
-    delay = retry.delay(count, SystemRandom().random()) if asked.delay is None else asked.delay
-    verdict = Reject(asked.reason) if count >= retry.max_delivery else Retry(delay, asked.reason)
-    verdict.__cause__ = failure.__cause__ if asked is failure else failure
-    return verdict

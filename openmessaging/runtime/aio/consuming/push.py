@@ -73,10 +73,6 @@ class PushConsumer(Consumer):
         self.intervals = intervals
         self._slots: Slots | None = None
         """Set by an app before the start: a limit that it shares with other consumers."""
-        self._lingers = False
-        """Set by an app before the start; see `Linger`."""
-        self._prepare: Callable[[Any, Any], None] = lambda _message, _call: None
-        """Set by an app: gives its retries to the `Call` of a message that fails before its listener is called."""
         self._grace = grace
         self._max_delivery = membership.config.backoff.max_delivery
         self._listeners: dict[str, tuple[Callable[..., Any], bool]] = {}

@@ -10,6 +10,7 @@ from openmessaging.model.errors import unsupported
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability, OutgoingBatch, Placement
 from openmessaging.runtime.aio.primitives import Driver, call, call_within
+from openmessaging.runtime.interceptor import SendHooks
 from openmessaging.runtime.packer import Checked, Packer, Route, spread
 from openmessaging.runtime.result import SendResults, SentOrigin
 from openmessaging.runtime.timing import in_parts, parts_of_delays
@@ -56,6 +57,34 @@ async def statement_for(
     batches, places = _pack(packer, messages, checked, await partition_counts(driver, packer, messages, checked))
     statement = await call(driver.send_statement, batches)
     return _results(messages, places, [origin.placement for origin, _ in places]), statement
+
+
+class PackedSend:
+    """Batches for an operation that stores them itself. Leaving its `with` block runs the interceptors' last hooks."""
+
+    def __init__(self, hooks: SendHooks) -> None:
+        self.batches: list[OutgoingBatch] = []
+        self._hooks = hooks
+        self._refusal: BaseException | None = None
+
+    def refuse(self, reason: BaseException) -> None:
+        """Tell the interceptors that the batches were not stored, although nothing is raised."""
+        self._refusal = reason
+
+    def __enter__(self) -> PackedSend:
+        return self
+
+    def __exit__(self, _kind: object, failure: BaseException | None, _trace: object) -> None:
+        self._hooks.finish(failure or self._refusal)
+
+
+async def batches_for(
+    driver: Driver, packer: Packer, messages: Sequence[Message], checked: Checked
+) -> list[OutgoingBatch]:
+    """Set the ids of validated messages, and return their batches."""
+    batches, places = _pack(packer, messages, checked, await partition_counts(driver, packer, messages, checked))
+    _results(messages, places, [origin.placement for origin, _ in places])
+    return batches
 
 
 async def partition_counts(

@@ -25,7 +25,7 @@ from openmessaging.model.timing import Seconds
 from openmessaging.runtime.aio.admin.resources import Extension
 from openmessaging.runtime.aio.lifecycle import Service
 from openmessaging.runtime.aio.primitives import AWAITS, Driver, Future, Lock, Task
-from openmessaging.runtime.aio.producing.atomic_send import statement_for
+from openmessaging.runtime.aio.producing.atomic_send import PackedSend, batches_for, statement_for
 from openmessaging.runtime.aio.producing.idempotent import OnceDriver, send_once
 from openmessaging.runtime.aio.producing.outbox import Outbox
 from openmessaging.runtime.aio.producing.transaction import Checker, Preparer, Transaction, TransactionalResult
@@ -220,6 +220,20 @@ class Producer(Service):
             if hooks:
                 hooks.finish(failure)
             raise
+
+    async def _pack(self, messages: Sequence[Message]) -> PackedSend:
+        """Do all of a send but storing it."""
+        self._require_started()
+        hooks = SendHooks(self._interceptors, messages)
+        packed = PackedSend(hooks)
+        try:
+            if messages:
+                checked = checked_records(messages, self._max_body)
+                packed.batches = await batches_for(self._driver, self._packer, messages, checked)
+        except BaseException as failure:
+            hooks.finish(failure)
+            raise
+        return packed
 
     def _message(self, queue: object, body: object, fields: dict[str, Any]) -> Message:
         return self.create_message(queue_of(fields.pop("queue", queue)), None if body is NO_BODY else body, **fields)

@@ -34,7 +34,7 @@ from openmessaging.runtime.state import ServiceState
 from openmessaging.runtime.threads.admin.resources import Extension
 from openmessaging.runtime.threads.lifecycle import Service
 from openmessaging.runtime.threads.primitives import AWAITS, Driver, Future, Lock, Task
-from openmessaging.runtime.threads.producing.atomic_send import statement_for
+from openmessaging.runtime.threads.producing.atomic_send import PackedSend, batches_for, statement_for
 from openmessaging.runtime.threads.producing.idempotent import OnceDriver, send_once
 from openmessaging.runtime.threads.producing.outbox import Outbox
 from openmessaging.runtime.threads.producing.transaction import Checker, Preparer, Transaction, TransactionalResult
@@ -221,6 +221,20 @@ class Producer(Service):
             if hooks:
                 hooks.finish(failure)
             raise
+
+    def _pack(self, messages: Sequence[Message]) -> PackedSend:
+        """Do all of a send but storing it."""
+        self._require_started()
+        hooks = SendHooks(self._interceptors, messages)
+        packed = PackedSend(hooks)
+        try:
+            if messages:
+                checked = checked_records(messages, self._max_body)
+                packed.batches = batches_for(self._driver, self._packer, messages, checked)
+        except BaseException as failure:
+            hooks.finish(failure)
+            raise
+        return packed
 
     def _message(self, queue: object, body: object, fields: dict[str, Any]) -> Message:
         return self.create_message(queue_of(fields.pop("queue", queue)), None if body is NO_BODY else body, **fields)

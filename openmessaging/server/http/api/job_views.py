@@ -7,10 +7,10 @@ from typing import Any, Literal, cast
 
 import msgspec
 
-from openmessaging.app.jobs import values
-from openmessaging.app.jobs.listing import ListedJob
-from openmessaging.app.jobs.state import Job
-from openmessaging.app.jobs.workers import Worker
+from openmessaging.tasks.arguments import values
+from openmessaging.tasks.catalog import ListedJob
+from openmessaging.tasks.job import Job
+from openmessaging.tasks.presence import WorkerInfo
 
 State = Literal["waiting", "running", "retrying", "done", "failed", "cancelled"]
 
@@ -82,6 +82,8 @@ class JobList(msgspec.Struct):
     jobs: list[JobSummary]
     more: bool
     """Whether there may be others, beyond the limit or the records that were searched."""
+    cursor: str | msgspec.UnsetType = msgspec.UNSET
+    """The `before` of the next page, if there may be one."""
 
 
 class JobWorker(msgspec.Struct, rename="camel"):
@@ -123,7 +125,7 @@ def summary_of(job: ListedJob) -> JobSummary:
     )  # fmt: skip
 
 
-def worker_of(worker: Worker) -> JobWorker:
+def worker_of(worker: WorkerInfo) -> JobWorker:
     """Convert a worker."""
     running = list(map(summary_of, worker.running))
     return JobWorker(worker.name, worker.connected, sorted(worker.queues), running, worker.last_job_ms)

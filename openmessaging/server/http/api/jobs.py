@@ -7,14 +7,11 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from openmessaging.app.jobs import failed, listing, values, workers
-from openmessaging.app.jobs.catalog import Catalog
-from openmessaging.app.jobs.format import DEFAULT_QUEUE, Routing
-from openmessaging.app.jobs.group import GroupJobs
-from openmessaging.app.jobs.state import Job, JobState, masked
-from openmessaging.app.tasks.by_name import NEED_THE_GROUP, enqueue_by_name
+from openmessaging.app.queue.group import JobQueue
 from openmessaging.endpoint.security import Action
 from openmessaging.model.errors import Code, error
+from openmessaging.model.jobs.call import DEFAULT_QUEUE, Routing, TaskCall
+from openmessaging.model.jobs.types import JobState
 from openmessaging.model.spi import Backoff
 from openmessaging.server.http.api.job_views import (
     JobList,
@@ -28,6 +25,12 @@ from openmessaging.server.http.api.job_views import (
 from openmessaging.server.http.problem import HttpError
 from openmessaging.server.http.protocol.request import Request, Response, invalid_body, respond
 from openmessaging.server.http.protocol.router import Route, tagged
+from openmessaging.tasks import presence
+from openmessaging.tasks.arguments import values
+from openmessaging.tasks.catalog import Catalog
+from openmessaging.tasks.job import Job, masked
+from openmessaging.tasks.options import SendOptions
+from openmessaging.tasks.store.interface import SCAN, JobFilter
 
 JOB = "/v1/jobs/{jobId}"
 Queue = Annotated[str, Meta(description="Only in this queue; `namespace://name` outside the default namespace.")]
@@ -63,6 +66,9 @@ class Enqueued(msgspec.Struct):
     """Full name."""
 
 
+_OPTIONS = [name for name in SendOptions.__annotations__ if name in NewJob.__struct_fields__ and name != "queue"]
+
+
 class JobsQuery(msgspec.Struct, forbid_unknown_fields=True):
     """Which jobs to list."""
 
@@ -70,6 +76,7 @@ class JobsQuery(msgspec.Struct, forbid_unknown_fields=True):
     task: str | None = None
     queue: Queue | None = None
     limit: Annotated[int, Meta(ge=1, le=1000)] = 50
+    before: Annotated[str, Meta(description="The `cursor` of the previous page.")] = ""
 
 
 class JobPlace(msgspec.Struct, forbid_unknown_fields=True):
@@ -91,42 +98,39 @@ async def enqueue(request: Request) -> Response:
     new: NewJob = request.input
     catalog = await _catalog(request)
     queue, routing = await _destination(request, catalog)
-    names = ("delay", "ttl", "priority", "retry", "max_processing", "job_id", "unique")
-    options = {name: value for name in names if (value := getattr(new, name)) is not None}
+    options = {name: value for name in _OPTIONS if (value := getattr(new, name)) is not None}
     if new.due_timestamp is not None:
         options["deliver_at"] = new.due_timestamp / 1000
-    call = [_value(each) for each in new.args], {name: _value(each) for name, each in new.kwargs.items()}
-    group = await catalog.group_of(queue, new.group) if options.keys() & NEED_THE_GROUP else "unused"
-    try:
-        job_id, is_new = await enqueue_by_name(catalog.connection, queue, group, new.task, call, options, routing)
-    except TypeError as cause:
-        raise invalid_body(str(cause)) from cause
+
+    kwargs = {name: _value(value) for name, value in new.kwargs.items()}
+    call = TaskCall(list(map(_value, new.args)), kwargs, routing=routing)
+    job_id, is_new = await catalog.enqueue(queue, new.group, new.task, call, options)
     return respond(request, Enqueued(job_id, queue), 201 if is_new else 200, [("location", f"/v1/jobs/{job_id}")])
 
 
 async def list_jobs(request: Request) -> JobList:
     """GET /v1/jobs"""
     query: JobsQuery = request.query
-    groups = await (await _catalog(request)).groups(query.queue)
+    catalog = await _catalog(request)
     state = JobState(query.state) if query.state else None
-    found = await listing.list_jobs(request.driver, groups, state, query.task, query.limit)
-    return JobList(list(map(summary_of, found.jobs)), found.more)
+    found = await catalog.page(query.queue, JobFilter(state, query.task, query.limit, query.before))
+    return JobList(list(map(summary_of, found.jobs)), found.more, found.cursor or msgspec.UNSET)
 
 
 async def describe(request: Request) -> Response:
     """GET /v1/jobs/{jobId}"""
 
-    async def ended() -> list[tuple[GroupJobs, Job[Any]]]:
+    async def ended() -> list[tuple[JobQueue, Job[Any]]]:
         return [await _find(request, min(request.query.wait, request.app.limits.max_wait))]
 
-    [(jobs, job)] = await request.app.long_poll(ended()) or [await _find(request)]
+    [(queue, job)] = await request.app.long_poll(ended()) or [await _find(request)]
 
     shown = masked(job)
     if not request.query.mask:  # A program needs the real result.
         shown = msgspec.structs.replace(shown, result=job.result)
 
     try:
-        return respond(request, view_of(shown, jobs.known_group))
+        return respond(request, view_of(shown, queue.group))
     except OverflowError as cause:
         raise HttpError(
             406, Code.BAD_REQUEST, "the job has too large a number for MessagePack", next_step="Accept JSON"
@@ -144,21 +148,21 @@ async def cancel(request: Request) -> None:
 
 async def retry(request: Request) -> None:
     """POST /v1/jobs/{jobId}/retry"""
-    jobs, job_id = await _failed(request)
-    if not await failed.retry(request.driver, jobs, job_id):
+    queue, job_id = await _failed(request)
+    if not await (await _catalog(request)).retry(queue, job_id):
         step = "Retry the step that failed, or enqueue it again"
         raise HttpError(409, Code.BAD_REQUEST, f"the job {job_id} has left no dead letter", next_step=step)
 
 
 async def delete(request: Request) -> None:
     """DELETE /v1/jobs/{jobId}"""
-    await failed.delete(request.driver, (await _catalog(request)).connection.producer, *await _failed(request))
+    await (await _catalog(request)).delete(*await _failed(request))
 
 
 async def list_workers(request: Request) -> JobWorkerList:
     """GET /v1/job-workers"""
     catalog = await _catalog(request)
-    found = await workers.list_workers(catalog.connection.access_point, await catalog.groups())
+    found = await presence.list_workers(catalog)
     return JobWorkerList(list(map(worker_of, found)))
 
 
@@ -169,7 +173,7 @@ async def _catalog(request: Request) -> Catalog:
 async def _destination(request: Request, catalog: Catalog) -> tuple[str, Routing]:
     """Return the full name of a new job's queue, and what a worker should do if that is not its task's."""
     new: NewJob = request.input
-    access_point = catalog.connection.access_point
+    access_point = catalog.access_point
     if new.queue is not None:
         return access_point.full(new.queue), Routing.CHOSEN
 
@@ -185,28 +189,28 @@ async def _destination(request: Request, catalog: Catalog) -> tuple[str, Routing
     return queue, Routing.MOVABLE if may_send_anywhere else Routing.UNMOVABLE
 
 
-async def _find(request: Request, wait: float = 0.0) -> tuple[GroupJobs, Job[Any]]:
+async def _find(request: Request, wait: float = 0.0) -> tuple[JobQueue, Job[Any]]:
     catalog = await _catalog(request)
-    jobs, job = await catalog.find(request.params["jobId"], request.query.queue, request.query.group, wait)
-    if jobs is None:
+    queue, job = await catalog.find(request.params["jobId"], request.query.queue, request.query.group, wait)
+    if queue is None:
         step = "Check the id; a job is forgotten keep_results seconds after its end"
         raise error(Code.DESTINATION_NOT_FOUND, f"the job {job.id:.200} is unknown", next_step=step)
-    return jobs, job
+    return queue, job
 
 
-async def _failed(request: Request) -> tuple[GroupJobs, str]:
-    jobs, job = await _find(request)
+async def _failed(request: Request) -> tuple[JobQueue, str]:
+    queue, job = await _find(request)
     if job.state is not JobState.FAILED:
         raise HttpError(409, Code.BAD_REQUEST, f"the job {job.id} is {job.state}", next_step="Choose a failed job")
-    return jobs, job.id
+    return queue, job.id
 
 
-def _value(given: Any) -> Any:
+def _value(given: Any) -> msgspec.Raw:
     try:
         text = msgspec.json.encode(given)
         if msgspec.json.decode(text) != given:  # MessagePack has more types, which would arrive as text
             raise ValueError('JSON has no such value. Give it a tag, such as {"$bytes": "AQI="}')
-        return values.read(text)
+        return msgspec.Raw(values.write(values.read(text)))
     except (TypeError, ValueError, RecursionError) as cause:
         raise invalid_body(f"an argument: {cause}") from cause
 
@@ -222,7 +226,7 @@ ROUTES: list[Route] = tagged(
     ),
     Route(
         method="GET", path="/v1/jobs", handler=list_jobs, query=JobsQuery, answer=JobList, errors=(1404, 1405),
-        summary="List jobs, the newest first", description=f"It searches the newest {listing.SCAN:,} records.",
+        summary="List jobs, the newest first", description=f"On other systems, it searches {SCAN:,} records.",
     ),
     Route(
         method="GET", path=JOB, handler=describe, query=JobQuery, answer=JobView, errors=(1404, 1405),

@@ -7,12 +7,12 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from openmessaging.app.jobs.group import now_ms
 from openmessaging.broker.timers.schedules import PREFIX
 from openmessaging.model.destination import check_name, full_name
 from openmessaging.model.driver.schedule import MAX_CATCH_UP, ScheduleInfo
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.message import Message, Record
+from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.schedule import Rule, scheduled_message, spec_of
 from openmessaging.runtime.timing import due_from_now
 from openmessaging.server.http.api.messages import NewMessage, to_message

@@ -1,0 +1,187 @@
+"""The methods of an app that ask for jobs and cancel them, and those that its tasks need."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, TypeVar, overload
+
+from openmessaging.app.declare.listener import job_queue, task_queues
+from openmessaging.app.joined import send_joined, send_joined_sync
+from openmessaging.app.sender import Sender
+from openmessaging.model.errors import bad_argument
+from openmessaging.model.formats.codec import Codec
+from openmessaging.model.timing import Seconds, seconds
+from openmessaging.tasks.client import JobClient
+from openmessaging.tasks.definition import TaskRegistry
+from openmessaging.tasks.job import RESULT_TIMEOUT, Job, decode_job, result_of
+from openmessaging.tasks.request import EnqueueRequest
+from openmessaging.tasks.store.interface import JobQueue
+
+T = TypeVar("T")
+
+
+class JobMethods(Sender):
+    """The job methods of `App`. A job is a call of a task, or a message to a listener with `keep_results`."""
+
+    @overload
+    async def job(
+        self, job_id: str, kind: type[T], *, wait: Seconds = 0, queue: str | None = None, group: str | None = None
+    ) -> Job[T]: ...
+    @overload
+    async def job(
+        self, job_id: str, kind: Any = Any, *, wait: Seconds = 0, queue: str | None = None, group: str | None = None
+    ) -> Job[Any]: ...
+    async def job(
+        self, job_id: str, kind: Any = Any, *, wait: Seconds = 0, queue: str | None = None, group: str | None = None
+    ) -> Job[Any]:
+        """Return a job's state, progress and result. Any process may ask, without starting the app.
+
+        Args:
+            job_id: `id` of a task's handle, or `message_id` of a send. Any other text gives the state `unknown`.
+            kind: the type of the result.
+            wait: seconds to wait for the job to end. It is then returned as it is.
+            queue: its queue; None: those of all tasks and listeners with `keep_results`. It may be another app's.
+            group: its group, if several that keep results consume the queue.
+
+        Raises OMSRuntimeException 1418 if no listener keeps results or the group is not clear; OMSDestinationException
+        1404 for a queue without results; the codec's error for a result of another type.
+        """
+        job_id = _checked(job_id)
+        timeout = seconds(wait, "wait")
+        codecs = self._job_queues(job_id, queue, group)
+
+        found_in, record = await self._run_connected(lambda client: client.find(list(codecs), job_id, timeout))
+        codec = codecs[found_in] if found_in in codecs else self.codec
+        return decode_job(record, found_in, codec, kind)
+
+    @overload
+    def job_sync(
+        self, job_id: str, kind: type[T], *, wait: Seconds = 0, queue: str | None = None, group: str | None = None
+    ) -> Job[T]: ...
+    @overload
+    def job_sync(
+        self, job_id: str, kind: Any = Any, *, wait: Seconds = 0, queue: str | None = None, group: str | None = None
+    ) -> Job[Any]: ...
+    def job_sync(
+        self, job_id: str, kind: Any = Any, *, wait: Seconds = 0, queue: str | None = None, group: str | None = None
+    ) -> Job[Any]:
+        """`job` for sync code. It blocks, and raises as `job` and `send_sync`."""
+        return self._block(lambda: self.job(job_id, kind, wait=wait, queue=queue, group=group))
+
+    @overload
+    async def job_result(
+        self, job_id: str, kind: type[T], *, timeout: Seconds = ..., queue: str | None = None, group: str | None = None
+    ) -> T: ...
+    @overload
+    async def job_result(
+        self, job_id: str, *, timeout: Seconds = ..., queue: str | None = None, group: str | None = None
+    ) -> Any: ...
+    async def job_result(
+        self,
+        job_id: str,
+        kind: Any = Any,
+        *,
+        timeout: Seconds = RESULT_TIMEOUT,
+        queue: str | None = None,
+        group: str | None = None,
+    ) -> Any:
+        """Wait up to `timeout` seconds for a job to be done, and return its result. Other arguments as `job`.
+
+        Raises OMSRemoteException 1500 if it has failed or was cancelled; OMSTimeOutException 1410, after which the job
+        goes on; OMSDestinationException 1404 if it is unknown; otherwise as `job`.
+        """
+        length = seconds(timeout, "timeout")
+        return result_of(await self.job(job_id, kind, wait=length, queue=queue, group=group), length)
+
+    @overload
+    def job_result_sync(
+        self, job_id: str, kind: type[T], *, timeout: Seconds = ..., queue: str | None = None, group: str | None = None
+    ) -> T: ...
+    @overload
+    def job_result_sync(
+        self, job_id: str, *, timeout: Seconds = ..., queue: str | None = None, group: str | None = None
+    ) -> Any: ...
+    def job_result_sync(
+        self,
+        job_id: str,
+        kind: Any = Any,
+        *,
+        timeout: Seconds = RESULT_TIMEOUT,
+        queue: str | None = None,
+        group: str | None = None,
+    ) -> Any:
+        """`job_result` for sync code. It blocks, and raises as `job_result` and `send_sync`."""
+        return self._block(lambda: self.job_result(job_id, kind, timeout=timeout, queue=queue, group=group))
+
+    async def cancel_job(self, job_id: str, *, queue: str | None = None, group: str | None = None) -> bool:
+        """Cancel a job, in every group unless one is named. Returns False if it is done, failed or unknown.
+
+        A job that has not begun never will, also if no worker runs now. A running coroutine is cancelled. A plain
+        function goes on until it looks at `JobContext.cancelled`, and its result is dropped. A running job that
+        finishes before its worker has heard of this is done, and so is a running batch.
+
+        Arguments and errors as `job`.
+        """
+        job_id = _checked(job_id)
+        queues = list(self._job_queues(job_id, queue, group))
+        return await self._run_connected(lambda client: client.cancel(queues, job_id))
+
+    def cancel_job_sync(self, job_id: str, *, queue: str | None = None, group: str | None = None) -> bool:
+        """`cancel_job` for sync code. It blocks, and raises as `cancel_job` and `send_sync`."""
+        return self._block(lambda: self.cancel_job(job_id, queue=queue, group=group))
+
+    def _job_queues(self, job_id: str, queue: str | None, group: str | None) -> dict[JobQueue, Codec]:
+        """Return the queues in which to look for a job, each with the codec of its results."""
+        app = self._declared()
+        client = self._job_client()
+        full_name = client.access_point.full
+
+        if queue is None:
+            queue = app.tasks.queue_of(job_id)
+        if queue in app.tasks.queues and group in (None, app.tasks.group):
+            return {client.queue(app.tasks, queue): app.codec}
+
+        wanted = None if queue is None else full_name(queue)
+        found = {}
+        for listener in (*app.listeners, *task_queues(app.tasks, app.codec)):
+            if listener.keep_results is None or group not in (None, listener.group):
+                continue
+            for name in map(full_name, listener.queues):
+                if wanted in (None, name):
+                    found[job_queue(listener, name)] = listener.codec
+
+        if found:
+            return found
+        if wanted is not None:  # It is another app's.
+            return {JobQueue(wanted, group or app.group): app.codec}
+
+        text = f"no listener{f' of the group {group}' if group else ''} keeps results"
+        step = "Write @app.listener(…, keep_results=86400), or give the queue= of another app's job"
+        raise bad_argument(text, next_step=step, field="keep_results")
+
+    # ---- the methods of `TaskOwner` ----------------------------------------------------------------------------------
+
+    def _task_registry(self) -> TaskRegistry:
+        return self._declared().tasks
+
+    def _job_client(self) -> JobClient:
+        return self._connection().jobs
+
+    def _run_connected(self, call: Callable[[JobClient], Coroutine[Any, Any, T]]) -> Awaitable[T]:
+        return self._connection().run(lambda connection: call(connection.jobs))
+
+    def _await_job(self, find: Callable[..., Awaitable[T]], wait: float) -> Awaitable[T]:
+        return self._connection().await_job(find, wait)
+
+    async def _enqueue_joined(self, connection: object, request: EnqueueRequest) -> None:
+        await send_joined(self, connection, lambda own: own.jobs.messages(self._task_registry(), request))
+
+    def _enqueue_joined_sync(self, connection: object, request: EnqueueRequest) -> None:
+        send_joined_sync(self, connection, lambda own: own.jobs.messages(self._task_registry(), request))
+
+
+def _checked(job_id: object) -> str:
+    if not isinstance(job_id, str):
+        step = "Give message_id of what send returned"
+        raise bad_argument(f"job_id: a str is wanted, not {type(job_id).__name__}", next_step=step, field="job_id")
+    return job_id.encode(errors="replace").decode()

@@ -1,0 +1,1 @@
+"""The arguments and results of tasks: how they are checked, encoded and masked."""

@@ -1,0 +1,246 @@
+"""`Catalog`: the jobs of a system without their app, for the command line, HTTP and the dashboard."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from typing import Any, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from openmessaging.model.destination import check_name
+from openmessaging.model.errors import Code, OMSDestinationException, OMSSecurityException, bad_argument, error
+from openmessaging.model.formats.codec import JsonCodec
+from openmessaging.model.jobs.call import DEFAULT_QUEUE, TaskCall
+from openmessaging.model.jobs.types import ENDED, JobCount, JobRow, JobState
+from openmessaging.system.attempts import Attempts, no_jitter
+from openmessaging.tasks.client import JobClient
+from openmessaging.tasks.definition import TaskRegistry
+from openmessaging.tasks.directory import TaskDirectory
+from openmessaging.tasks.job import PROGRESS, Job, decode_job, decode_value
+from openmessaging.tasks.options import KEEP_RESULTS, Options
+from openmessaging.tasks.request import request_by_name
+from openmessaging.tasks.store.interface import JobFilter, JobQueue
+
+T = TypeVar("T")
+
+_LOOK_AGAIN = 0.5
+"""Seconds between two searches for the group of a job that waits for its first worker."""
+_SMALLEST_SCAN = 500
+
+
+class ListedJob(msgspec.Struct, frozen=True):
+    """A job in a list."""
+
+    id: str
+    state: JobState
+    queue: str
+    group: str | None
+    """None until a worker has started."""
+    task: str | None
+    since_ms: int
+    """When it came into its state."""
+    attempt: int
+    worker: str | None
+    due_ms: int | None
+    progress: Any
+    """Left out if it is long."""
+    error: str | None
+
+
+class Listing(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Jobs, the newest first."""
+
+    jobs: list[ListedJob]
+    more: bool
+    """Whether there may be others, beyond the limit or the part that was read."""
+    cursor: str | None = None
+    """The `before` of the next page, if there may be one."""
+
+
+class Catalog:
+    """The jobs of all queues. In all methods, None for `queue` or `group` stands for any."""
+
+    def __init__(self, client: JobClient) -> None:
+        self.access_point = client.access_point
+        self._client = client
+        self._directory: TaskDirectory | None = None
+
+    async def find(
+        self, job_id: str, queue: str | None, group: str | None, wait: float = 0.0
+    ) -> tuple[JobQueue | None, Job[Any]]:
+        """Return a job and its queue, after up to `wait` seconds for its end. Raises as `queues` and `App.job`."""
+        searches = Attempts(wait, first=_LOOK_AGAIN, draw=no_jitter)
+        while True:
+            queues = await self.queues(queue, group, job_id)
+            found_in, job = await self._client.find(queues, job_id)
+            if found_in is None and queues != await self.queues(queue, group, job_id):
+                continue  # Its first worker has just run it.
+
+            if found_in is None or job.state in ENDED or not searches.left:
+                break
+            if found_in.group is not None:
+                found_in, job = await self._client.find([found_in], job_id, searches.left)
+                break
+            await searches.pause()
+
+        return found_in, decode_job(job, found_in, _AnyCodec())
+
+    async def page(self, queue: str | None, wanted: JobFilter) -> Listing:
+        """List jobs. The queues share the filter's `scan`. Raises OMSSecurityException if none may be read."""
+        store = await self._client.store()
+        queues = await self.queues(queue)
+        scan = max(wanted.scan // max(len(queues), 1), min(wanted.scan, _SMALLEST_SCAN))
+        pages = await _from_readable(queues, lambda each: store.page(each, replace(wanted, scan=scan)))
+
+        rows = [(row, found_in) for found_in, page in pages.items() for row in page.jobs]
+        rows.sort(key=lambda pair: pair[0].cursor, reverse=True)
+        more = len(rows) > wanted.limit or any(page.more for page in pages.values())
+
+        rows = rows[: wanted.limit]
+        cursor = rows[-1][0].cursor if more and rows else None
+        return Listing([_listed(row, found_in) for row, found_in in rows], more, cursor)
+
+    async def count(self, queue: str | None) -> dict[JobQueue, list[JobCount]]:
+        """Count the jobs of each queue by task and state. Raises as `page` and `JobStore.count`."""
+        store = await self._client.store()
+        return await _from_readable(await self.queues(queue), store.count)
+
+    async def enqueue(
+        self, queue: str, group: str | None, task: str, call: TaskCall, options: Mapping[str, Any]
+    ) -> tuple[str, bool]:
+        """Enqueue a task by its name, with options of `Task.using`. Its worker checks the arguments.
+
+        Returns the job's id, and False if that is an earlier job with its unique key. Raises as `Task.enqueue`.
+        """
+        tasks = TaskRegistry(Options(queue=(queue,)))
+        if options.keys() & {"delay", "deliver_at", "unique", "job_id"}:  # These are kept with the workers' group.
+            tasks.group = await self._group_of(queue, group)
+
+        request = request_by_name(tasks, task, call, options)
+        holder = await self._client.enqueue(tasks, request)
+        return holder or request.steps[0].id, holder is None
+
+    async def cancel(self, job_id: str, queue: str | None, group: str | None) -> bool:
+        """Cancel a job, as `App.cancel_job` does. Raises OMSRuntimeException 1418 if its group is not known."""
+        store = await self._client.store()
+        for candidate in await self.queues(queue, group, job_id):
+            if candidate.group is None and await store.get([candidate], job_id):
+                name = await self._group_of(candidate.name, group)
+                await store.prepare(JobQueue(candidate.name, name, KEEP_RESULTS))  # Its first worker corrects that.
+
+        return await self._client.cancel(await self.queues(queue, group, job_id), job_id)
+
+    async def retry(self, queue: JobQueue, job_id: str) -> bool:
+        """See `JobStore.retry`."""
+        return await (await self._client.store()).retry(queue, job_id)
+
+    async def delete(self, queue: JobQueue, job_id: str) -> None:
+        """See `JobStore.delete`."""
+        await (await self._client.store()).delete(queue, job_id)
+
+    async def queue_of(self, task: str) -> str:
+        """Return the full name of the queue for a job that names none. Raises as `TaskDirectory.queue_of`."""
+        if self._directory is None:
+            self._directory = TaskDirectory(self.access_point, await self.access_point.get_driver())
+
+        if self.access_point.is_own:
+            with suppress(OMSSecurityException):  # The account of `oms dashboard` may not read the table.
+                return await self._directory.queue_of(task)
+        return self.access_point.full(DEFAULT_QUEUE)
+
+    async def queues(self, queue: str | None = None, group: str | None = None, job_id: str = "") -> list[JobQueue]:
+        """Return the queues with jobs, or those that may have a certain job.
+
+        Raises OMSUnsupportException, and OMSDestinationException 1404 for a queue without any.
+        """
+        store = await self._client.store()
+        name = None if queue is None else self.access_point.full(queue)
+        found = [each for each in await store.queues(name, job_id) if group is None or each.group in (None, group)]
+
+        if name and not found:
+            text = f"no group {f'{group} ' if group else ''}of {name} keeps results"
+            raise error(Code.DESTINATION_NOT_FOUND, text, next_step="Give its listener keep_results=, and start it")
+        return await self._without_replaced_groups(found)
+
+    async def _without_replaced_groups(self, queues: list[JobQueue]) -> list[JobQueue]:
+        """Leave out a deleted group that has a successor. Its states stay, and all jobs would seem to wait for it."""
+        driver = await self.access_point.get_driver()
+        for name, count in Counter(queue.name for queue in queues).items():
+            if count == 1:
+                continue
+
+            with suppress(OMSDestinationException):
+                live = (await driver.describe_queue(name)).groups
+                if any(queue.name == name and queue.group in live for queue in queues):
+                    queues = [queue for queue in queues if queue.name != name or queue.group in live]
+        return queues
+
+    async def _group_of(self, queue: str, group: str | None) -> str:
+        """Return the group to write to. It is never guessed, since no worker would read that. Raises 1418."""
+        try:
+            known = [each.group for each in await self.queues(queue) if each.group]
+        except OMSDestinationException:
+            known = []
+
+        if group is not None and (group in known or not known):
+            return check_name(group, "group")
+        if group is None and len(known) == 1:
+            return known[0]
+
+        text = f"the workers of {queue} are in {' and '.join(known)}" if known else f"no worker of {queue} has run yet"
+        raise bad_argument(text, next_step="Name the app's group, which is `default` unless it sets one", field="group")
+
+
+async def _from_readable(queues: list[JobQueue], read: Callable[[JobQueue], Awaitable[T]]) -> dict[JobQueue, T]:
+    """Read from each queue that the account may read. Raises OMSSecurityException if that is none of them."""
+    found = {}
+    refusals = []
+    for queue in queues:
+        try:
+            found[queue] = await read(queue)
+        except OMSSecurityException as refusal:
+            refusals.append(refusal)
+        except OMSDestinationException:  # It was deleted meanwhile.
+            continue
+
+    if refusals and len(refusals) == len(queues):
+        raise refusals[0]
+    return found
+
+
+def _listed(row: JobRow, queue: JobQueue) -> ListedJob:
+    progress = None
+    with suppress(ValueError):
+        progress = decode_value(PROGRESS, row.progress)
+
+    return ListedJob(
+        row.id,
+        row.state,
+        queue.name,
+        queue.group,
+        row.task,
+        row.since_ms,
+        row.attempt,
+        row.worker,
+        row.due_ms,
+        progress,
+        row.error,
+    )
+
+
+class _AnyCodec(JsonCodec):
+    """Reads the results of an app whose codec is not known here: as JSON if they are, otherwise as bytes."""
+
+    def decoder(self, kind: Any) -> Callable[[bytes], Any]:  # noqa: ARG002 - always any
+        """See `Codec.decoder`."""
+
+        def decode(body: bytes) -> Any:
+            try:
+                return msgspec.json.decode(body)
+            except (msgspec.DecodeError, UnicodeDecodeError):
+                return body
+
+        return decode

@@ -1,0 +1,173 @@
+"""`JobClient`: enqueues, finds and cancels jobs through the job store of one connection."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from openmessaging.model.errors import bad_argument
+from openmessaging.model.headers import DEFAULT_PRIORITY
+from openmessaging.model.jobs.call import GroupStep, Steps, TaskStep
+from openmessaging.model.jobs.operations import JobConditions
+from openmessaging.model.jobs.records import unique_lock_key
+from openmessaging.model.jobs.types import ENDED, JobRecord, JobState
+from openmessaging.model.message import Message
+from openmessaging.model.spi import Capability
+from openmessaging.runtime.clock import now_ms
+from openmessaging.runtime.requirements import require
+from openmessaging.tasks.definition import TaskRegistry
+from openmessaging.tasks.request import EnqueueRequest
+from openmessaging.tasks.store.broker import open_store
+from openmessaging.tasks.store.changes import Changes
+from openmessaging.tasks.store.interface import JobQueue, JobStore
+from openmessaging.tasks.workflow import Workflow, jobs_in
+
+if TYPE_CHECKING:
+    from openmessaging.runtime.aio.access_point import AccessPoint
+    from openmessaging.runtime.aio.producing.producer import Producer
+
+
+class JobClient:
+    """The jobs of one connection. Its coroutines belong to that connection's event loop."""
+
+    def __init__(self, access_point: AccessPoint, producer: Producer) -> None:
+        self.access_point = access_point
+        self._producer = producer
+        self._store: JobStore | None = None
+
+    async def store(self) -> JobStore:
+        """Return the system's job store: the broker's own if it has one, and otherwise the emulation."""
+        if self._store is None:
+            driver = await self.access_point.get_driver()
+            self._store = self._store or open_store(self.access_point, driver, self._producer)
+        return self._store
+
+    def queue(self, tasks: TaskRegistry, name: str) -> JobQueue:
+        """Return one of an app's queues of tasks."""
+        return JobQueue(self.access_point.full(name), tasks.group, tasks.retention)
+
+    def workflow(self, tasks: TaskRegistry) -> Workflow:
+        """Return an empty workflow."""
+        return Workflow(tasks, self.access_point.full, now_ms())
+
+    # ---- enqueuing ---------------------------------------------------------------------------------------------------
+
+    async def enqueue(self, tasks: TaskRegistry, request: EnqueueRequest) -> str | None:
+        """Store the jobs of a request. Returns None, or else the id of the job that holds its unique key.
+
+        Raises OMSDestinationException 1406 for an id in use, and as `Producer.send`.
+        """
+        store = await self.store()
+        queue, changes = self._begin(tasks, request)
+        return await store.enqueue(queue, changes, self._conditions(tasks, request))
+
+    def enqueue_directly(self, tasks: TaskRegistry, request: EnqueueRequest) -> bool:
+        """Store the jobs of a request on this thread. Returns False if that takes the event loop."""
+        if self._store is None or _is_in_event_loop() or request.unique or request.chosen_ids:
+            return False
+
+        queue, changes = self._begin(tasks, request)
+        return self._store.enqueue_directly(queue, changes)
+
+    async def messages(self, tasks: TaskRegistry, request: EnqueueRequest) -> list[Message]:
+        """Check a request and return its messages, without storing anything. Raises as `enqueue`."""
+        store = await self.store()
+        queue, changes = self._begin(tasks, request)
+        if request.chosen_ids:
+            await store.enqueue(queue, Changes(), self._conditions(tasks, replace(request, unique="")))
+        return await store.messages(queue, changes)
+
+    def _begin(self, tasks: TaskRegistry, request: EnqueueRequest) -> tuple[JobQueue, Changes]:
+        self._require_features(request.steps)
+
+        first, *later = request.steps
+        if request.unique and isinstance(first, TaskStep):
+            lock = unique_lock_key(request.unique, first.id)
+            first = replace(first, call=replace(first.call, notes=[lock]))
+
+        workflow = self.workflow(tasks)
+        workflow.begin([first, *later])
+        return self.queue(tasks, first.queue), workflow.changes
+
+    def _require_features(self, steps: Steps) -> None:
+        """Refuse now what the system would refuse when a step is taken. Raises OMSUnsupportException."""
+        for step in steps:
+            if isinstance(step, GroupStep):
+                for member in step.members:
+                    self._require_features(member)
+            elif isinstance(step, TaskStep):
+                if step.delay or (step.call.due_ms and step.call.due_ms > now_ms()):
+                    require(self.access_point.capabilities, Capability.DELAY)
+                if step.priority not in (None, DEFAULT_PRIORITY):
+                    require(self.access_point.capabilities, Capability.PRIORITY)
+
+    def _conditions(self, tasks: TaskRegistry, request: EnqueueRequest) -> JobConditions:
+        if not request.chosen_ids:
+            return JobConditions(request.unique)
+
+        jobs = [job for job in jobs_in(request.steps) if job.id in request.chosen_ids]
+        names = {*tasks.queues, *(job.queue for job in jobs)}
+        queues = sorted({self.access_point.full(name) for name in names})
+        return JobConditions(request.unique, [job.id for job in jobs], queues)
+
+    # ---- asking ------------------------------------------------------------------------------------------------------
+
+    async def find(
+        self, queues: Sequence[JobQueue], job_id: str, wait: float = 0.0
+    ) -> tuple[JobQueue | None, JobRecord]:
+        """Return a job and its queue, after up to `wait` seconds for its end. An unknown job has no queue.
+
+        Raises OMSRuntimeException 1418 if several groups run the job.
+        """
+        has_choice = len(queues) > 1
+        found = await self._locate(queues, job_id, 0.0 if has_choice else wait)
+        if not found:
+            return None, JobRecord(job_id, JobState.UNKNOWN)
+
+        if len(found) > 1:
+            names = " and ".join(queue.group_name for queue in found)
+            raise bad_argument(f"the groups {names} each run the job {job_id}", next_step="Name one", field="group")
+
+        [(queue, job)] = found.items()
+        if has_choice and wait and job.state not in ENDED:
+            return await self.find([queue], job_id, wait)
+        return queue, job
+
+    def find_directly(self, queue: JobQueue, job_id: str, wait: float) -> JobRecord | None:
+        """Look a job up on this thread. Returns None if that takes the event loop, and may not wait for all of `wait`."""
+        if self._store is None or _is_in_event_loop():
+            return None
+
+        job = self._store.get_directly(queue, job_id, wait)
+        if job is None or job.moved_to:
+            return None
+        return job
+
+    async def cancel(self, queues: Sequence[JobQueue], job_id: str) -> bool:
+        """Cancel a job in each group that has it. Returns False if it is done, failed or unknown in all."""
+        store = await self.store()
+        cancelled = False
+        for queue in await self._locate(queues, job_id, 0.0):
+            cancelled |= await store.cancel(queue, job_id)
+        return cancelled
+
+    async def _locate(self, queues: Sequence[JobQueue], job_id: str, wait: float) -> dict[JobQueue, JobRecord]:
+        """Return a job from each queue that has it, following it to the queue to which a worker has moved it."""
+        store = await self.store()
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + wait
+
+        found = await store.get(queues, job_id, wait)
+        for queue, job in list(found.items()):
+            if job.moved_to:
+                found |= await store.get([queue.beside(job.moved_to)], job_id, max(deadline - loop.time(), 0.0))
+
+        return {queue: job for queue, job in found.items() if job.state is not JobState.UNKNOWN}
+
+
+def _is_in_event_loop() -> bool:
+    """Whether this thread runs an event loop. A blocking call must then check that it does not wait for itself."""
+    return asyncio._get_running_loop() is not None

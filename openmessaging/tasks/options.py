@@ -1,0 +1,179 @@
+"""The options of tasks. Those of a send take precedence over the task's, and those over the app's.
+
+`Options` declares each one with its check and its default. The typed dicts only tell where it may be given.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime
+from types import NoneType
+from typing import Annotated, Any, Literal, TypedDict, get_args, get_type_hints
+from uuid import UUID
+
+import msgspec
+
+from openmessaging.model.arguments.conversion import convert, shown
+from openmessaging.model.arguments.other_words import unknown_keyword
+from openmessaging.model.arguments.rate import per_second
+from openmessaging.model.destination import split_name
+from openmessaging.model.errors import bad_argument
+from openmessaging.model.jobs.call import DEFAULT_QUEUE
+from openmessaging.model.spi import Backoff
+from openmessaging.model.timing import Seconds, check_nack_delay, seconds
+from openmessaging.runtime.arguments import backoff_of
+from openmessaging.runtime.timing import delay_ms_of, ms_of
+
+KEEP_RESULTS = 86_400.0
+_MAX_KEEP = 100 * 365 * 86_400.0
+MAX_JOB_ID = 128
+_JOB_ID = re.compile(rf"[A-Za-z0-9_][\w.:@=+-]{{0,{MAX_JOB_ID - 1}}}", re.ASCII)
+
+
+class _Common(TypedDict, total=False):
+    delay: Seconds | None
+    ttl: Seconds | None
+    priority: int | None
+    retry: Backoff
+    max_processing: Seconds | None
+    unique: bool | str
+    on_commit: bool | str
+
+
+class TaskOptions(_Common, total=False):
+    """The options of `App.task`, and of `App(tasks=…)`."""
+
+    queue: str | Sequence[str]
+    keep_results: Seconds | None
+    rate_limit: float | str | None
+    run_in: Literal["process", "thread"]
+
+
+class SendOptions(_Common, total=False):
+    """The options of `Task.using`."""
+
+    queue: str
+    deliver_at: datetime | float | None
+    job_id: str | UUID | None
+    connection: object
+
+
+class Options(msgspec.Struct, frozen=True):
+    """All options of a job. Each is annotated with the function that checks and converts what a user gives."""
+
+    queue: Annotated[tuple[str, ...], _queues] = (DEFAULT_QUEUE,)
+    """It goes to the first."""
+    delay: Annotated[float | None, _delay] = None
+    deliver_at: Annotated[int | None, ms_of] = None
+    """In ms since 1970."""
+    ttl: Annotated[float | None, _length] = None
+    priority: Annotated[int | None, _priority] = None
+    retry: Annotated[Backoff, retry_of] = Backoff()
+    max_processing: Annotated[float | None, _length] = 900.0
+    unique: Annotated[bool | str, _flag_or_name] = False
+    on_commit: Annotated[bool | str, _flag_or_name] = False
+    job_id: Annotated[str | None, _job_id] = None
+    connection: Annotated[object, _checked_by_the_send] = None
+    keep_results: Annotated[float | None, kept_for] = KEEP_RESULTS
+    rate_limit: Annotated[float | None, _rate] = None
+    run_in: Annotated[Literal["process", "thread"], _process_or_thread] = "process"
+
+
+def checked(call: str, given: Mapping[str, Any], known: Collection[str]) -> dict[str, Any]:
+    """Return options as fields of `Options`. `call` is what they were given to, and `known` what that takes.
+
+    Raises TypeError for an unknown option, and OMSRuntimeException 1418 for a wrong value.
+    """
+    for name in given.keys() - known:
+        if name in _DECLARED:
+            place = "@app.task(…)" if name in TaskOptions.__annotations__ else "task.using(…)"
+            raise TypeError(f"{call}() has no option {name!r}. Give it to {place}")
+        raise unknown_keyword(call, name, known)
+
+    if given.get("delay") is not None and given.get("deliver_at") is not None:
+        raise bad_argument("delay and deliver_at both say when the job begins", next_step="Give one", field="delay")
+
+    fields: dict[str, Any] = {}
+    if "delay" in given or "deliver_at" in given:  # Either replaces the other.
+        fields = {"delay": None, "deliver_at": None}
+
+    for name, value in given.items():
+        kind, check = get_args(_DECLARED[name])
+        is_switched_off = value is None and NoneType in get_args(kind)
+        fields[name] = None if is_switched_off else check(value, name)
+    return fields
+
+
+def kept_for(given: Seconds | None, field: str = "keep_results") -> float | None:
+    """Convert `keep_results`. Raises OMSRuntimeException 1418."""
+    if given is None:
+        return None
+    if isinstance(given, bool) or not 0 < (length := seconds(given, field)) <= _MAX_KEEP:
+        step = "Write keep_results=86400 for a day, or None"
+        raise bad_argument(f"keep_results: {given!r} is not a number of seconds", next_step=step, field=field)
+    return length
+
+
+def retry_of(given: Any, field: str) -> Backoff:
+    """Check a task's retries, which no broker does. Raises OMSRuntimeException 1418."""
+    retry = backoff_of(given, field)
+    if not (retry.max_delivery >= 1 and retry.initial >= 0 and retry.factor >= 1 and 0 <= retry.jitter <= 1):
+        raise _wrong(field, retry, "a max_delivery and a factor of at least 1, and a jitter from 0 to 1")
+    check_nack_delay(retry.maximum * (1 + retry.jitter))
+    return retry
+
+
+def _queues(given: Any, field: str) -> tuple[str, ...]:
+    names = tuple(given) if isinstance(given, list | tuple) else (given,)
+    if not names or not all(isinstance(name, str) and "*" not in name and split_name(name) for name in names):
+        raise _wrong(field, given, "the name of a queue")
+    return tuple(map(str.__str__, names))
+
+
+def _length(given: Any, field: str) -> float | None:
+    if isinstance(given, bool) or not (length := seconds(given, field)) > 0:
+        raise _wrong(field, given, "more than 0 seconds, or None")
+    return length if length < math.inf else None
+
+
+def _priority(given: Any, field: str) -> int:
+    if isinstance(given, bool) or not isinstance(given, int) or not 1 <= given <= 10:
+        raise _wrong(field, given, "a number from 1 (lowest) to 10")
+    return int(given)
+
+
+def _flag_or_name(given: Any, field: str) -> bool | str:
+    if not isinstance(given, bool | str) or given == "":
+        raise _wrong(field, given, "True, False or a text")
+    return given
+
+
+def _job_id(given: Any, field: str) -> str:
+    if not isinstance(given, str | UUID) or not _JOB_ID.fullmatch(str(given)):
+        raise _wrong(field, given, f"a UUID, or a text of up to {MAX_JOB_ID} letters, digits and _.:@=+-")
+    return str(given)
+
+
+def _delay(given: Any, field: str) -> float:
+    return delay_ms_of(given, field) / 1000
+
+
+def _rate(given: Any, _field: str) -> float | None:
+    return per_second(given)
+
+
+def _process_or_thread(given: Any, field: str) -> Any:
+    return convert(given, Literal["process", "thread"], field)
+
+
+def _checked_by_the_send(given: object, _field: str) -> object:
+    return given
+
+
+def _wrong(field: str, given: object, wanted: str) -> Exception:
+    return bad_argument(f"{field}: {shown(given)} is not allowed", next_step=f"Give {wanted}", field=field)
+
+
+_DECLARED = get_type_hints(Options, include_extras=True)

@@ -1,0 +1,45 @@
+"""What a task needs from the app or module that has declared it."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, Protocol, TypeVar
+
+from openmessaging.model.timing import Seconds
+from openmessaging.tasks.client import JobClient
+from openmessaging.tasks.definition import TaskRegistry
+from openmessaging.tasks.job import Job
+from openmessaging.tasks.request import EnqueueRequest
+
+T = TypeVar("T")
+
+
+class TaskOwner(Protocol):
+    """An app or a module. Most of these names are private, because all others would be public names of `App`."""
+
+    async def job(self, job_id: str, kind: Any = Any, *, wait: Seconds = 0, queue: str | None = None) -> Job[Any]:
+        """See `App.job`."""
+
+    async def cancel_job(self, job_id: str, *, queue: str | None = None) -> bool:
+        """See `App.cancel_job`."""
+
+    def _task_registry(self) -> TaskRegistry:
+        """Return the app's tasks."""
+
+    def _job_client(self) -> JobClient:
+        """Return the client of this process's connection."""
+
+    def _run_connected(self, call: Callable[[JobClient], Coroutine[Any, Any, T]]) -> Awaitable[T]:
+        """Make a call in the event loop of that connection, which is opened if necessary."""
+
+    def _await_job(self, find: Callable[..., Awaitable[T]], wait: float) -> Awaitable[T]:
+        """Call `find(wait=wait)`. A test kit lets its clock run meanwhile."""
+
+    def _block(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Await a call from sync code."""
+
+    async def _enqueue_joined(self, connection: object, request: EnqueueRequest) -> None:
+        """Store jobs in the transaction of a database connection for asyncio."""
+
+    def _enqueue_joined_sync(self, connection: object, request: EnqueueRequest) -> None:
+        """Store jobs in the transaction of a database connection that blocks."""

@@ -1,0 +1,193 @@
+"""`Step` and `group`: calls of tasks that are put together, and then enqueued as a whole."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, ParamSpec, Protocol, TypeVar, overload
+
+from msgspec.structs import replace
+
+from openmessaging.model.arguments.conversion import shown
+from openmessaging.model.arguments.other_words import explains_attributes
+from openmessaging.model.errors import bad_argument
+from openmessaging.model.jobs.call import GroupStep, Steps, TaskCall, TaskStep, new_id
+from openmessaging.tasks.handle import JobHandle, new_handle
+from openmessaging.tasks.request import EnqueueRequest, task_step, unique_digest
+from openmessaging.tasks.restriction import forbidden_step
+from openmessaging.tasks.submission import Submission
+from openmessaging.tasks.workflow import jobs_in
+
+if TYPE_CHECKING:
+    from openmessaging.tasks.task import Task
+
+P = ParamSpec("P")
+R_co = TypeVar("R_co", covariant=True)
+T = TypeVar("T")
+T_contra = TypeVar("T_contra", contravariant=True)
+
+
+class _TakesResult(Protocol[T_contra, P, R_co]):
+    """A task that can follow a step. With `Concatenate`, its parameter could have no wider type than the result."""
+
+    def step(self, result: T_contra, /, *args: P.args, **kwargs: P.kwargs) -> Step[R_co]: ...
+
+
+class _TakesFailure(Protocol[P]):
+    """A task that can handle the failure of a step."""
+
+    def step(self, job_id: str, error: str, /, *args: P.args, **kwargs: P.kwargs) -> Step[Any]: ...
+
+
+class Invocation(NamedTuple):
+    """A task with its written arguments."""
+
+    task: Task[..., Any]
+    arguments: TaskCall
+    takes_result: bool = False
+    on_failure: bool = False
+
+    def to_step(self) -> TaskStep:
+        """Return the step that enqueues a new job for it."""
+        step = task_step(self.task.name, self.arguments, self.task._options, self.task._using)
+        return replace(step, takes_result=self.takes_result, on_failure=self.on_failure)
+
+
+@explains_attributes("step")
+class Step(Generic[R_co]):
+    """One or more calls of tasks that are not enqueued yet. `Task.step` and `group` make one.
+
+    It never changes, and each `enqueue` makes new jobs.
+    """
+
+    _parts: tuple[Invocation | list[Step[Any]], ...]
+
+    @overload
+    def then(self, following: Step[T], /) -> Step[T]: ...
+    @overload
+    def then(self, following: _TakesResult[R_co, P, T], /, *args: P.args, **kwargs: P.kwargs) -> Step[T]: ...
+    def then(self, following: Any, /, *args: Any, **kwargs: Any) -> Step[Any]:
+        """Add a step that begins when this one is done.
+
+        A task gets this step's result, followed by the given arguments. A step has all its arguments already.
+        Raises TypeError as `Task.enqueue`.
+        """
+        return new_step(*self._parts, *_parts_of(following, args, kwargs, 1))
+
+    @overload
+    def on_failure(self, handler: Step[Any], /) -> Step[R_co]: ...
+    @overload
+    def on_failure(self, handler: _TakesFailure[P], /, *args: P.args, **kwargs: P.kwargs) -> Step[R_co]: ...
+    def on_failure(self, handler: Any, /, *args: Any, **kwargs: Any) -> Step[R_co]:
+        """Add a job that is enqueued if any step before it has failed for good. The steps after that one fail too.
+
+        A task gets the id and the error of the failed job, followed by the given arguments. Otherwise as `then`.
+        """
+        first, *more = _parts_of(handler, args, kwargs, 2)
+        if more or not isinstance(first, Invocation):
+            raise TypeError("on_failure() takes a single task. Let that task enqueue further steps")
+        return new_step(*self._parts, first._replace(on_failure=True))
+
+    def enqueue(self) -> JobHandle[R_co]:
+        """Enqueue the steps, and return the handle of the last. Raises as `Task.enqueue`."""
+        return self._submission().send()
+
+    async def aenqueue(self) -> JobHandle[R_co]:
+        """`enqueue` for asyncio."""
+        return await self._submission().asend()
+
+    def _submission(self) -> Submission[R_co]:
+        """Check the steps, and give their jobs ids."""
+        calls = list(self._invocations())
+        if not calls:
+            raise bad_argument("an empty group has no task, and so no app", next_step="Add a step with then()")
+
+        first = calls[0].task
+        tasks = first._tasks
+        options = [call.task._options for call in calls]
+        queue = options[0].queue[0]
+
+        steps = self._steps(queue)
+        if reason := forbidden_step(tasks, steps, queue):
+            next_step = "Keep the steps in one queue, or let a task enqueue the job in the other"
+            raise bad_argument(reason, next_step=next_step, field="queue")
+
+        chosen_ids = [each.job_id for each in options if each.job_id]
+        if len(set(chosen_ids)) < len(chosen_ids):
+            raise bad_argument("two steps have the same job_id", next_step="Give each its own", field="job_id")
+
+        *earlier, last = jobs_in(steps)
+        if len(calls) > 1 or earlier:
+            for call in calls:
+                _check_as_step(call.task, first, may_be_unique=call is calls[0] and not earlier)
+
+        unique = unique_digest(tasks.by_name[first.name], options[0].unique, calls[0].arguments)
+        request = EnqueueRequest(steps, frozenset(chosen_ids), unique)
+
+        typed = self._typed() if options[0].keep_results else None
+        handle = new_handle(first._owner, last.id, last.queue, typed, [(job.id, job.queue) for job in earlier])
+        return Submission(first._owner, request, handle, options)
+
+    def _invocations(self) -> Iterator[Invocation]:
+        for part in self._parts:
+            if isinstance(part, Invocation):
+                yield part
+            else:
+                for member in part:
+                    yield from member._invocations()
+
+    def _steps(self, queue: str) -> Steps:
+        steps: Steps = []
+        for part in self._parts:
+            if isinstance(part, Invocation):
+                steps.append(part.to_step())
+            else:
+                steps.append(GroupStep(new_id(queue), queue, [each._steps(queue) for each in part]))
+        return steps
+
+    def _typed(self) -> Callable[[Any], Any]:
+        last = next(each for each in reversed(self._parts) if isinstance(each, list) or not each.on_failure)
+        if isinstance(last, Invocation):
+            return last.task._parameters.result
+        return lambda results: [member._typed()(each) for member, each in zip(last, results, strict=True)]
+
+
+def group(steps: Iterable[Step[T]]) -> Step[list[T]]:
+    """A step that runs several at once. Its result is the list of theirs, in the given order.
+
+    It ends when all have ended, and has failed if one of them has.
+    """
+    members = list(steps)
+    for each in members:
+        if not isinstance(each, Step):
+            raise TypeError(f"group() takes steps, not {shown(each)}. Write group(task.step(x) for x in …)")
+    return new_step(members)
+
+
+def new_step(*parts: Invocation | list[Step[Any]]) -> Step[Any]:
+    """Make a step. The class has no constructor, whose parameters would be public."""
+    made: Step[Any] = Step()
+    made._parts = parts
+    return made
+
+
+def _parts_of(
+    given: Any, args: tuple[Any, ...], kwargs: dict[str, Any], ahead: int
+) -> tuple[Invocation | list[Step[Any]], ...]:
+    if isinstance(given, Step) and not args and not kwargs:
+        return given._parts
+    if not hasattr(given, "_parameters"):
+        raise TypeError(f"{shown(given)} cannot follow. Give a task and its further arguments, or task.step(…) alone")
+    arguments = given._parameters.write(args, kwargs, ahead)
+    return (Invocation(given, arguments, takes_result=True),)
+
+
+def _check_as_step(task: Task[..., Any], first: Task[..., Any], *, may_be_unique: bool) -> None:
+    if task._tasks is not first._tasks:
+        why, step = f"belongs to another app than {first.name}", "Declare both on one app"
+    elif task._options.keep_results is None:
+        why, step = "keeps no results", "Remove its keep_results=None"
+    elif task._options.unique and not may_be_unique:
+        why, step = "is unique, so it might be left out", "Write task.using(unique=False).step(…)"
+    else:
+        return
+    raise bad_argument(f"{task.name} cannot be a step: it {why}", next_step=step)

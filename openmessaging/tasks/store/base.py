@@ -1,0 +1,247 @@
+"""What our broker's job store and the emulation share: both keep jobs as the messages of `spec/tasks.md`."""
+
+from __future__ import annotations
+
+import time
+from abc import ABC, abstractmethod
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import msgspec
+from msgspec.structs import replace
+
+from openmessaging.model.dead_letter import TRACEBACK_MARK, end_of
+from openmessaging.model.errors import OMSDestinationException
+from openmessaging.model.jobs.call import (
+    JOB_ID,
+    REQUEUES,
+    TASK,
+    due_ms_of,
+    is_parked,
+    priority_of,
+    read_call,
+    requeues_of,
+)
+from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES, Report, new_record, subject_of, waiting_key
+from openmessaging.model.jobs.types import TAGGED, ClaimStatus, JobClaim, JobHeartbeat, JobOutcome, JobState
+from openmessaging.model.message import Message, Record, partition_of_key
+from openmessaging.model.spi import Capability, Driver, SubscriptionSpec
+from openmessaging.runtime.listener import Reject
+from openmessaging.tasks.store.changes import Changes, EndedJob, NewJob
+from openmessaging.tasks.store.interface import LEASE_SECONDS, JobQueue, JobSubscription
+from openmessaging.tasks.store.queues import (
+    create_queues,
+    extend_retention,
+    find_queues,
+    outline,
+    require_support,
+    stem_of,
+)
+
+if TYPE_CHECKING:
+    from openmessaging.runtime.aio.access_point import AccessPoint
+    from openmessaging.runtime.aio.consuming.message import ReceivedMessage
+    from openmessaging.runtime.aio.producing.producer import Producer
+
+_RECHECK_NOTES = 1.0
+"""Seconds after which a queue of notes is looked up again. If it was deleted, a send would create it uncompacted."""
+_CROWDED = 24 << 10
+"""Bytes of properties from which a dead letter gets no traceback, so that it fits the smallest limit of any system."""
+
+_encode = msgspec.json.Encoder().encode
+
+
+class QueueJobStore(ABC):
+    """The base of a `JobStore` that keeps jobs in queues."""
+
+    def __init__(self, access_point: AccessPoint, driver: Driver, producer: Producer) -> None:
+        self._access_point = access_point
+        self._driver = driver
+        self._producer = producer
+        self._prepared: set[JobQueue] = set()
+        self._note_partitions: dict[str, tuple[int, float]] = {}
+        """For each queue of notes, its number of partitions and when that was looked up."""
+
+    async def prepare(self, queue: JobQueue, *, update: bool = False) -> None:
+        """See `JobStore.prepare`."""
+        if queue in self._prepared and not update:
+            return
+
+        if queue.retention:
+            await create_queues(self._access_point, self._driver, queue, update=update)
+        else:
+            require_support(self._access_point)
+        self._prepared.add(queue)
+
+    async def queues(self, name: str | None, job_id: str = "") -> list[JobQueue]:
+        """See `JobStore.queues`."""
+        require_support(self._access_point)
+        return await find_queues(self._driver, name, job_id)
+
+    async def subscribe(self, queue: JobQueue, spec: SubscriptionSpec) -> JobSubscription:
+        """See `JobStore.subscribe`."""
+        from openmessaging.tasks.store.subscription import QueueSubscription  # A sender needs none of it.
+
+        subscription = await self._driver.subscribe(spec)
+        return QueueSubscription(self._driver, subscription, queue, self._access_point.intervals)
+
+    # ---- changes as messages -----------------------------------------------------------------------------------------
+
+    async def messages(self, queue: JobQueue, changes: Changes) -> list[Message]:
+        """See `JobStore.messages`."""
+        for unchecked in self._unchecked_queues(queue, changes):
+            await self._check_notes(unchecked)
+        return self._messages(queue, changes)
+
+    def _unchecked_queues(self, queue: JobQueue, changes: Changes) -> list[JobQueue]:
+        """Return the queues whose notes must be looked up before `_messages` is called."""
+        names = {job.queue for job in changes.pending}
+        names.update(entry.queue for entry in changes.group_entries)
+        names.update(name for name, _ in changes.locks + changes.freed)
+
+        unchecked = []
+        for other in map(queue.beside, sorted(names)):
+            known = self._note_partitions.get(stem_of(other) + NOTES)
+            if known is None or time.monotonic() > known[1] + _RECHECK_NOTES:
+                unchecked.append(other)
+        return unchecked
+
+    async def _check_notes(self, queue: JobQueue) -> None:
+        notes = stem_of(queue) + NOTES
+        await self.prepare(queue)
+        try:
+            info = await outline(self._driver, notes)
+        except OMSDestinationException:
+            await create_queues(self._access_point, self._driver, queue, update=False)
+            info = await outline(self._driver, notes)
+
+        self._note_partitions[notes] = info.partitions, time.monotonic()
+
+    def _messages(self, queue: JobQueue, changes: Changes) -> list[Message]:
+        """Return the messages of changes, in an order that loses nothing if a crash comes after any of them."""
+        messages = []
+        for name, key in changes.locks:
+            messages.append(self._note(queue.beside(name), key, b"{}"))
+        for pending in changes.pending:
+            key = waiting_key(pending.id)
+            messages.append(self._note(queue.beside(pending.queue), key, _encode(pending.call), pending.task))
+        for entry in changes.group_entries:
+            messages.append(self._note(queue.beside(entry.queue), entry.key, _encode(entry.value)))
+
+        for job in changes.jobs:
+            messages.append(self._job_message(job))
+        for ended in changes.ended:
+            messages.append(self._state_message(queue.beside(ended.queue), _record_of(ended)))
+            if ended.outcome.state is JobState.CANCELLED:
+                messages += self._forget_cancellation(queue.beside(ended.queue), ended.id)
+
+        for name, key in changes.freed:
+            messages.append(self._note(queue.beside(name), key, b""))
+        return messages
+
+    def _job_message(self, job: NewJob) -> Message:
+        properties = {TASK: job.task}
+        if job.id is not None:
+            properties[JOB_ID] = job.id
+
+        message = self._producer.create_message(job.queue, _encode(job.call), properties=properties)
+        if job.delay_ms is not None:
+            message.set_header("delayTime", job.delay_ms)
+        if job.priority is not None:
+            message.set_header("priority", job.priority)
+        return message
+
+    def _note(self, queue: JobQueue, key: str, body: bytes, task: str | None = None) -> Message:
+        """Return the message that writes a note, or deletes it if the body is empty."""
+        notes = stem_of(queue) + NOTES
+        partitions, _ = self._note_partitions[notes]
+        partition = partition_of_key(subject_of(key), partitions)
+        properties = None if task is None else {TASK: task}
+        return self._producer.create_message(notes, body, key=key, properties=properties, partition=partition)
+
+    def _state_message(self, queue: JobQueue, record: Record) -> Message:
+        return state_message(self._producer, stem_of(queue), record)
+
+    def _forget_cancellation(self, queue: JobQueue, job_id: str) -> list[Message]:
+        if Capability.TABLE not in self._access_point.capabilities:  # Then it expires.
+            return []
+        return [self._producer.create_message(stem_of(queue) + CANCELLATIONS, b"", key=job_id)]
+
+    # ---- attempts ----------------------------------------------------------------------------------------------------
+
+    async def heartbeat(self, queue: JobQueue, message: ReceivedMessage, heartbeat: JobHeartbeat) -> ClaimStatus:
+        """See `JobStore.heartbeat`."""
+        is_start = heartbeat.worker is not None
+        if is_start and is_parked(message):
+            await self._requeue(queue, message, heartbeat.claim)
+            return ClaimStatus.LOST
+
+        if not queue.retention:
+            return ClaimStatus.HELD
+        return await self._heartbeat(queue, heartbeat)
+
+    async def finish(
+        self, queue: JobQueue, message: ReceivedMessage, claim: JobClaim, outcome: JobOutcome, changes: Changes
+    ) -> ClaimStatus:
+        """See `JobStore.finish`."""
+        is_put_off = outcome.state is JobState.WAITING and outcome.delay > 0
+        if is_put_off and not is_parked(message):
+            return await self._requeue(queue, message, claim)
+
+        if outcome.delay and claim.keep is not None:
+            await extend_retention(self._driver, queue, outcome.delay + 2 * LEASE_SECONDS)
+
+        following = await self.messages(queue, changes) if changes else []
+        return await self._finish(queue, message, claim, outcome, following)
+
+    async def _requeue(self, queue: JobQueue, message: ReceivedMessage, claim: JobClaim) -> ClaimStatus:
+        """Replace a job's message with a copy, whose deliveries count from 1. This parks a job, or ends its parking.
+
+        A job that its worker cannot run waits as a marked copy, whose age tells for how long it has done so. The worker
+        that can run it replaces that with a fresh one, because most systems count every delivery.
+        """
+        body = message.data
+        with suppress(ValueError):  # A call of a later format is left as it is.
+            call = read_call(body)
+            if call.ttl and call.version == 1:
+                body = _encode(replace(call, due_ms=due_ms_of(message, call)))
+
+        properties = {**message.properties, JOB_ID: claim.job_id, REQUEUES: requeues_of(message) + 1}
+        copy = self._producer.create_message(queue.name, body, properties=properties)
+        copy.set_header("priority", priority_of(message))
+        return await self._finish(queue, message, replace(claim, keep=None), JobOutcome(JobState.DONE), [copy])
+
+    @abstractmethod
+    async def _heartbeat(self, queue: JobQueue, heartbeat: JobHeartbeat) -> ClaimStatus:
+        """Store a heartbeat in a queue that keeps the state of its jobs."""
+
+    @abstractmethod
+    async def _finish(
+        self, queue: JobQueue, message: ReceivedMessage, claim: JobClaim, outcome: JobOutcome, following: list[Message]
+    ) -> ClaimStatus:
+        """Store an outcome together with the messages that follow from it."""
+
+
+def state_message(producer: Producer, stem: str, record: Record) -> Message:
+    """Return a record as a message for a group's states. Raises OMSMessageFormatException 1413."""
+    return producer.create_message(stem + STATES, record.data, key=record.message_key, properties=record.properties)
+
+
+def dead_letter_traceback(message: Message, outcome: JobOutcome) -> str:
+    """Return what to append to the reason of a rejection, so that the dead letter has the traceback."""
+    is_crowded = len(msgspec.msgpack.encode(message.record.properties)) > _CROWDED
+    is_deliberate = (outcome.exception or "").startswith(Reject.__module__)
+    if is_crowded or is_deliberate or not outcome.traceback:
+        return ""
+    return TRACEBACK_MARK + end_of(outcome.traceback)
+
+
+def _record_of(job: EndedJob) -> Record:
+    outcome = job.outcome
+    report = Report(outcome.state, job.keep, task=job.task)
+    if outcome.state is JobState.DONE:
+        return new_record(job.id, replace(report, body=TAGGED, secrets=outcome.secrets), bytes(outcome.result))
+
+    if outcome.state is JobState.FAILED:
+        report = replace(report, error=f"the step {outcome.job_id} has failed: {outcome.error}")
+    return new_record(job.id, report)

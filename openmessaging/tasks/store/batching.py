@@ -1,0 +1,71 @@
+"""Lets the jobs that start or end at the same time share one call to the store."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import Generic, TypeVar
+
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.system.loops import settle
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+_MAX_BYTES = 1 << 20
+"""A batch takes no further item that would make it larger than this."""
+
+
+class Batcher(Generic[T, R]):
+    """Makes one call at a time, with all the items that have come meanwhile.
+
+    `call` returns a result for each item. If it raises an error that is no outage, it must have changed nothing.
+    """
+
+    def __init__(self, call: Callable[[list[T]], Awaitable[list[R]]]) -> None:
+        self._call = call
+        self._queued: deque[tuple[T, int, asyncio.Future[R]]] = deque()
+        self._sender: asyncio.Task[None] | None = None
+
+    def submit(self, item: T, size: int) -> Awaitable[R]:
+        """Queue an item of about `size` bytes, and return its future result."""
+        loop = asyncio.get_running_loop()
+        future = loop.create_future()
+        self._queued.append((item, size, future))
+
+        if self._sender is None or self._sender.done():
+            self._sender = loop.create_task(self._send_all())
+        return future
+
+    async def _send_all(self) -> None:
+        while self._queued:
+            await self._send(self._next_batch())
+
+    def _next_batch(self) -> dict[asyncio.Future[R], T]:
+        batch: dict[asyncio.Future[R], T] = {}
+        total = 0
+        while self._queued:
+            item, size, future = self._queued[0]
+            total += size
+            if batch and total > _MAX_BYTES:
+                break
+
+            batch[future] = item
+            self._queued.popleft()
+        return batch
+
+    async def _send(self, batch: dict[asyncio.Future[R], T]) -> None:
+        try:
+            results = await self._call(list(batch.values()))
+        except Exception as failure:
+            concerns_all = isinstance(failure, OMSRuntimeException) and (failure.retryable or failure.indefinite)
+            for future, item in batch.items():
+                if concerns_all or len(batch) == 1:
+                    settle(future, None, failure)
+                else:  # One item may be to blame.
+                    await self._send({future: item})
+            return
+
+        for future, result in zip(batch, results, strict=True):
+            settle(future, result, None)

@@ -1,0 +1,302 @@
+"""The job store of our own broker, which has an index of jobs and checks each change. See `broker/jobs/`."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from functools import cache, cached_property, partial, wraps
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+from msgspec.structs import replace
+
+from openmessaging.model.errors import Code, OMSDestinationException, OMSRuntimeException, error
+from openmessaging.model.jobs.operations import LARGEST_PAGE, LONGEST_WAIT, FinishedJob, JobConditions, JobOperations
+from openmessaging.model.jobs.records import NOTES, subject_of, unique_lock_key
+from openmessaging.model.jobs.types import (
+    ENDED,
+    ClaimStatus,
+    JobClaim,
+    JobCount,
+    JobHeartbeat,
+    JobOutcome,
+    JobPage,
+    JobRecord,
+    JobRow,
+    JobState,
+)
+from openmessaging.model.message import Message, body_too_large, partition_of_key
+from openmessaging.model.spi import Driver
+from openmessaging.runtime.direct import call_direct, send_direct
+from openmessaging.runtime.positions import messages_of
+from openmessaging.runtime.sending import send_in_order
+from openmessaging.tasks.store.base import QueueJobStore, dead_letter_traceback
+from openmessaging.tasks.store.batching import Batcher
+from openmessaging.tasks.store.changes import Changes, CompletedGroup
+from openmessaging.tasks.store.groups import GroupReader
+from openmessaging.tasks.store.interface import JobFilter, JobQueue, JobStore
+from openmessaging.tasks.store.queues import stem_of
+
+if TYPE_CHECKING:
+    from openmessaging.runtime.aio.access_point import AccessPoint
+    from openmessaging.runtime.aio.consuming.message import ReceivedMessage
+    from openmessaging.runtime.aio.producing.producer import Producer
+
+F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
+
+_ASK_AGAIN = 10.0
+"""Seconds after which a broker that lacked the operations is asked again. It may have been upgraded meanwhile."""
+_REMEMBERED_GROUPS = 256
+
+
+def open_store(access_point: AccessPoint, driver: Driver, producer: Producer) -> JobStore:
+    """Return the job store for a driver."""
+    if access_point.is_own and hasattr(driver, "finish_jobs"):
+        return BrokerJobStore(access_point, driver, producer)
+    return _emulated_store(access_point, driver, producer)
+
+
+def _emulated_store(access_point: AccessPoint, driver: Driver, producer: Producer) -> JobStore:
+    from openmessaging.tasks.store.emulated.store import EmulatedJobStore  # Our own broker needs none of it.
+
+    return EmulatedJobStore(access_point, driver, producer)
+
+
+def _emulated_on_old_brokers(method: F) -> F:
+    """Make a method fall back to the emulation on a broker before 0.5.0, which stores jobs in the same way.
+
+    That cannot be decided once, because the owner of a directory and the leader of a cluster change during an upgrade.
+    """
+
+    @wraps(method)
+    async def call(store: BrokerJobStore, *arguments: Any) -> Any:
+        if time.monotonic() >= store._emulate_until:
+            try:
+                return await method(store, *arguments)
+            except OMSRuntimeException as failure:
+                if failure.field != "operation":
+                    raise
+                store._emulate_until = time.monotonic() + _ASK_AGAIN
+
+        return await getattr(store._emulation, method.__name__)(*arguments)
+
+    return cast(F, call)
+
+
+class BrokerJobStore(QueueJobStore):
+    """A `JobStore` on a directory, in memory, on `oms serve` or in a cluster."""
+
+    def __init__(self, access_point: AccessPoint, driver: Driver, producer: Producer) -> None:
+        super().__init__(access_point, driver, producer)
+        self._broker = cast(JobOperations, driver)
+        self._emulate_until = 0.0
+
+        self._heartbeats = cache(partial(self._batcher, self._broker.heartbeat_jobs))
+        self._outcomes = cache(partial(self._batcher, self._broker.finish_jobs))
+        self._groups = cache(lambda queue: GroupReader(partial(self._read_note, queue)))
+        self._group_entries: dict[tuple[JobQueue, str], dict[str, int]] = {}
+        self._reading_entries = asyncio.Lock()
+
+    @cached_property
+    def _emulation(self) -> JobStore:
+        return _emulated_store(self._access_point, self._driver, self._producer)
+
+    # ---- sending -----------------------------------------------------------------------------------------------------
+
+    @_emulated_on_old_brokers
+    async def enqueue(self, queue: JobQueue, changes: Changes, conditions: JobConditions) -> str | None:
+        """See `JobStore.enqueue`. Without conditions this is a send, since the broker indexes whatever is sent."""
+        if not conditions.unique_key and not conditions.ids:
+            await send_in_order(self._producer, self._driver.capabilities, await self.messages(queue, changes))
+            return None
+
+        for name in conditions.queues:
+            await self.prepare(queue.beside(name))
+        if conditions.unique_key:
+            lock = unique_lock_key(conditions.unique_key, changes.jobs[0].id or "")
+            changes = replace(changes, locks=[(queue.name, lock)])
+
+        messages = await self.messages(queue, changes)
+        # Interceptors would see a duplicate as a failed send, so they are spared it where possible.
+        may_be_duplicate = conditions.unique_key and self._producer._interceptors
+        if may_be_duplicate and (
+            holder := await self._broker.enqueue_jobs(queue.name, queue.group_name, [], conditions)
+        ):
+            return holder
+
+        with await self._producer._pack(messages) as packed:
+            holder = await self._broker.enqueue_jobs(queue.name, queue.group_name, packed.batches, conditions)
+            if holder is not None:
+                packed.refuse(error(Code.DESTINATION_ALREADY_EXISTS, f"the job {holder} has the same unique key"))
+        return holder
+
+    def enqueue_directly(self, queue: JobQueue, changes: Changes) -> bool:
+        """See `JobStore.enqueue_directly`."""
+        if self._unchecked_queues(queue, changes):
+            return False
+        return send_direct(self._producer, self._messages(queue, changes))
+
+    # ---- working -----------------------------------------------------------------------------------------------------
+
+    @_emulated_on_old_brokers
+    async def _heartbeat(self, queue: JobQueue, heartbeat: JobHeartbeat) -> ClaimStatus:
+        size = len(heartbeat.call) + len(heartbeat.progress.data)
+        return await self._heartbeats(queue).submit(heartbeat, size)
+
+    @_emulated_on_old_brokers
+    async def _finish(
+        self, queue: JobQueue, message: ReceivedMessage, claim: JobClaim, outcome: JobOutcome, following: list[Message]
+    ) -> ClaimStatus:
+        size = len(outcome.result.data)
+        if size > self._producer._max_body:
+            raise body_too_large(size, self._producer._max_body)
+
+        finished = FinishedJob(claim, outcome)
+        if outcome.state is JobState.FAILED:
+            finished = replace(finished, reason=(outcome.error or "") + dead_letter_traceback(message, outcome))
+            size += len(message.data)
+
+        if following:
+            status = await self._finish_with(queue, finished, size, following)
+        else:
+            status = await self._outcomes(queue).submit(finished, size)
+
+        message.lease.settled((message.leased_offset,))
+        return status
+
+    async def _finish_with(
+        self, queue: JobQueue, finished: FinishedJob, size: int, following: list[Message]
+    ) -> ClaimStatus:
+        with await self._producer._pack(following) as packed:
+            size += sum(outgoing.batch.size for outgoing in packed.batches)
+            status = await self._outcomes(queue).submit(replace(finished, batches=packed.batches), size)
+            if status is ClaimStatus.LOST:
+                packed.refuse(error(Code.BAD_PARAMETER, "the job's lease has ended", field="receipt"))
+        return status
+
+    def _batcher(
+        self, operation: Callable[..., Awaitable[list[ClaimStatus]]], queue: JobQueue
+    ) -> Batcher[Any, ClaimStatus]:
+        async def call(items: list[Any]) -> list[ClaimStatus]:
+            try:
+                return await operation(queue.name, queue.group, items)
+            except OMSDestinationException:
+                if not queue.retention:
+                    raise
+
+            await self.prepare(queue, update=True)  # Someone may have deleted the queue of states.
+            return await operation(queue.name, queue.group, items)
+
+        return Batcher(call)
+
+    @_emulated_on_old_brokers
+    async def completed_group(self, queue: JobQueue, key: str) -> CompletedGroup | None:
+        """See `JobStore.completed_group`."""
+        async with self._reading_entries:
+            entries = await self._entries_of(queue, subject_of(key))
+
+        group = await self._groups(queue).completed_by(key, entries)
+        if group is None:
+            return None
+
+        job = await self._broker.get_job(queue.name, queue.group, group.id)
+        return replace(group, is_cancelled=job.state is JobState.CANCELLED)
+
+    async def _entries_of(self, queue: JobQueue, subject: str) -> dict[str, int]:
+        """Return the offsets of a group's entries by key. Only those that are new since the last call are fetched."""
+        if len(self._group_entries) >= _REMEMBERED_GROUPS:
+            self._group_entries.clear()
+
+        entries = self._group_entries.setdefault((queue, subject), {})
+        while True:
+            newest = next(reversed(entries.values()), -1)
+            page = await self._broker.list_job_notes(queue.name, queue.group_name, subject, newest)
+            entries.update(page.offsets)
+            if len(entries) == page.total:
+                return entries
+
+            some_were_removed = len(entries) > page.total or not page.offsets
+            if some_were_removed:
+                entries = self._group_entries[queue, subject] = {}
+
+    async def _read_note(self, queue: JobQueue, key: str, offset: int) -> bytes | None:
+        notes = stem_of(queue) + NOTES
+        if notes not in self._note_partitions:
+            await self._check_notes(queue)
+
+        partitions, _ = self._note_partitions[notes]
+        partition = partition_of_key(subject_of(key), partitions)
+        for note in messages_of(await self._driver.read(notes, partition, offset, 1)):
+            if note.offset == offset:
+                return note.data
+        return None
+
+    # ---- asking ------------------------------------------------------------------------------------------------------
+
+    @_emulated_on_old_brokers
+    async def get(self, queues: Sequence[JobQueue], job_id: str, wait: float = 0.0) -> dict[JobQueue, JobRecord]:
+        """See `JobStore.get`."""
+        found = {}
+        for queue in queues:
+            await self.prepare(queue)
+            job = await self._wait_for(queue, job_id, wait)
+            if job.state is not JobState.UNKNOWN or job.moved_to:
+                found[queue] = job
+        return found
+
+    async def _wait_for(self, queue: JobQueue, job_id: str, wait: float) -> JobRecord:
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + wait
+        while True:
+            job = await self._broker.get_job(queue.name, queue.group, job_id, min(wait, LONGEST_WAIT))
+            wait = deadline - loop.time()
+            if job.state in ENDED or job.state is JobState.UNKNOWN or wait <= 0:
+                return job
+
+    def get_directly(self, queue: JobQueue, job_id: str, wait: float) -> JobRecord | None:
+        """See `JobStore.get_directly`."""
+        if queue not in self._prepared or time.monotonic() < self._emulate_until:
+            return None
+
+        wait = min(wait, LONGEST_WAIT)
+        try:
+            job = call_direct(self._access_point, "get_job", queue.name, queue.group, job_id, wait, wait=wait)
+        except OMSRuntimeException as failure:
+            if failure.field == "operation":
+                return None
+            raise
+        return job if isinstance(job, JobRecord) else None
+
+    @_emulated_on_old_brokers
+    async def page(self, queue: JobQueue, wanted: JobFilter) -> JobPage:
+        """See `JobStore.page`."""
+        jobs: list[JobRow] = []
+        before = wanted.before
+        while True:
+            limit = min(wanted.limit - len(jobs), LARGEST_PAGE)
+            page = await self._broker.list_jobs(queue.name, queue.group, wanted.state, wanted.task, limit, before)
+            jobs += page.jobs
+            if not page.more or not page.jobs or len(jobs) >= wanted.limit:
+                return JobPage(jobs, page.more)
+
+            before = jobs[-1].cursor
+
+    @_emulated_on_old_brokers
+    async def count(self, queue: JobQueue) -> list[JobCount]:
+        """See `JobStore.count`."""
+        return await self._broker.count_jobs(queue.name, queue.group)
+
+    @_emulated_on_old_brokers
+    async def cancel(self, queue: JobQueue, job_id: str) -> bool:
+        """See `JobStore.cancel`."""
+        return await self._broker.revoke_job(queue.name, queue.group_name, job_id)
+
+    @_emulated_on_old_brokers
+    async def retry(self, queue: JobQueue, job_id: str) -> bool:
+        """See `JobStore.retry`."""
+        return await self._broker.retry_job(queue.name, queue.group_name, job_id)
+
+    @_emulated_on_old_brokers
+    async def delete(self, queue: JobQueue, job_id: str) -> None:
+        """See `JobStore.delete`."""
+        await self._broker.delete_job(queue.name, queue.group_name, job_id)

@@ -1,0 +1,96 @@
+"""`Changes`: what is stored together when jobs are enqueued, or when one has ended. Queues have their full names."""
+
+from __future__ import annotations
+
+import msgspec
+
+from openmessaging.model.jobs.call import SecretPaths, Steps, TaskCall
+from openmessaging.model.jobs.types import JobState
+
+
+class StepOutcome(msgspec.Struct, frozen=True, omit_defaults=True):
+    """How a step has ended."""
+
+    state: JobState
+    result: msgspec.Raw = msgspec.Raw(b"null")
+    job_id: str = ""
+    """The job that has failed or was cancelled."""
+    error: str = ""
+    secrets: SecretPaths = []
+    """Where the result has secrets."""
+
+
+class GroupPlan(msgspec.Struct, frozen=True):
+    """A group of steps that has begun: the number of its members, and the steps that follow it."""
+
+    members: int
+    then: Steps
+
+
+class NewJob(msgspec.Struct, frozen=True):
+    """A job that joins its queue."""
+
+    queue: str
+    id: str | None
+    """None for a message that is no job of its own."""
+    task: str
+    call: TaskCall
+    priority: int | None = None
+    delay_ms: int | None = None
+
+
+class PendingJob(msgspec.Struct, frozen=True):
+    """A job that can be seen and cancelled while it waits for its time or for an earlier step."""
+
+    queue: str
+    id: str
+    task: str
+    call: TaskCall
+
+
+class EndedJob(msgspec.Struct, frozen=True):
+    """A job that ends without running: a group, or a step after one that has failed."""
+
+    queue: str
+    id: str
+    task: str
+    outcome: StepOutcome
+    keep: float
+    """Seconds for which it is kept."""
+
+
+class GroupEntry(msgspec.Struct, frozen=True):
+    """The plan of a group, or the outcome of one of its members."""
+
+    queue: str
+    key: str
+    value: GroupPlan | StepOutcome
+
+
+class Changes(msgspec.Struct):
+    """Changes to jobs, which a store makes atomically if its system can."""
+
+    jobs: list[NewJob] = []
+    pending: list[PendingJob] = []
+    ended: list[EndedJob] = []
+    group_entries: list[GroupEntry] = []
+    locks: list[tuple[str, str]] = []
+    """The queues and keys of the unique locks that jobs take back, after a redrive or a move."""
+    freed: list[tuple[str, str]] = []
+    """The queues and keys of the unique locks, pending jobs and group entries to remove."""
+
+    def __bool__(self) -> bool:
+        return any(msgspec.structs.astuple(self))
+
+
+class CompletedGroup(msgspec.Struct, frozen=True):
+    """A group whose members have all ended."""
+
+    id: str
+    keys: list[str]
+    """Those of its entries."""
+    plan: GroupPlan | None = None
+    """None if the group has ended before, and a member has run again since."""
+    outcomes: list[StepOutcome] = []
+    """Those of its members, in their order."""
+    is_cancelled: bool = False

@@ -1,0 +1,50 @@
+"""Retries or deletes one failed job."""
+
+from __future__ import annotations
+
+from openmessaging.model import dead_letter
+from openmessaging.model.errors import Code, error
+from openmessaging.model.jobs.call import job_id_of, redrives_of
+from openmessaging.model.message import Message
+from openmessaging.model.spi import Driver
+from openmessaging.runtime.aio.admin.dead_letters import MAX_LETTER_BYTES, MAX_LETTERS, Redrive
+from openmessaging.runtime.aio.admin.resending import GROUP, HeldLetters
+from openmessaging.tasks.store.emulated.lookup import JobLookup
+
+_ANY_NUMBER = 1_000_000
+"""The usual limit of redrives stops loops. Whoever retries a single job has looked at it."""
+
+
+async def retry(driver: Driver, jobs: JobLookup, job_id: str) -> bool:
+    """Send a job's dead letter back, and return whether it has one. Raises as `ResourceManager.redrive`, and 1403."""
+    if await jobs.dead_letter_queue(job_id) is None:
+        return False
+
+    def is_its_letter(letter: Message) -> bool:
+        # A letter returns to the queue that it names, on which the sender of a forged one may have no rights.
+        origin = letter.properties.get(f"{dead_letter.PREFIX}queue", jobs.queue)
+        return job_id_of(letter) == job_id and origin == jobs.queue
+
+    redrive = Redrive(driver, None, is_its_letter, None, 1, _ANY_NUMBER)
+    report = await redrive.run(jobs.queue, jobs.group, None)
+    for each in report.refused:
+        text = f"the job {job_id} stays a dead letter: {each.reason}"
+        raise error(Code.FORBIDDEN, text, next_step=f"Check that this account may send to {jobs.queue}")
+    return report.redriven > 0
+
+
+async def delete(driver: Driver, jobs: JobLookup, job_id: str) -> None:
+    """Make a failed job unknown, and take its dead letter away from every later redrive."""
+    queue = await jobs.dead_letter_queue(job_id)
+    if queue is None:
+        await jobs.forget(job_id, 0)
+        return
+    async with HeldLetters(driver, queue, MAX_LETTERS, MAX_LETTER_BYTES) as held:
+        own = [each for each in held.letters if job_id_of(each.message) == job_id]
+        if not own and len(held.letters) < (await driver.describe_group(queue, GROUP)).lag:
+            step = "Try again when no redrive runs. If there are very many, redrive or purge them"
+            raise error(
+                Code.STORAGE_SERVICE_BUSY, f"some dead letters of {jobs.queue} are out of reach", next_step=step
+            )
+        await jobs.forget(job_id, max((redrives_of(each.message) for each in own), default=0))
+        held.drop(own)

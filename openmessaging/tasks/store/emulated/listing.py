@@ -1,0 +1,331 @@
+"""Lists the newest jobs.
+
+A lookup indexes all that is kept. A list reads only the ends of a group's four queues, so its cost has a bound. It
+leaves out a job whose state cannot be told from what was read, and says so.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from itertools import groupby
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from openmessaging.model import dead_letter
+from openmessaging.model.errors import OMSDestinationException, OMSUnsupportException
+from openmessaging.model.jobs.call import JOIN, job_id_of, read_call, redrives_of, stored_ms, task_name_of
+from openmessaging.model.jobs.records import (
+    STATES,
+    RecordedState,
+    Report,
+    apply_report,
+    current_state,
+    report_of,
+    waiting_key,
+)
+from openmessaging.model.jobs.types import (
+    ENDED,
+    EXPIRED,
+    LISTED_PROGRESS_BYTES,
+    LOST,
+    EncodedValue,
+    JobPage,
+    JobRow,
+    JobState,
+)
+from openmessaging.model.message import Message
+from openmessaging.model.spi import Capability, Driver, GroupInfo
+from openmessaging.runtime.aio.admin import dead_letters
+from openmessaging.runtime.clock import now_ms
+from openmessaging.tasks.store.emulated.lookup import JobLookup
+from openmessaging.tasks.store.emulated.tail import BYTES_PER_MESSAGE, Tail
+from openmessaging.tasks.store.interface import JobFilter
+
+_FIRST_SCAN = 500
+_BEFORE_ID, _, _AFTER_ID = waiting_key("\0").partition("\0")
+
+
+class _Record(msgspec.Struct, frozen=True, gc=False):
+    id: str
+    entry: RecordedState
+    report: Report
+    progress: bytes
+
+
+class _Copy(msgspec.Struct, frozen=True, gc=False):
+    """A job's message, dead letter or note."""
+
+    id: str
+    task: str | None
+    stored_ms: int
+    partition: int
+    offset: int
+    redrives: int
+    has_key: bool
+    due_ms: int
+    attempt: int
+    error: str
+
+
+class Scan:
+    """One look at the jobs of a group. Its rules are those of `JobLookup.find`."""
+
+    def __init__(self, driver: Driver, jobs: JobLookup, wanted: JobFilter) -> None:
+        self._driver = driver
+        self._jobs = jobs
+        self._wanted = wanted
+        self._state = wanted.state
+        self._now_ms = now_ms()
+        self._left: set[tuple[int, int]] | None = None
+        """The places of the dead letters that were not sent back, if the group that does so was asked."""
+        self._is_unsure = False
+
+    async def run(self) -> JobPage:
+        """Read ever more of the queues' ends, until the page is full or the filter's `scan` is used up."""
+        limit = self._wanted.limit
+        most = self._wanted.scan
+        await self._open()
+        delayed = await self._delayed(most if self._wanted.before else min(most, limit + 1))
+
+        budget = min(most, _FIRST_SCAN)
+        while True:
+            for tail in (self._notes, self._backlog, self._letters, self._states):
+                await tail.extend(budget)
+            self._is_unsure = False
+            await self._ask_for_letters(most)
+            known = dict(delayed)
+            for count, job in enumerate(self._known(), 1):
+                known[job.id] = job
+                if not count % _FIRST_SCAN:  # this may be the event loop of a broker
+                    await asyncio.sleep(0)
+
+            rows = [job for job in _newest_first(known.values()) if self._is_wanted(job)]
+            horizon_ms = max(each.horizon_ms for each in self._sources())
+            is_whole = not horizon_ms and not self._is_unsure
+            is_full = len(rows) >= limit and rows[limit - 1].since_ms >= horizon_ms
+            if is_whole or is_full or budget >= most:
+                return JobPage(rows[:limit], not is_whole or len(rows) > limit)
+            budget = min(most, 7 * budget)
+
+    def _is_wanted(self, job: JobRow) -> bool:
+        wanted = self._wanted
+        if wanted.before and job.cursor >= wanted.before:
+            return False
+        return wanted.state in (None, job.state) and wanted.task in (None, job.task)
+
+    def _sources(self) -> Sequence[Tail[Any]]:
+        """Where jobs of the wanted state are found."""
+        if self._state is JobState.WAITING:
+            return self._notes, self._backlog
+        if self._state is JobState.FAILED:
+            return self._letters, self._states
+        return (self._states,) if self._state else (self._notes, self._backlog, self._letters, self._states)
+
+    async def _open(self) -> None:
+        # In the order in which a job passes through the queues, so that one which moves meanwhile is not missed.
+        driver, jobs = self._driver, self._jobs
+        group = self._group = await self._describe_group(jobs.queue, jobs.group)
+        self._floors = await jobs.committed_offsets()
+        notes, queue = await jobs.describe(jobs.notes.queue), await jobs.describe(jobs.queue)
+        name = group.dead_letter_queue if group else dead_letter.queue_of(jobs.queue, jobs.group)
+        letters, states = await jobs.describe(name), await jobs.describe(jobs.stem + STATES)
+        self._redriving = letters and await self._describe_group(name, dead_letters.GROUP)
+        self._has_notes, self._not_due = notes is not None, queue.delayed if queue else 0
+        age = states.config.get("retention_age") if states else None
+        since_ms = self._now_ms - int(age * 1000) if age else 0
+        if group and self._state and self._state not in ENDED and (group.oldest_ms or not group.lag):
+            # No record of a job is older than its message, but for the difference of the clocks.
+            since_ms = max(since_ms, (group.oldest_ms or self._now_ms) - int(group.config.invisible_time * 1000))
+        is_final = self._state is JobState.FAILED and not self._redriving
+        if is_final or self._state in (JobState.DONE, JobState.RUNNING, JobState.RETRYING):
+            notes = queue = None
+        self._notes = Tail(driver, notes, _note)
+        self._backlog = Tail(driver, queue, self._unexpired, 0, self._floors)
+        self._letters = Tail(driver, letters, _copy, since_ms)
+        self._states = Tail(driver, states, _record, since_ms)
+        if states is not None:
+            await jobs.cancellations.refresh()
+
+    async def _describe_group(self, queue: str, group: str) -> GroupInfo | None:
+        try:
+            return await self._driver.describe_group(queue, group)
+        except (OMSDestinationException, OMSUnsupportException):
+            return None
+
+    async def _delayed(self, most: int) -> dict[str, JobRow]:
+        """The delayed jobs of a listener, which have no notes."""
+        if self._has_notes or not self._not_due or Capability.RECALL not in self._driver.capabilities:
+            return {}
+        found = await self._driver.list_delayed(self._jobs.queue, most)
+        return {e.message_id: self._waiting(e.message_id, None, self._now_ms, e.due_ms) for e in found}
+
+    async def _ask_for_letters(self, most: int) -> None:
+        """Learn which dead letters are left, if one may have been sent back or deleted in a part that was not read."""
+        horizon_ms = max(self._states.horizon_ms, self._backlog.horizon_ms)
+        if not self._redriving or self._left is not None or self._state not in (None, JobState.FAILED):
+            return
+        if any(each.stored_ms <= horizon_ms for each in self._letters.items):
+            jobs = self._jobs
+            left = await dead_letters.letters(self._driver, jobs.queue, jobs.group, most, most * BYTES_PER_MESSAGE)
+            self._left = {(each.partition or 0, each.offset or 0) for each in left}
+
+    def _known(self) -> Iterator[JobRow]:
+        records: defaultdict[str, list[_Record]] = defaultdict(list)
+        self._begun: dict[int, int] = {}
+        """By partition, the highest offset whose first attempt was seen to begin."""
+        for each in reversed(self._states.items):
+            records[each.id].append(each)
+            if (report := each.report).worker and report.attempt == 1:
+                self._begun[report.partition] = max(report.offset or 0, self._begun.get(report.partition, 0))
+        notes, queued, letters = (_by_id(tail.items) for tail in (self._notes, self._backlog, self._letters))
+        for job_id in reversed({**notes, **queued, **letters, **records}):
+            note, message, letter = notes.get(job_id), queued.get(job_id), letters.get(job_id)
+            job = self._job(records.get(job_id, ()), note, message, letter)
+            if job is not None:
+                copy = message or letter or note
+                yield job if job.task or copy is None else replace(job, task=copy.task)
+
+    def _job(
+        self, records: Sequence[_Record], note: _Copy | None, message: _Copy | None, letter: _Copy | None
+    ) -> JobRow | None:
+        """A job by the latest of its traces."""
+        entry = None
+        for each in records:
+            entry = current_state(entry, each.entry)
+        last = next((each for each in records if entry and each.entry.offset == entry.offset), None)
+        if not (entry and (entry.cancelling or entry.state in (JobState.DONE, JobState.CANCELLED))):
+            recorded = entry.redrives if entry else -1
+            if message and message.redrives > max(recorded, letter.redrives if letter else -1):
+                return self._queued(message)
+            if letter and letter.redrives >= recorded:
+                return self._dead(letter, last, records)
+        if entry and last:
+            return self._recorded(entry, last, records)
+        return None if note is None else self._noted(note)
+
+    def _recorded(self, entry: RecordedState, last: _Record, records: Sequence[_Record]) -> JobRow | None:
+        report, lapsed, began = last.report, entry.has_lapsed(self._now_ms), _beginning(records)
+        task = next((each.report.task for each in records if each.report.task), None)
+        job = JobRow(last.id, entry.state, task, entry.stored_ms, entry.attempt, began and began.report.worker)
+        if entry.cancelling and lapsed:
+            return replace(job, state=JobState.CANCELLED)
+        floor = self._floors[report.partition] if report.partition < len(self._floors) else 0
+        if entry.state is JobState.FAILED and report.exception and self._has_notes and (report.offset or 0) >= floor:
+            if entry.stored_ms <= self._letters.horizon_ms:
+                self._is_unsure = True
+                return None
+            job = replace(job, state=JobState.RETRYING)  # without a dead letter, its worker had lost the lease
+        if entry.state in ENDED:
+            return None if lapsed else replace(job, error=report.error)
+        if entry.state is JobState.RUNNING and not lapsed:
+            if last.progress:
+                job = replace(job, progress=EncodedValue(report.body, last.progress))
+            return replace(job, since_ms=(began or records[0]).entry.stored_ms)
+        why = LOST if entry.state is JobState.RUNNING else report.error
+        if report.offset is not None and report.offset < floor:
+            expired = 0 < report.expires_ms <= self._now_ms
+            return replace(job, state=JobState.FAILED, error=EXPIRED) if expired else None
+        return replace(job, state=JobState.RETRYING if entry.state is JobState.RUNNING else entry.state, error=why)
+
+    def _dead(self, letter: _Copy, last: _Record | None, records: Sequence[_Record]) -> JobRow | None:
+        keep = last.report.lasts if last and last.report.state is not JobState.RUNNING else 0
+        if keep and letter.stored_ms + keep * 1000 <= self._now_ms:
+            return None
+        is_old = letter.stored_ms <= max(self._states.horizon_ms, self._backlog.horizon_ms)
+        if is_old and self._left is not None and (letter.partition, letter.offset) not in self._left:
+            return None
+        task, began = last.report.task if last else None, _beginning(records)
+        job = JobRow(letter.id, JobState.FAILED, task, letter.stored_ms, letter.attempt)
+        return replace(job, worker=began.report.worker if began else None, error=letter.error)
+
+    def _queued(self, message: _Copy) -> JobRow | None:
+        """A job without a record in what was read. Unless that reaches back to its message, it may have run."""
+        if message.stored_ms <= self._states.horizon_ms and (group := self._group):
+            if message.partition in self._begun:
+                in_order = group.config.order == "none" or not message.has_key
+                waits = in_order and message.offset > self._begun[message.partition]
+            else:
+                waits = not group.retrying and not group.in_flight
+            if not waits:
+                self._is_unsure = True
+                return None
+        return self._waiting(message.id, message.task, message.stored_ms, message.due_ms)
+
+    def _noted(self, note: _Copy) -> JobRow | None:
+        if note.task is None or not self._jobs.note_holds(note.due_ms, self._not_due):
+            return None
+        # A note stays until its job ends. A running job has a recent record, but one between two attempts need not.
+        may_have_begun = note.due_ms <= self._now_ms and note.stored_ms <= self._states.horizon_ms
+        if may_have_begun and self._group and self._group.retrying:
+            self._is_unsure = True
+            return None
+        return self._waiting(note.id, note.task, note.stored_ms, note.due_ms)
+
+    def _waiting(self, job_id: str, task: str | None, since_ms: int, due_ms: int) -> JobRow:
+        state = JobState.CANCELLED if job_id in self._jobs.cancellations.ids else JobState.WAITING
+        return replace(JobRow(job_id, state, task, since_ms), due_ms=due_ms or None)
+
+    def _unexpired(self, message: Message) -> _Copy | None:
+        expires_ms = message.get_header("expireTime")
+        return None if expires_ms and stored_ms(message) <= expires_ms <= self._now_ms else _copy(message)
+
+
+def _newest_first(jobs: Iterable[JobRow]) -> list[JobRow]:
+    """Sort jobs, and give them cursors. Those of one millisecond keep their order."""
+    rows = []
+    for since_ms, equals in groupby(sorted(jobs, key=lambda job: -job.since_ms), key=lambda job: job.since_ms):
+        # They are numbered from the newest, because a longer scan may find older ones.
+        for number, job in enumerate(equals):
+            rows.append(replace(job, cursor=f"{since_ms:012x}{0xFFFFFF - number:06x}{job.id}"))
+    return rows
+
+
+def _by_id(copies: Sequence[_Copy]) -> dict[str, _Copy]:
+    """The latest of each job."""
+    return {each.id: each for each in sorted(copies, key=lambda each: (each.redrives, each.offset))}
+
+
+def _beginning(records: Sequence[_Record]) -> _Record | None:
+    return next((each for each in reversed(records) if each.report.worker), None)
+
+
+def _record(message: Message) -> _Record | None:
+    report = report_of(message.record)
+    if report is None or message.key is None:
+        return None
+    has_progress = report.state is JobState.RUNNING and report.body and len(message.data) <= LISTED_PROGRESS_BYTES
+    entry = apply_report(None, report, message.offset or 0, stored_ms(message))
+    return _Record(message.key, entry, report, message.data if has_progress else b"")
+
+
+def _copy(message: Message, job_id: str = "") -> _Copy | None:
+    task, properties, due_ms = task_name_of(message), message.record.properties or {}, 0
+    if task == JOIN:
+        return None
+    if task is not None and b'"due_ms"' in message.data:
+        with suppress(ValueError, RecursionError):  # a worker will make it a dead letter
+            due_ms = read_call(message.data).due_ms
+    count = properties.get(f"{dead_letter.PREFIX}delivery-count")
+    return _Copy(
+        job_id or job_id_of(message),
+        task,
+        stored_ms(message),
+        message.partition or 0,
+        message.offset or 0,
+        redrives_of(message),
+        message.key is not None,
+        due_ms if 0 < due_ms < 1 << 47 else 0,
+        count if isinstance(count, int) else 0,
+        str(properties.get(f"{dead_letter.PREFIX}reason", "")),
+    )
+
+
+def _note(message: Message) -> _Copy | None:
+    """The note of a job that waits. One without a task is a deletion."""
+    job_id = (message.key or "").removeprefix(_BEFORE_ID).removesuffix(_AFTER_ID)
+    return _copy(message, job_id) if waiting_key(job_id) == message.key else None

@@ -1,0 +1,100 @@
+"""Locks on unique keys and chosen ids, made of notes.
+
+A sender writes its lock and reads it back. The oldest lock whose job has not ended holds a unique key. So the job's
+state frees the key, whatever has ended the job, and no lock can be left behind.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import msgspec
+
+from openmessaging.model.errors import Code, error
+from openmessaging.model.jobs.call import stored_ms
+from openmessaging.model.jobs.records import LOCK_SECONDS, subject_of
+from openmessaging.model.jobs.types import JobState
+from openmessaging.runtime.clock import now_ms
+from openmessaging.system.attempts import Attempts, no_jitter
+from openmessaging.tasks.store.emulated.lookup import JobLookup, state_of
+
+_LIVE = (JobState.WAITING, JobState.RUNNING, JobState.RETRYING)
+
+
+async def take_unique_lock(lookup: JobLookup, lock: str) -> str | None:
+    """Take the lock with this key. Returns None, or else the id of the job that holds an earlier one."""
+    locks = list(await lookup.notes.of(subject_of(lock)))
+    if holder := await _first_holder(lookup, locks):
+        return holder
+
+    locks = list(await lookup.notes.put(lock))
+    if holder := await _first_holder(lookup, locks[: locks.index(lock)]):
+        await lookup.notes.delete(lock)
+    return holder
+
+
+async def _first_holder(lookup: JobLookup, locks: list[str]) -> str | None:
+    for lock in locks:
+        job_id = lock.rpartition("/")[2]
+        if await _holds(lookup, lock, job_id):
+            return job_id
+    return None
+
+
+async def _holds(lookup: JobLookup, lock: str, job_id: str) -> bool:
+    """Whether a job holds its lock. A stale lock is deleted, and the job of a fresh one is waited for."""
+    polls = _polls()
+    while (note := await lookup.notes.get(lock)) is not None:
+        is_cancelled = await lookup.cancellations.has(job_id)  # This comes first, since the job's end deletes it.
+        state = await state_of(lookup, job_id)
+
+        if state in _LIVE and not is_cancelled:
+            message_id = msgspec.json.decode(note.data).get("message_id")
+            is_delayed = state is JobState.WAITING and message_id
+            if not is_delayed or not await lookup.was_purged(job_id, message_id):
+                return True
+
+        is_fresh = now_ms() - stored_ms(note) <= LOCK_SECONDS * 1000
+        may_yet_come = state is JobState.UNKNOWN and is_fresh
+        if not may_yet_come or not await polls.pause():
+            await lookup.notes.delete(lock)
+            break
+    return False
+
+
+@asynccontextmanager
+async def id_lock(lookup: JobLookup, job_id: str) -> AsyncIterator[None]:
+    """Wait for the senders that have chosen the same id earlier, and let later ones wait."""
+    subject = f"id:{job_id}"
+    own = f"{subject}/{os.urandom(8).hex()}"
+    locks = list(await lookup.notes.put(own))
+    try:
+        for lock in locks[: locks.index(own)]:
+            polls = _polls()
+            while lock in await lookup.notes.of(subject):
+                if not await polls.pause():
+                    await lookup.notes.delete(lock)
+                    break
+        yield
+    finally:
+        await lookup.notes.delete(own)
+
+
+async def require_unused(lookup: JobLookup, job_id: str) -> None:
+    """Raise OMSDestinationException 1406 if a job has this id."""
+    state: str = await state_of(lookup, job_id)
+    if state is JobState.UNKNOWN and await lookup.has_record(job_id):  # The record would pass for the new job's.
+        state = "over, but still on record"
+
+    if state is not JobState.UNKNOWN:
+        step = "Choose another id. To send a job only while no such job waits or runs, use unique="
+        text = f"there is a job {job_id}, which is {state}"
+        raise error(Code.DESTINATION_ALREADY_EXISTS, text, next_step=step, field="job_id")
+
+    await lookup.forget_cancellation(job_id)  # It would be that of an earlier job which was purged.
+
+
+def _polls() -> Attempts:
+    return Attempts(LOCK_SECONDS, first=0.004, longest=0.25, draw=no_jitter)

@@ -1,0 +1,232 @@
+"""The job store of a system without an index of jobs."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from functools import cache
+from typing import TYPE_CHECKING
+
+import msgspec
+from msgspec.structs import replace
+
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMSUnsupportException
+from openmessaging.model.jobs.operations import JobConditions
+from openmessaging.model.jobs.records import heartbeat_record, outcome_record, subject_of, unique_lock_key
+from openmessaging.model.jobs.types import (
+    ENDED,
+    ClaimStatus,
+    JobClaim,
+    JobCount,
+    JobHeartbeat,
+    JobOutcome,
+    JobPage,
+    JobRecord,
+    JobState,
+)
+from openmessaging.model.message import Message
+from openmessaging.model.spi import Capability, Driver
+from openmessaging.runtime.sending import is_pending, send_and_ack, send_in_order
+from openmessaging.system.attempts import Attempts, no_jitter
+from openmessaging.tasks.store.base import QueueJobStore, dead_letter_traceback
+from openmessaging.tasks.store.changes import Changes, CompletedGroup
+from openmessaging.tasks.store.emulated import failed
+from openmessaging.tasks.store.emulated.listing import Scan
+from openmessaging.tasks.store.emulated.locks import id_lock, require_unused, take_unique_lock
+from openmessaging.tasks.store.emulated.lookup import JobLookup, locate, state_of
+from openmessaging.tasks.store.groups import GroupReader
+from openmessaging.tasks.store.interface import LEASE_SECONDS, SCAN, JobFilter, JobQueue
+
+if TYPE_CHECKING:
+    from openmessaging.runtime.aio.access_point import AccessPoint
+    from openmessaging.runtime.aio.consuming.message import ReceivedMessage
+    from openmessaging.runtime.aio.producing.producer import Producer
+
+
+class EmulatedJobStore(QueueJobStore):
+    """A `JobStore` that needs only sends, receives and reads. Changes are as atomic as the system allows."""
+
+    def __init__(self, access_point: AccessPoint, driver: Driver, producer: Producer) -> None:
+        super().__init__(access_point, driver, producer)
+        self._lookups: dict[tuple[str, str | None], JobLookup] = {}
+        self._groups = cache(lambda lookup: GroupReader(lookup.notes.body))
+
+    async def _lookup(self, queue: JobQueue) -> JobLookup:
+        await self.prepare(queue)
+
+        key = (queue.name, queue.group)
+        if key not in self._lookups:
+            self._lookups[key] = JobLookup(self._driver, self._producer, queue)
+        return self._lookups[key]
+
+    async def _send(self, messages: list[Message]) -> None:
+        await send_in_order(self._producer, self._driver.capabilities, messages)
+
+    # ---- sending -----------------------------------------------------------------------------------------------------
+
+    async def enqueue(self, queue: JobQueue, changes: Changes, conditions: JobConditions) -> str | None:
+        """See `JobStore.enqueue`."""
+        async with AsyncExitStack() as stack:
+            if conditions.ids and changes:
+                await self._check_notes(queue)
+                await stack.enter_async_context(id_lock(await self._lookup(queue), conditions.ids[0]))
+
+            for name in conditions.queues:
+                lookup = await self._lookup(queue.beside(name))
+                for job_id in conditions.ids:
+                    await require_unused(lookup, job_id)
+
+            messages = await self.messages(queue, changes)
+            if conditions.unique_key:
+                lock = unique_lock_key(conditions.unique_key, changes.jobs[0].id or "")
+                return await self._send_unique(queue, lock, messages)
+
+            await self._send(messages)
+            return None
+
+    async def _send_unique(self, queue: JobQueue, lock: str, messages: list[Message]) -> str | None:
+        await self._check_notes(queue)
+        lookup = await self._lookup(queue)
+        if holder := await take_unique_lock(lookup, lock):
+            return holder
+
+        try:
+            await self._send(messages)
+        except OMSRuntimeException as failure:
+            may_be_stored = failure.retryable or failure.indefinite
+            if not may_be_stored:
+                await lookup.notes.delete(lock)
+            raise
+
+        job = messages[-1]
+        if job.get_header("delayTime"):  # Only its id can tell later whether it was purged.
+            await lookup.notes.write(lock, msgspec.json.encode({"message_id": job.message_id}))
+        return None
+
+    # ---- working -----------------------------------------------------------------------------------------------------
+
+    async def _heartbeat(self, queue: JobQueue, heartbeat: JobHeartbeat) -> ClaimStatus:
+        lookup = await self._lookup(queue)
+
+        # In this order, either the one who cancels sees that the job runs, or the worker sees that it is cancelled.
+        if heartbeat.claim.keep is not None:
+            await self._producer.send(self._state_message(queue, heartbeat_record(heartbeat, LEASE_SECONDS)))
+        if await lookup.cancellations.has(heartbeat.claim.job_id):
+            return ClaimStatus.CANCELLED
+        return ClaimStatus.HELD
+
+    async def _finish(
+        self, queue: JobQueue, message: ReceivedMessage, claim: JobClaim, outcome: JobOutcome, following: list[Message]
+    ) -> ClaimStatus:
+        records = []
+        if claim.keep is not None:
+            records.append(self._state_message(queue, outcome_record(claim, outcome)))
+        if outcome.state is JobState.CANCELLED and queue.retention:
+            records += self._forget_cancellation(queue, claim.job_id)
+
+        try:
+            if outcome.state in ENDED and not outcome.exception:
+                await self._acknowledge(message, [*following, *records])
+            else:  # No transaction can include a retry or a dead letter.
+                await self._send([*records, *following])
+                _return_or_reject(message, outcome)
+        except OMSRuntimeException as failure:
+            if failure.kind != ErrorKind.REBALANCED and failure.field != "receipt":
+                raise
+            message.lease.release([message.leased_offset])
+            return ClaimStatus.LOST
+        return ClaimStatus.HELD
+
+    async def _acknowledge(self, message: ReceivedMessage, messages: list[Message]) -> None:
+        if messages and Capability.TRANSACTIONS in self._driver.capabilities:
+            await send_and_ack(self._producer, [message], messages)
+            return
+
+        await self._send(messages)
+        if is_pending(message):
+            await message.ack()
+
+    async def completed_group(self, queue: JobQueue, key: str) -> CompletedGroup | None:
+        """See `JobStore.completed_group`."""
+        lookup = await self._lookup(queue)
+        subject = subject_of(key)
+
+        entries = await lookup.notes.of(subject)
+        if key not in entries and not self._access_point.is_own:  # A commit may show in one queue first.
+            await lookup.notes.await_stored(subject)
+            entries = await lookup.notes.of(subject)
+
+        group = await self._groups(lookup).completed_by(key, entries)
+        if group is None:
+            return None
+        return replace(group, is_cancelled=await lookup.cancellations.has(group.id))
+
+    # ---- asking ------------------------------------------------------------------------------------------------------
+
+    async def get(self, queues: Sequence[JobQueue], job_id: str, wait: float = 0.0) -> dict[JobQueue, JobRecord]:
+        """See `JobStore.get`. Waiting is polling."""
+        lookups = {await self._lookup(queue): queue for queue in queues}
+
+        polls = Attempts(wait, first=0.005, draw=no_jitter)
+        while True:
+            found = await locate(list(lookups), job_id)
+            is_over = all(job.state in ENDED or job.moved_to for job in found.values())
+            if is_over or not await polls.pause():
+                break
+
+        for lookup, job in found.items():
+            await lookup.add_details(job)
+        return {lookups[lookup]: job for lookup, job in found.items()}
+
+    async def page(self, queue: JobQueue, wanted: JobFilter) -> JobPage:
+        """See `JobStore.page`."""
+        return await Scan(self._driver, await self._lookup(queue), wanted).run()
+
+    async def count(self, queue: JobQueue) -> list[JobCount]:
+        """See `JobStore.count`."""
+        page = await self.page(queue, JobFilter(limit=SCAN))
+        if page.more:
+            text = f"{queue.name} has more than {SCAN:,} records of jobs, and this system has no index to count them"
+            raise OMSUnsupportException(Code.BAD_REQUEST, text, next_step="See the backlog with `oms group list`")
+
+        counts = Counter((job.task, job.state) for job in page.jobs)
+        return [JobCount(task, state, count) for (task, state), count in counts.items()]
+
+    async def cancel(self, queue: JobQueue, job_id: str) -> bool:
+        """See `JobStore.cancel`."""
+        lookup = await self._lookup(queue)
+        state = await state_of(lookup, job_id)
+        if state not in ENDED and state is not JobState.UNKNOWN:
+            await lookup.cancel(job_id)
+            state = (await lookup.find(job_id)).state
+        return state in (JobState.CANCELLED, JobState.RUNNING)
+
+    async def retry(self, queue: JobQueue, job_id: str) -> bool:
+        """See `JobStore.retry`."""
+        return await failed.retry(self._driver, await self._lookup(queue), job_id)
+
+    async def delete(self, queue: JobQueue, job_id: str) -> None:
+        """See `JobStore.delete`."""
+        await failed.delete(self._driver, await self._lookup(queue), job_id)
+
+    def enqueue_directly(self, queue: JobQueue, changes: Changes) -> bool:  # noqa: ARG002
+        """Return False, since the drivers of other systems need their event loop."""
+        return False
+
+    def get_directly(self, queue: JobQueue, job_id: str, wait: float) -> JobRecord | None:  # noqa: ARG002
+        """Return None, for the same reason."""
+        return None
+
+
+def _return_or_reject(message: ReceivedMessage, outcome: JobOutcome) -> None:
+    if not is_pending(message):
+        return
+
+    offsets = [message.leased_offset]
+    if outcome.state is JobState.FAILED:
+        message.lease.reject(offsets, outcome.error or "", dead_letter_traceback(message, outcome))
+    elif outcome.state is JobState.RETRYING or outcome.delay:
+        message.lease.nack(offsets, outcome.delay, outcome.error or "")
+    else:
+        message.lease.release(offsets)

@@ -1,0 +1,208 @@
+"""The queues in which a group's jobs leave their states, cancellations and notes: their settings, and finding them."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from openmessaging.model.destination import split_name
+from openmessaging.model.errors import (
+    Code,
+    OMSDestinationException,
+    OMSRuntimeException,
+    OMSSecurityException,
+    OMSUnsupportException,
+    unless_exists,
+)
+from openmessaging.model.jobs.call import DEFAULT_QUEUE, id_prefix, task_name_of
+from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
+from openmessaging.model.spi import Backoff, Capability, Driver, QueueInfo
+from openmessaging.runtime.positions import messages_of
+from openmessaging.tasks.store.interface import JobQueue
+
+if TYPE_CHECKING:
+    from openmessaging.runtime.aio.access_point import AccessPoint
+
+logger = logging.getLogger("openmessaging.app")
+
+PARTITIONS = 16
+"""Partitions of the states and the notes on our own broker. A client without an index reads only one for a lookup."""
+CANCELLATION_AGE = 30 * 86_400.0
+"""Seconds that a request to cancel lasts without tables, unless its job is delayed for longer."""
+NEEDED = frozenset((Capability.ADMIN, Capability.BROWSE, Capability.KEEP))
+
+
+def stem_of(queue: JobQueue) -> str:
+    """How the names of a group's queues begin."""
+    return f"{queue.name}.{queue.group_name}"
+
+
+def retention_for(keep_results: float | None, retry: Backoff, lease: float) -> float:
+    """Return `JobQueue.retention`. A job writes no record between two attempts, so records must outlast that pause."""
+    if keep_results is None:
+        return 0.0
+
+    longest_pause = retry.maximum * (1 + retry.jitter)
+    return max(keep_results, longest_pause + 2 * lease)
+
+
+def require_support(access_point: AccessPoint) -> None:
+    """Raise OMSUnsupportException if the system cannot keep the state of jobs."""
+    if missing := sorted(NEEDED - access_point.capabilities):
+        text = f"keep_results needs {', '.join(missing)}, which this system lacks"
+        step = "Write keep_results=None, or use a system that can replay its queues; see `oms check`"
+        raise OMSUnsupportException(Code.BAD_REQUEST, text, next_step=step, field="keep_results")
+
+
+def obstacle_to_tasks(access_point: AccessPoint) -> OMSUnsupportException | None:
+    """Return the error for tasks that keep results, if the system cannot."""
+    if missing := sorted(NEEDED - access_point.capabilities):
+        why = f"this system lacks {', '.join(missing)}"
+    elif access_point.system == "rocketmq":
+        why = "RocketMQ deletes what is noted of a job after some days, even if that still waits"
+    else:
+        return None
+
+    other = "add streams=true to the URL" if access_point.system == "rabbitmq" else "use another system"
+    step = f'Write App(…, tasks={{"keep_results": None}}) and do without results, unique and steps; or {other}'
+    text = f"tasks keep results by default, but {why}"
+    return OMSUnsupportException(Code.BAD_REQUEST, text, next_step=step, field="keep_results")
+
+
+def needed_queues(access_point: AccessPoint, driver: Driver, queue: JobQueue) -> dict[str, tuple[int, dict[str, Any]]]:
+    """Return the partitions and settings of a group's queues, by full name."""
+    stem = stem_of(queue)
+    partitions = PARTITIONS if access_point.is_own else 1
+
+    cancellations = _kept_for(CANCELLATION_AGE)
+    if Capability.TABLE in access_point.capabilities:
+        cancellations = {"compact": True}
+
+    needed = {stem + CANCELLATIONS: (1, cancellations), stem + STATES: (partitions, _kept_for(queue.retention))}
+    if queue.has_tasks:
+        needed[stem + NOTES] = partitions, _settings_of_notes(access_point, driver)
+    return needed
+
+
+def _kept_for(seconds: float) -> dict[str, Any]:
+    return {"retention": "keep", "retention_age": seconds}
+
+
+def _settings_of_notes(access_point: AccessPoint, driver: Driver) -> dict[str, Any]:
+    """Notes have no age limit, since a job may wait for any time."""
+    if access_point.system == "rabbitmq":  # Only its stream is read, and the queue beside that would fill the memory.
+        return {"retention": "keep", "rabbitmq": {"x-max-length": 1}}
+    if Capability.TABLE in access_point.capabilities or driver.compacts:
+        return {"compact": True}
+    return {"retention": "keep"}
+
+
+async def create_queues(access_point: AccessPoint, driver: Driver, queue: JobQueue, *, update: bool) -> None:
+    """Create a group's queues, and with `update` correct their settings. Raises OMSUnsupportException."""
+    if queue.has_tasks and (obstacle := obstacle_to_tasks(access_point)):
+        raise obstacle
+    require_support(access_point)
+
+    for name, (partitions, wanted) in needed_queues(access_point, driver, queue).items():
+        found = await _create_if_missing(driver, name, partitions, wanted)
+        if not update:
+            continue
+
+        was_made_by_a_send = wanted.get("compact") and not found.get("compact")
+        if name.endswith(STATES):
+            await _update_retention(driver, queue, found.get("retention_age") or 0.0)
+        elif was_made_by_a_send and access_point.is_own and queue.has_tasks:
+            await driver.update_queue(name, {**wanted, "retention_age": None, "retention_bytes": None})
+
+
+async def _create_if_missing(driver: Driver, name: str, partitions: int, settings: dict[str, Any]) -> dict[str, Any]:
+    """Return a queue's settings. It is looked up first, because that needs no `manage` permission."""
+    with suppress(OMSDestinationException):
+        return (await driver.describe_queue(name)).config
+
+    with unless_exists():
+        await driver.create_queue(name, partitions, settings)
+    return settings
+
+
+async def _update_retention(driver: Driver, queue: JobQueue, current: float) -> None:
+    if current == queue.retention:
+        return
+
+    if current > queue.retention:  # It may have been extended for a retry.
+        with suppress(OMSDestinationException, OMSSecurityException):
+            group = await driver.describe_group(queue.name, queue.group_name)
+            if group.retrying:
+                return
+
+    await driver.update_queue(stem_of(queue) + STATES, _kept_for(queue.retention))
+
+
+async def extend_retention(driver: Driver, queue: JobQueue, seconds: float) -> None:
+    """Keep a group's records for at least so long, because a job's next attempt is far away. A failure is logged."""
+    if seconds <= queue.retention:
+        return
+
+    states = stem_of(queue) + STATES
+    try:
+        current = (await driver.describe_queue(states)).config.get("retention_age") or 0.0
+        if current < seconds:
+            await driver.update_queue(states, _kept_for(2 * seconds))
+    except OMSRuntimeException as failure:
+        logger.warning("a job of %s may seem `waiting` before its next attempt: %s", queue.name, failure)
+
+
+async def outline(driver: Driver, name: str) -> QueueInfo:
+    """Describe a queue of states or notes, without its groups and side queues where those cost requests."""
+    describe = getattr(driver, "outline_native", getattr(driver, "outline_queue", driver.describe_queue))
+    info: QueueInfo = await describe(name)
+    return info
+
+
+async def find_queues(driver: Driver, wanted: str | None, job_id: str) -> list[JobQueue]:
+    """See `JobStore.queues`. A group is known by the name of its queue of states."""
+    namespaces = [split_name(wanted)[0]] if wanted else await driver.list_namespaces()
+    names = {name for namespace in namespaces for name in await driver.list_queues(namespace)}
+
+    found = []
+    for name in sorted(names):
+        if name.endswith(STATES) and (queue := await _split_stem(driver, name.removesuffix(STATES), names)):
+            found.append(queue)
+    served = {queue.name for queue in found}
+
+    candidates = {wanted} if wanted else {name for name in names | served if job_id.startswith(id_prefix(name))}
+    if candidates:
+        found = [queue for queue in found if queue.name in candidates]
+    else:
+        candidates = {name for name in names if name.rpartition("://")[2] == DEFAULT_QUEUE}
+
+    for name in sorted(candidates - served):
+        if await _holds_tasks(driver, name, is_named=name == wanted):
+            found.append(JobQueue(name, None))
+    return found
+
+
+async def _split_stem(driver: Driver, stem: str, names: Collection[str]) -> JobQueue | None:
+    """Split `<queue>.<group>`, both of which may have dots."""
+    dots = [at for at in range(len(stem) - 2, stem.index("://") + 3, -1) if stem[at] == "."]
+    possible = [JobQueue(stem[:at], stem[at + 1 :]) for at in dots]
+
+    likely = [queue for queue in possible if queue.name in names]
+    if len(likely) > 1:
+        certain = [queue for queue in likely if queue.group in (await driver.describe_queue(queue.name)).groups]
+        likely = certain or likely
+    return next(iter(likely or possible), None)
+
+
+async def _holds_tasks(driver: Driver, name: str, *, is_named: bool) -> bool:
+    try:
+        info = await driver.describe_queue(name)
+        for partition, (start, end) in enumerate(info.offsets):
+            if start < end and (last := await driver.read_before(name, partition, end)):
+                return any(map(task_name_of, messages_of([last])))
+    except OMSSecurityException:
+        if is_named:
+            raise
+    return False

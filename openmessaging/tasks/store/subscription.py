@@ -1,0 +1,90 @@
+"""Claims jobs by receiving their messages, so that a job's owner is the holder of an ordinary lease."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from functools import partial
+
+from openmessaging.drivers.interface import complete_subscription
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.jobs.records import CANCELLATIONS
+from openmessaging.model.spi import Delivery, Driver, Subscription
+from openmessaging.runtime.aio.consuming.message import ReceivedMessage, flush_and_close, release
+from openmessaging.runtime.aio.primitives import Fetcher
+from openmessaging.runtime.failures import text_of
+from openmessaging.runtime.interceptor import Reception
+from openmessaging.runtime.intervals import Intervals
+from openmessaging.runtime.lease import leased, offsets_of
+from openmessaging.runtime.positions import READ_MESSAGES, end_of
+from openmessaging.tasks.store.interface import JobQueue
+from openmessaging.tasks.store.queues import outline, stem_of
+
+logger = logging.getLogger("openmessaging.app")
+
+_MAX_BYTES = 8 << 20
+"""The most bytes that one claim asks for."""
+
+
+class QueueSubscription:
+    """A `JobSubscription` over a driver's subscription."""
+
+    def __init__(self, driver: Driver, subscription: Subscription, queue: JobQueue, intervals: Intervals) -> None:
+        self._driver = driver
+        self._subscription = complete_subscription(subscription)
+        self._intervals = intervals
+        self._fetcher = Fetcher(self._decode)
+        self._claimed: list[ReceivedMessage] = []
+        self._reception = Reception(self._subscription, queue.name, queue.group_name, intervals)
+        self._cancellations = stem_of(queue) + CANCELLATIONS
+        self._cancellations_end: int | None = None
+
+        self.interrupt = self._fetcher.interrupt
+        self.on_lost = self._subscription.on_lost
+        self.problems = self._reception.problems
+        self.obstacle = self._subscription.obstacle
+
+    async def claim(self, limit: int) -> list[ReceivedMessage]:
+        """See `JobSubscription.claim`. A failure is logged, and shows in `problems`."""
+        fetch = partial(self._subscription.fetch, limit, _MAX_BYTES)
+        try:
+            await self._fetcher.run([(None, fetch)], self._intervals.fetch)
+        except Exception as failure:
+            self._reception.fetch_failed(failure)
+            await asyncio.sleep(self._intervals.retry)
+
+        claimed = self._claimed
+        self._claimed = []
+        return claimed
+
+    def _decode(self, _source: None, deliveries: list[Delivery]) -> None:
+        for lease, delivery in leased(self._subscription, deliveries):
+            try:
+                self._claimed += lease.decode(delivery, ReceivedMessage)
+            except Exception as failure:  # It may have been damaged in transit.
+                logger.error("jobs of %s cannot be read, and are tried again later: %s", delivery.destination, failure)
+                with suppress(OMSRuntimeException):  # The lease expires instead.
+                    lease.nack(offsets_of(delivery), None, text_of(failure))
+
+    async def wait_for_cancellation(self, timeout: float) -> bool:
+        """See `JobSubscription.wait_for_cancellation`."""
+        known_end = self._cancellations_end
+        self._cancellations_end = None
+        if known_end is not None:
+            requests = await self._driver.read(self._cancellations, 0, known_end, READ_MESSAGES, timeout)
+            if requests:
+                self._cancellations_end = end_of(requests)
+                return True
+
+        # The end is looked up after each quiet wait too, because the queue may have been replaced.
+        info = await outline(self._driver, self._cancellations)
+        _, self._cancellations_end = info.offsets[0]
+        return self._cancellations_end != known_end
+
+    async def close(self) -> None:
+        """See `JobSubscription.close`."""
+        self._reception.stop()
+        release(self._claimed)
+        self._subscription.forget_failures()  # Their jobs were delivered again long ago.
+        await flush_and_close(self._subscription)

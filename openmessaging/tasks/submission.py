@@ -1,0 +1,119 @@
+"""`Submission`: sends checked jobs now, in the caller's database transaction, or once that has committed."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from typing import Generic, TypeVar
+
+from openmessaging.model.errors import bad_argument
+from openmessaging.tasks.handle import JobHandle
+from openmessaging.tasks.options import Options
+from openmessaging.tasks.owner import TaskOwner
+from openmessaging.tasks.request import EnqueueRequest
+
+R_co = TypeVar("R_co", covariant=True)
+
+
+class Submission(Generic[R_co]):
+    """The jobs of one `enqueue`, with their handle. `options` are those of each of their tasks."""
+
+    def __init__(
+        self, owner: TaskOwner, request: EnqueueRequest, handle: JobHandle[R_co], options: Sequence[Options]
+    ) -> None:
+        self.request = request
+        self.handle = handle
+        self.connection = _connection_of(options)
+        """The database connection whose transaction the jobs join, or None."""
+        self._owner = owner
+        self._options = options
+
+    def send(self) -> JobHandle[R_co]:
+        """Enqueue the jobs from sync code."""
+        if self.connection is not None:
+            self._check_can_join()
+            self._owner._enqueue_joined_sync(self.connection, self.request)
+        elif database := _database_of(self._options):
+            self._store_on_commit(database)
+        else:
+            self._store_blocking()
+        return self.handle
+
+    async def asend(self) -> JobHandle[R_co]:
+        """Enqueue the jobs from asyncio."""
+        if self.connection is not None:
+            self._check_can_join()
+            await self._owner._enqueue_joined(self.connection, self.request)
+        elif database := _database_of(self._options):
+            # The transaction belongs to the thread of the sync code that awaits this.
+            await sys.modules["asgiref.sync"].sync_to_async(self._store_on_commit)(database)
+        else:
+            await self._store()
+        return self.handle
+
+    def _store_blocking(self) -> None:
+        client = self._owner._job_client()
+        if not client.enqueue_directly(self._owner._task_registry(), self.request):
+            self._owner._block(self._store)
+
+    async def _store(self) -> None:
+        tasks = self._owner._task_registry()
+        holder = await self._owner._run_connected(lambda client: client.enqueue(tasks, self.request))
+        if holder is not None:
+            self.handle.id = holder
+
+    async def _check(self) -> None:
+        tasks = self._owner._task_registry()
+        await self._owner._run_connected(lambda client: client.messages(tasks, self.request))
+
+    def _store_on_commit(self, database: str) -> None:
+        connection = sys.modules["django.db"].connections[database]
+        if connection.connection is None and not connection.in_atomic_block:  # Django would connect to find that out.
+            self._store_blocking()
+            return
+
+        if connection.in_atomic_block:  # A refusal after the commit could not undo it, and would drop the later hooks.
+            self._owner._block(self._check)
+
+        self.handle._awaits_commit = True
+        connection.on_commit(self._store_unless_withdrawn)
+
+    def _store_unless_withdrawn(self) -> None:
+        self.handle._awaits_commit = False
+        if not self.handle._is_withdrawn:
+            self._store_blocking()
+
+    def _check_can_join(self) -> None:
+        reason = "cannot be combined with connection=, since the jobs of open transactions cannot be seen"
+        if self.request.unique:
+            raise bad_argument(f"unique {reason}", next_step="Write task.using(unique=False)", field="unique")
+        if self.request.chosen_ids:
+            raise bad_argument(f"job_id {reason}", next_step="Store the id of the handle instead", field="job_id")
+
+
+def _connection_of(options: Sequence[Options]) -> object:
+    found = None
+    for each in options:
+        if each.connection is None or each.connection is found:
+            continue
+
+        if found is not None:
+            step = "Give them the same one: they are enqueued together"
+            raise bad_argument("the steps have two database connections", next_step=step, field="connection")
+        found = each.connection
+    return found
+
+
+def _database_of(options: Sequence[Options]) -> str | None:
+    """Return the name of the Django database whose commit comes first, if there is one."""
+    names = sorted({"default" if each.on_commit is True else each.on_commit for each in options if each.on_commit})
+    if not names:
+        return None
+
+    if len(names) > 1:
+        text = f"the steps wait for commits of two databases, {names[0]} and {names[1]}"
+        raise bad_argument(text, next_step="Choose one with task.using(on_commit=…)", field="on_commit")
+    if "django.db" not in sys.modules:
+        step = "Set Django up first. With another database library, use the outbox"
+        raise bad_argument("on_commit waits for a transaction of Django", next_step=step, field="on_commit")
+    return names[0]

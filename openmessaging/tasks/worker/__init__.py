@@ -1,0 +1,1 @@
+"""The worker, which claims, runs and finishes the jobs of one queue."""

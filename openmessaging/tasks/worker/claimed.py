@@ -1,0 +1,124 @@
+"""`ClaimedJob`: a job's message, decoded once."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from openmessaging.model.dead_letter import REDRIVES
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.jobs.call import (
+    JOIN,
+    TASK,
+    Routing,
+    TaskCall,
+    is_parked,
+    job_id_of,
+    read_call,
+    redrives_of,
+    task_name_of,
+)
+from openmessaging.model.jobs.types import JobClaim
+from openmessaging.model.spi import Backoff
+from openmessaging.runtime.aio.consuming.message import ReceivedMessage
+from openmessaging.runtime.sending import is_pending
+from openmessaging.tasks.definition import TaskDefinition, TaskRegistry
+from openmessaging.tasks.options import retry_of
+from openmessaging.tasks.restriction import forbidden_step
+
+
+class ClaimedJob(msgspec.Struct):
+    """A job that this worker holds."""
+
+    message: ReceivedMessage
+    body: bytes
+    """What `call` was decoded from."""
+    id: str
+    task: str | None
+    attempt: int
+    keep: float | None
+    """Seconds for which it is kept after its end; None if it gets no records."""
+    call: TaskCall = TaskCall()
+    retry: Backoff = Backoff()
+    definition: TaskDefinition | None = None
+    """None if this worker does not know its task."""
+    is_misplaced: bool = False
+    """Whether its task must not run in this queue."""
+    defect: str = ""
+    """Why no worker will ever run it. Its steps are then not taken either."""
+
+    @property
+    def was_redriven(self) -> bool:
+        """Whether someone has sent it back from the dead letters."""
+        return REDRIVES in (self.message.record.properties or {})
+
+    def claim(self) -> JobClaim:
+        """Return what the store needs to know of this attempt."""
+        message = self.message
+        return JobClaim(
+            job_id=self.id,
+            task=self.task,
+            lease_id=message.lease.id if is_pending(message) else 0,
+            partition=message.arrival.delivery.partition,
+            offset=message.leased_offset,
+            attempt=self.attempt,
+            redrives=redrives_of(message),
+            enqueued_ms=message.get_header("bornTimestamp") or 0,
+            expires_ms=message.get_header("expireTime") or 0,
+            keep=self.keep,
+        )
+
+
+class _Versioned(msgspec.Struct):
+    version: int = 1
+
+
+_read_version = msgspec.json.Decoder(_Versioned).decode
+
+
+def read_job(message: ReceivedMessage, tasks: TaskRegistry, full_name: Callable[[str], str]) -> ClaimedJob:
+    """Decode a job, and look up its task. What is wrong with it is in its `defect`."""
+    name = task_name_of(message)
+    attempt = 1 if is_parked(message) else message.arrival.delivery.attempt or 1
+    keep = None if name == JOIN else tasks.keep_results
+    job = ClaimedJob(message, message.data, job_id_of(message), name, attempt, keep)
+    if name is None:
+        job.defect = f"it has no property {TASK}, and its queue is for tasks. Send it with task.enqueue(…)"
+        return job
+
+    try:
+        call = _read_call(name, job.body)
+    except (ValueError, RecursionError, OMSRuntimeException) as failure:
+        job.defect = f"the call of {name} cannot be read: {failure}"
+        return job
+
+    if reason := forbidden_step(tasks, call.then, message.destination, full_name):
+        job.defect = reason
+        return job
+
+    job.call = call
+    task = tasks.by_name.get(name)
+    if task is None or call.version > 1:
+        return job
+
+    job.definition = task
+    job.keep = task.options.keep_results
+    job.retry = call.retry or task.options.retry
+
+    may_run_anywhere = not tasks.restricted and call.routing in (Routing.CHOSEN, Routing.MOVED)
+    job.is_misplaced = not may_run_anywhere and message.destination not in map(full_name, task.queues)
+    return job
+
+
+def _read_call(task: str, body: bytes) -> TaskCall:
+    """Decode a call. Of one in a later format, only the version is read."""
+    if b'"version"' in body and (version := _read_version(body).version) > 1 and task != JOIN:
+        return TaskCall(version=version)
+
+    call = read_call(body or b"{}")
+    if call.retry is not None:
+        retry_of(call.retry, "retry")
+    if task == JOIN and not call.notes:
+        raise ValueError("it names no note")
+    return call

@@ -1,0 +1,236 @@
+"""The running calls of tasks: their time limits, stopping them, and those that cannot be stopped."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import os
+import threading
+from collections.abc import Awaitable, Callable, Collection
+from contextvars import ContextVar
+from typing import Any
+
+from openmessaging.model.jobs.types import ClaimStatus, EncodedValue
+from openmessaging.runtime.aio.consuming.message import ReceivedMessage
+from openmessaging.runtime.aio.primitives import Alarm
+from openmessaging.runtime.calls import CLEANUP, MAX_COPIES, Abandoned, Call
+from openmessaging.runtime.failures import is_interrupt
+from openmessaging.system.fork import exit_if_forked
+from openmessaging.system.loops import settle
+from openmessaging.system.user_threads import ThreadCall, left_running, still_running
+from openmessaging.tasks.arguments.parameters import TaskResult
+from openmessaging.tasks.worker.claimed import ClaimedJob
+
+logger = logging.getLogger("openmessaging.app")
+
+TaskHandler = Callable[[ReceivedMessage, "Execution"], Awaitable[TaskResult]]
+"""Calls a task, in this process or in a child, inside the app's middleware and rules."""
+
+_current: ContextVar[Execution | None] = ContextVar("execution", default=None)
+
+
+class Execution(Call):
+    """One call of a task. Middleware gets it as its context.
+
+    After `run`, it is lost, has a `failure`, is cancelled, or has a `result`, in that order of precedence. With none of
+    these, the job is to be given back.
+    """
+
+    def __init__(self, job: ClaimedJob, attributes: dict[str, Any], limit: float) -> None:
+        super().__init__([job.message], attributes)
+        self.job = job
+        self.limit = limit
+        self.is_timed = False
+        self.result: TaskResult | None = None
+        self.is_lost = False
+        self.is_given_back = False
+
+        self.progress = EncodedValue()
+        self.has_new_progress = False
+        self.last_heartbeat = 0.0
+
+        self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._task: asyncio.Task[None] | None = None
+        self._threads: list[ThreadCall] = []
+        """The threads that it was waiting for when it was interrupted."""
+
+    async def run(self, handler: TaskHandler) -> None:
+        """Call the task unless this was stopped before. Returns when the call has ended, or was abandoned."""
+        self.since = self.now()
+        self.is_timed = True
+        # The call has an asyncio task of its own, which can be left behind if it ignores its cancellation.
+        self._task = asyncio.create_task(self._call(handler))
+        await self.ended
+
+    async def _call(self, handler: TaskHandler) -> None:
+        pid = os.getpid()
+        _current.set(self)
+        left_running.set(self._threads)
+        try:
+            if not self._cancelled and not self.is_given_back:
+                self.awaited = handler(self.job.message, self)
+                self.result = await self.awaited
+        except BaseException as failure:
+            exit_if_forked(pid, failure)
+            if is_interrupt(failure):
+                self.is_lost = True  # The attempt counts, since the job may be why the user has ended the worker.
+                raise
+            if not self._cancelled and not self.is_given_back:
+                self.failure = failure
+        finally:
+            self.awaited = None
+            settle(self.ended, None, None)
+
+    def is_caller(self) -> bool:
+        """Whether the code that calls this runs inside it."""
+        return _current.get() is self
+
+    def heed(self, status: ClaimStatus) -> None:
+        """Stop if the store says that the job is cancelled or no longer this worker's."""
+        if status is ClaimStatus.HELD or self.ended.done():
+            return
+
+        if status is ClaimStatus.LOST and not self.is_lost:
+            self.is_lost = True
+            self.job.message.lease.settled((self.job.message.leased_offset,))
+            if self._task is not None:
+                logger.warning("the job %s has lost its lease, and is stopped here", self.job.id)
+        self.cancel()
+
+    def release(self) -> None:
+        """Stop, and have the job given back without counting the attempt."""
+        self.is_given_back = True
+        self.wake()
+
+    def enforce_limits(self, now: float) -> float:
+        """Interrupt or abandon the call if that is due. Returns when to look again."""
+        if self.ended.done():
+            return math.inf
+        if self._task is None or self.awaited is None:  # It has not begun, and will not if it is stopped.
+            return now + self.limit
+        if now >= self.give_up_at:
+            self.ended.set_result(None)
+            return math.inf
+
+        if not self.is_timed:
+            self.since = now
+        elif not self._cancelled and now >= self.since + self.limit:
+            self.time_out(self.limit, threading.get_ident(), f"the task {self.job.task}")
+
+        if not self._cancelled and not self.is_given_back:
+            return self.since + self.limit
+
+        if self.give_up_at == math.inf:
+            shortest, longest = CLEANUP
+            self.give_up_at = now + (shortest if self.is_given_back else min(max(self.limit, shortest), longest))
+            self._task.cancel()
+        return self.give_up_at
+
+    def still_runs(self) -> bool:
+        """Whether its code goes on although it was interrupted."""
+        return self.awaited is not None or any(thread.running for thread in self._threads)
+
+    def locate_hang(self) -> None:
+        """Point the traceback of its time-out to the thread that hangs, if one does."""
+        self._threads[:] = still_running(self._threads)
+        if self._threads and self._timed_out:
+            self.hangs_in(self._threads[0].thread)
+
+    def kill(self) -> None:
+        """Cancel its asyncio task once more."""
+        if self._task is not None:
+            self._task.cancel()
+
+
+class Executions:
+    """The executions of one worker."""
+
+    def __init__(self) -> None:
+        self._running: dict[tuple[str, int], Execution] = {}
+        self._abandoned = Abandoned()
+        self._left_behind: list[Execution] = []
+        self._alarm = Alarm(self._enforce_limits)
+        self.is_clogged = self._abandoned.is_full
+        """Whether so many calls cannot be stopped that no more may start."""
+
+    def running(self) -> list[Execution]:
+        """Return those that have not ended."""
+        return list(self._running.values())
+
+    async def add(self, execution: Execution) -> None:
+        """Take an execution that is about to run. Raises TimeoutError if earlier ones of its job hang."""
+        key = _key(execution.job)
+        # A job that is delivered again while it runs here has lost its first lease.
+        while (earlier := self._running.get(key)) is not None and not earlier.ended.done():
+            earlier.heed(ClaimStatus.LOST)
+            await asyncio.wait([earlier.ended])
+
+        if self._abandoned and (copies := self._abandoned.copies(execution.job.id)) >= MAX_COPIES:
+            raise TimeoutError(f"{copies} earlier calls with this message hang, so no more are started")
+
+        execution.now = self._alarm.now
+        execution.since = execution.now()
+        execution.wake = self._alarm.ring_soon
+        self._running[key] = execution
+        self._alarm.ring_by(execution.since + execution.limit)
+
+    def remove(self, execution: Execution) -> None:
+        """Forget an execution that has ended, or keep it on record if its code still runs."""
+        settle(execution.ended, None, None)
+        key = _key(execution.job)
+        if self._running.get(key) is execution:
+            del self._running[key]
+
+        if execution.give_up_at == math.inf:  # It was never interrupted.
+            return
+
+        execution.locate_hang()
+        if execution.still_runs():
+            self._abandon(execution)
+
+    def _abandon(self, execution: Execution) -> None:
+        self._left_behind = [other for other in self._left_behind if other.still_runs()]
+        self._left_behind.append(execution)
+        if not execution.is_given_back:
+            job = execution.job
+            subject = f"the job {job.id} of {job.task}"
+            self._abandoned.add([job.id], execution.since, execution.limit, execution.still_runs)
+            self._abandoned.log(subject, "current_job().cancelled", timed_out=execution.timed_out)
+
+    def _enforce_limits(self) -> None:
+        now = self._alarm.now()
+        for execution in self.running():
+            self._alarm.ring_by(execution.enforce_limits(now))
+
+    def stop_lost(self, lease_ids: Collection[int]) -> None:
+        """Stop the jobs whose leases are lost."""
+        for execution in self.running():
+            if execution.job.message.lease.id in lease_ids and execution.has_pending():
+                execution.heed(ClaimStatus.LOST)
+
+    def give_back(self) -> int:
+        """Stop all but the caller's own, so that other workers get their jobs. Returns how many that are."""
+        others = [execution for execution in self.running() if not execution.is_caller()]
+        for execution in others:
+            execution.release()
+        return len(others)
+
+    def any_overdue(self) -> bool:
+        """Whether one is past its time limit. Any thread may ask."""
+        now = self._alarm.now()
+        return any(execution.since + execution.limit < now for execution in self.running())
+
+    def problems(self) -> list[str]:
+        """Describe the calls that cannot be stopped."""
+        return self._abandoned.problems(self._alarm.now())
+
+    def close(self) -> None:
+        """Stop watching."""
+        self._alarm.stop()
+        for execution in self._left_behind:
+            execution.kill()
+
+
+def _key(job: ClaimedJob) -> tuple[str, int]:
+    return job.id, job.message.leased_offset

@@ -1,0 +1,301 @@
+"""`Worker`: the loop that claims jobs for free slots, and gives each to an attempt.
+
+A worker claims no more than it can start, so it keeps no job from an idle one. Only if several queues share its slots
+can a claimed job have to wait for one. It is given back, uncounted, if that takes long.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from contextvars import copy_context
+from functools import cache
+
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.spi import GroupConfig
+from openmessaging.runtime.aio.consuming.consumer import Consumer
+from openmessaging.runtime.aio.consuming.message import ReceivedMessage, release
+from openmessaging.runtime.aio.primitives import Heartbeat
+from openmessaging.runtime.lease import Lease
+from openmessaging.runtime.membership import Membership
+from openmessaging.runtime.slots import PATIENCE, Share, Slots
+from openmessaging.tasks.client import JobClient
+from openmessaging.tasks.definition import GROUP_RETRY, TaskDefinition, TaskRegistry
+from openmessaging.tasks.presence import worker_name
+from openmessaging.tasks.store.interface import LEASE_SECONDS
+from openmessaging.tasks.worker.attempt import JobAttempt, WorkerServices
+from openmessaging.tasks.worker.execution import Executions, TaskHandler
+from openmessaging.tasks.worker.heartbeats import Heartbeats
+from openmessaging.tasks.worker.log import FailureLog
+from openmessaging.tasks.worker.outages import Outages
+
+logger = logging.getLogger("openmessaging.app")
+
+_MAX_UNSTORED = 32
+"""A worker claims nothing while so many outcomes wait for the store."""
+_WIND_UP = 2.0
+"""Seconds that a stopping worker waits for the jobs that it has interrupted."""
+
+
+class Worker(Consumer):
+    """Runs the jobs of one queue.
+
+    Args:
+        client: the connection.
+        tasks: the app's tasks. Any of them may come through this queue, unless they are restricted.
+        queue: the queue's name.
+        handler_of: returns the coroutine function that calls a task, with the app's middleware and rules.
+        slots: limits how many jobs run at once.
+        grace: seconds that `stop` waits for running jobs.
+    """
+
+    _kind = "worker"
+
+    def __init__(
+        self,
+        client: JobClient,
+        tasks: TaskRegistry,
+        queue: str,
+        handler_of: Callable[[TaskDefinition], TaskHandler],
+        slots: Slots,
+        grace: float,
+    ) -> None:
+        config = GroupConfig(order="none", start="earliest", invisible_time=LEASE_SECONDS, backoff=GROUP_RETRY)
+        super().__init__(client.access_point, Membership(tasks.group, config, broadcast=False, update=True))
+        self._client = client
+        self._tasks = tasks
+        self._queue = client.queue(tasks, queue)
+        self._handler_of = cache(handler_of)
+        self._slots = slots
+        self._grace = grace
+        self._bound.add(self._queue.name)
+
+        # Under a rate limit, a job that is given back would wait for another turn.
+        rate_limit = tasks.queues[queue]
+        self._patience = max(PATIENCE, 1 / rate_limit) if rate_limit else PATIENCE
+
+        self._claimed: deque[ReceivedMessage] = deque()
+        """The jobs that wait for a slot."""
+        self._claimed_at = 0.0
+        self._attempts: dict[JobAttempt, asyncio.Task[None]] = {}
+        self._slots_taken = 0
+        self._changed = asyncio.Event()
+        self._is_suspended = False
+        self._is_stopping = False
+
+    # ---- the loop ----------------------------------------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        while not self._is_stopping:
+            self._changed.clear()
+            self._start_claimed()
+
+            if self._claimed:
+                await self._wait_for_slot()
+            elif room := self._room():
+                await self._claim(room)
+            elif self._executions.is_clogged():  # Nothing tells when a thread that hangs has ended.
+                await self._wait_for_change(self._access_point.intervals.retry)
+            else:
+                await self._changed.wait()
+
+    def _room(self) -> int:
+        """Return how many jobs to claim now."""
+        unstored = len(self._attempts) - self._slots_taken
+        if unstored >= _MAX_UNSTORED or not self._may_start():
+            return 0
+
+        is_only_queue = len(self._slots.shares) == 1
+        if is_only_queue:
+            return self._slots.size - self._slots_taken
+        return self._share.room(ahead=0, waiting=0)
+
+    def _may_start(self) -> bool:
+        return not (self._is_stopping or self._is_suspended or self._executions.is_clogged())
+
+    async def _claim(self, room: int) -> None:
+        messages = await self._subscription.claim(room)
+        if messages:
+            self._claimed.extend(messages)
+            self._claimed_at = self._loop.time()
+            self._share.has_fetched()
+
+    def _start_claimed(self) -> None:
+        if self._claimed and not self._may_start():
+            self._release_claimed()
+
+        while self._claimed and self._share.take():
+            attempt = JobAttempt(self._claimed.popleft(), self._services, self._free_slot)
+            self._slots_taken += 1
+            self._attempts[attempt] = self._loop.create_task(self._work(attempt), context=self._context.copy())
+
+    async def _work(self, attempt: JobAttempt) -> None:
+        try:
+            await attempt.run(self._interceptors)
+        except Exception:
+            logger.exception("a job of %s could not be finished, and will be delivered again", self._queue.name)
+        finally:
+            del self._attempts[attempt]
+            self._changed.set()
+
+    def _free_slot(self) -> None:
+        self._slots_taken -= 1
+        self._share.give()
+        self._wake()
+
+    def _wake(self) -> None:
+        self._start_claimed()
+        self._changed.set()
+
+    async def _wait_for_slot(self) -> None:
+        if not self._access_point.is_own:  # Other systems may count a delivery that is given back.
+            await self._changed.wait()
+            return
+
+        time_left = self._claimed_at + self._patience - self._loop.time()
+        if time_left > 0:
+            await self._wait_for_change(time_left)
+            return
+
+        self._release_claimed()
+        self._share.has_handed_back = True
+        self._share.has_fetched()
+
+    async def _wait_for_change(self, timeout: float) -> None:
+        timer = self._loop.call_later(timeout, self._changed.set)
+        try:
+            await self._changed.wait()
+        finally:
+            timer.cancel()
+
+    def _release_claimed(self) -> None:
+        messages = list(self._claimed)
+        self._claimed.clear()
+        with suppress(OMSRuntimeException):  # Their leases expire instead.
+            release(messages)
+
+    # ---- leases ------------------------------------------------------------------------------------------------------
+
+    def _leases(self) -> set[Lease]:
+        messages = list(self._claimed) + [attempt.message for attempt in list(self._attempts)]
+        return {message.lease for message in messages}
+
+    def _renew_leases(self) -> None:
+        for lease in self._leases():
+            lease.renew(LEASE_SECONDS)
+        self._services.log.summarize()
+
+    def _renew_leases_from_thread(self) -> None:
+        """Renew the leases while a task blocks the event loop. After its time limit, other workers get the jobs."""
+        if not self._executions.any_overdue():
+            for lease in self._leases():
+                lease.renew_anywhere(LEASE_SECONDS)
+
+    def _stop_lost(self, lease_ids: Collection[int]) -> None:
+        self._claimed = deque(message for message in self._claimed if message.lease.id not in lease_ids)
+        self._executions.stop_lost(lease_ids)
+        self._changed.set()
+
+    # ---- starting and stopping ---------------------------------------------------------------------------------------
+
+    async def _open(self) -> None:
+        store = await self._client.store()
+        intervals = self._access_point.intervals
+        self._subscription = await store.subscribe(self._queue, self._membership.spec(self._queue.name))
+        self._subscription.on_lost(self._stop_lost)
+
+        self._loop = asyncio.get_running_loop()
+        self._context = copy_context()
+        self._is_stopping = False
+        self._share = Share(self._slots, self._wake, self._subscription.interrupt)
+        self._executions = Executions()
+        self._services = WorkerServices(
+            client=self._client,
+            store=store,
+            queue=self._queue,
+            tasks=self._tasks,
+            handler_of=self._handler_of,
+            executions=self._executions,
+            heartbeats=Heartbeats(store, self._queue, self._subscription, self._executions),
+            outages=Outages(self._queue, intervals.retry),
+            log=FailureLog(self._queue, intervals.log_summary),
+            worker_name=worker_name(),
+        )
+
+        self._renewals = Heartbeat(LEASE_SECONDS / 3, self._renew_leases, self._renew_leases_from_thread)
+        self._main = self._loop.create_task(self._run())
+        self._access_point.attach(self)
+
+    async def _close(self) -> None:
+        self._access_point.detach(self)
+        self._is_stopping = True
+        self._share.close()
+        self._subscription.interrupt()
+        self._wake()
+        await _end_within([self._main], 1.0)
+        self._release_claimed()
+
+        try:
+            await self._finish_attempts()
+        finally:
+            self._renewals.stop()
+            self._executions.close()
+            await self._services.heartbeats.close()
+            await self._subscription.close()
+
+    async def _finish_attempts(self) -> None:
+        """Wait for the running jobs until the grace is over, and give the others back."""
+        # A job may stop its own worker.
+        others = [task for attempt, task in self._attempts.items() if not attempt.is_caller()]
+        if others:
+            await asyncio.wait(others, timeout=self._grace)
+
+        if interrupted := self._executions.give_back():
+            text = "%d running job(s) of %s are given up, and will be delivered again. Give a longer `grace`"
+            logger.warning(text, interrupted, self._queue.name)
+        await _end_within(others, _WIND_UP)
+
+    def suspend(self) -> None:
+        """Leave new jobs to other workers until `resume`."""
+        self._require_started()
+        self._is_suspended = True
+        self._subscription.interrupt()
+        self._wake()
+
+    def resume(self) -> None:
+        """Claim jobs again."""
+        self._is_suspended = False
+        self._changed.set()
+
+    # ---- health ------------------------------------------------------------------------------------------------------
+
+    def problems(self, *, outages: bool = True) -> list[str]:
+        """List what is wrong. Without `outages`, leave out that the store is away, which no restart cures."""
+        found = self._executions.problems()
+        if self._main.done() and not self._is_stopping:
+            found.append("it has stopped receiving")
+        if not self._is_suspended:
+            found += self._subscription.problems(outages=outages)
+        if outages:
+            found += self._services.outages.problems()
+        return [f"{self._queue.name}: {problem}" for problem in found]
+
+    def obstacles(self) -> list[str]:
+        """List what holds up some jobs although the worker works."""
+        obstacle = self._subscription.obstacle()
+        return [f"{self._queue.name}: {obstacle}"] if obstacle else []
+
+
+async def _end_within(tasks: Collection[asyncio.Task[None]], timeout: float) -> None:
+    """Wait for tasks, and cancel those that have not ended after `timeout` seconds."""
+    if not tasks:
+        return
+
+    _, late = await asyncio.wait(tasks, timeout=timeout)
+    for task in late:
+        task.cancel()
+    if late:
+        await asyncio.wait(late, timeout=timeout)

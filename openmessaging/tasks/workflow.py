@@ -1,0 +1,192 @@
+"""Decides which jobs begin a list of steps, and which follow when one has ended. Nothing here does I/O."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Iterator
+from typing import TypeGuard
+
+import msgspec
+from msgspec.structs import replace
+
+from openmessaging.model.jobs.call import GROUP, JOIN, GroupStep, JoinStep, Steps, TaskCall, TaskStep
+from openmessaging.model.jobs.records import waiting_key
+from openmessaging.model.jobs.types import JobState
+from openmessaging.tasks.arguments import values
+from openmessaging.tasks.arguments.masking import limited
+from openmessaging.tasks.definition import TaskRegistry
+from openmessaging.tasks.store.changes import (
+    Changes,
+    CompletedGroup,
+    EndedJob,
+    GroupEntry,
+    GroupPlan,
+    NewJob,
+    PendingJob,
+    StepOutcome,
+)
+
+_BEGINNING = StepOutcome(JobState.DONE)
+
+
+class Workflow:
+    """Collects the `changes` that are to be stored together. `full_name` completes the name of a queue."""
+
+    def __init__(self, tasks: TaskRegistry, full_name: Callable[[str], str], now_ms: int) -> None:
+        self.changes = Changes()
+        self._tasks = tasks
+        self._full_name = full_name
+        self._now_ms = now_ms
+
+    def begin(self, steps: Steps) -> None:
+        """Begin new steps. The later ones become pending jobs, so that they can be seen and cancelled."""
+        self.follow(self._add_pending(steps, begins=True), _BEGINNING)
+
+    def follow(self, steps: Steps, outcome: StepOutcome) -> None:
+        """Go on with the steps that come after one that has ended."""
+        for index, step in enumerate(steps):
+            if isinstance(step, JoinStep):
+                self._end_member(step, outcome)
+            elif is_failure_handler(step):
+                if outcome.state is JobState.FAILED:
+                    self._enqueue(step, outcome, then=[])
+            elif outcome.state is not JobState.DONE:
+                self._skip(step, outcome)
+            elif isinstance(step, GroupStep):
+                self._begin_group(step, then=steps[index + 1 :])
+                return
+            else:
+                self._enqueue(step, outcome, then=steps[index + 1 :])
+                return
+
+    def end_group(self, queue: str, group: CompletedGroup, error: str = "") -> None:
+        """End a group whose members have all ended. With an `error`, it fails whatever their outcomes are."""
+        if group.plan is not None:
+            outcome = _outcome_of(group, group.plan, error)
+            self.follow(group.plan.then, outcome)
+            self._end(queue, group.id, GROUP, outcome)
+
+        self.free(queue, group.keys)
+
+    def revive(self, queue: str, call: TaskCall) -> None:
+        """Restore what was freed when a job failed: its unique lock, and its later steps."""
+        self._add_pending(call.then, begins=False)
+        self.changes.locks += [(queue, key) for key in call.notes if key.startswith("unique:")]
+
+    def free(self, queue: str, keys: Iterable[str]) -> None:
+        """Remove unique locks, pending jobs or group entries."""
+        self.changes.freed += [(queue, key) for key in keys]
+
+    def _add_pending(self, steps: Steps, *, begins: bool) -> Steps:
+        """Add a pending job for each step that does not begin now. Returns the steps with the keys to free."""
+        marked: Steps = []
+        for step in steps:
+            if isinstance(step, GroupStep):
+                self.changes.pending.append(PendingJob(self._full_name(step.queue), step.id, GROUP, TaskCall()))
+                step = replace(step, members=[self._add_pending(member, begins=begins) for member in step.members])
+            elif isinstance(step, TaskStep) and not begins and not step.on_failure:
+                call = replace(step.call, due_ms=0)
+                self.changes.pending.append(PendingJob(self._full_name(step.queue), step.id, step.task, call))
+                step = replace(step, call=replace(step.call, notes=[waiting_key(step.id)]))
+
+            marked.append(step)
+            begins = False
+        return marked
+
+    def _enqueue(self, step: TaskStep, previous: StepOutcome, then: Steps) -> None:
+        queue = self._full_name(step.queue)
+        call = replace(step.call, then=then)
+        if step.takes_result:
+            call = _with_outcome(call, previous)
+        if step.delay:
+            call = replace(call, due_ms=self._now_ms + round(step.delay * 1000))
+
+        delay_ms = max(call.due_ms - self._now_ms, 0)
+        if delay_ms and self._tasks.options_of(step.task).keep_results:
+            self.changes.pending.append(PendingJob(queue, step.id, step.task, replace(call, then=[])))
+            if waiting_key(step.id) not in call.notes:
+                call = replace(call, notes=[*call.notes, waiting_key(step.id)])
+
+        self.changes.jobs.append(NewJob(queue, step.id, step.task, call, step.priority, delay_ms or None))
+
+    def _skip(self, step: TaskStep | GroupStep, outcome: StepOutcome) -> None:
+        """Let the jobs of a step fail or be cancelled, like the one before it."""
+        for job in jobs_in([step]):
+            task = job.task if isinstance(job, TaskStep) else GROUP
+            self._end(self._full_name(job.queue), job.id, task, outcome)
+
+    def _end(self, queue: str, job_id: str, task: str, outcome: StepOutcome) -> None:
+        self.changes.ended.append(EndedJob(queue, job_id, task, outcome, self._tasks.keep_results or 0.0))
+        self.free(queue, [waiting_key(job_id)])
+
+    def _begin_group(self, group: GroupStep, then: Steps) -> None:
+        queue = self._full_name(group.queue)
+        if not group.members:
+            outcome = StepOutcome(JobState.DONE, msgspec.Raw(b"[]"))
+            self._end(queue, group.id, GROUP, outcome)
+            self.follow(then, outcome)
+            return
+
+        plan = GroupPlan(len(group.members), then)
+        self.changes.group_entries.append(GroupEntry(queue, f"group:{group.id}/plan", plan))
+
+        for index, member in enumerate(group.members):
+            priorities = [job.priority for job in jobs_in(member) if isinstance(job, TaskStep) and job.priority]
+            join = JoinStep(group.id, group.queue, index, max(priorities, default=None))
+            self.follow([*member, join], _BEGINNING)
+
+    def _end_member(self, join: JoinStep, outcome: StepOutcome) -> None:
+        """Store a member's outcome, and a message that has a worker check whether the group is complete."""
+        queue = self._full_name(join.queue)
+        # A member may end twice, as after a redrive. A new key leaves the order of the earlier entries as it is.
+        key = f"group:{join.id}/{join.index}.{os.urandom(8).hex()}"
+
+        self.changes.group_entries.append(GroupEntry(queue, key, outcome))
+        self.changes.jobs.append(NewJob(queue, None, JOIN, TaskCall(notes=[key]), join.priority))
+
+
+def _outcome_of(group: CompletedGroup, plan: GroupPlan, error: str) -> StepOutcome:
+    if group.is_cancelled:
+        return StepOutcome(JobState.CANCELLED, job_id=group.id)
+    if error:
+        return StepOutcome(JobState.FAILED, job_id=group.id, error=error)
+
+    for state in (JobState.FAILED, JobState.CANCELLED):
+        for outcome in group.outcomes:
+            if outcome.state is state:
+                return outcome
+
+    if len(group.outcomes) < plan.members:
+        return StepOutcome(JobState.FAILED, job_id=group.id, error="the notes with its results were removed")
+
+    results = msgspec.json.encode([outcome.result for outcome in group.outcomes])
+    secrets = [[index, *path] for index, outcome in enumerate(group.outcomes) for path in outcome.secrets]
+    return StepOutcome(JobState.DONE, msgspec.Raw(results), secrets=limited(secrets))
+
+
+def _with_outcome(call: TaskCall, previous: StepOutcome) -> TaskCall:
+    """Put the previous step's result before a call's arguments, or its id and error if it has failed."""
+    leading = [previous.result]
+    if previous.state is JobState.FAILED:
+        leading = [msgspec.Raw(values.write(text)) for text in (previous.job_id, previous.error)]
+
+    secret_args = {index + len(leading): paths for index, paths in call.secret_args.items()}
+    if previous.secrets:
+        secret_args[0] = previous.secrets
+    return replace(call, args=[*leading, *call.args], secret_args=secret_args)
+
+
+def is_failure_handler(step: object) -> TypeGuard[TaskStep]:
+    """Whether a step is taken only after a failure."""
+    return isinstance(step, TaskStep) and step.on_failure
+
+
+def jobs_in(steps: Steps) -> Iterator[TaskStep | GroupStep]:
+    """Yield the jobs that steps consist of if none fails. The last is the one whose result they have."""
+    for step in steps:
+        if isinstance(step, GroupStep):
+            for member in step.members:
+                yield from jobs_in(member)
+            yield step
+        elif isinstance(step, TaskStep) and not step.on_failure:
+            yield step
