@@ -106,6 +106,8 @@ CALLS: list[tuple[str, list[Any], Any]] = [
     ("move", [1, 99, [0], COPIES, 3], Error(NO_LEASE)),
     ("flush", [1], None),
     ("unsubscribe", [1], None),
+    ("subscribe", [{"destination": ORDERS, "group": "kitchen", "config": CONFIG, "holder": 7}], 2),
+    ("resume_leases", [2, [99], 0, [[99, 0, 1]]], [99]),
     ("list_delayed", [ORDERS, 100], [DELAYED]),
     ("find_delayed", [ORDERS, MESSAGE_ID], DELAYED),
     ("reschedule_delayed", [ORDERS, MESSAGE_ID, BORN + 90_000], False),

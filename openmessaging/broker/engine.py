@@ -165,8 +165,9 @@ class Engine(State):
         bound: Bound,
         remote: bool = False,
         numbers: Collection[int] | None = None,
+        holder: int = 0,
     ) -> Entry:
-        """Lease up to `max_messages`: due retries first, then new messages. Partitions are served round robin,
+        """Lease up to `max_messages`, in the order in which they became ready. Partitions are served round robin,
         priorities as in `openmessaging.broker.receiving.priority`. A pause allows none, a rate limit perhaps fewer.
         `numbers` limits the partitions of a queue without priorities.
 
@@ -174,11 +175,11 @@ class Engine(State):
         """
         group = self.groups.get(group.id) or self._current(group)
         if group.throttle is None:
-            plan = self.receive(now_ms, group, max_messages, bound, remote, numbers)
+            plan = self.receive(now_ms, group, max_messages, bound, remote, numbers, holder)
             return self._with_expired(plan) if plan.expired_runs else Entry(now_ms, plan.operations)
         entry, delivered = Entry(now_ms), 0
         if allowed := throttle.allowance(group.throttle, now_ms, max_messages):
-            plan = self.receive(now_ms, group, allowed, bound, remote, numbers)
+            plan = self.receive(now_ms, group, allowed, bound, remote, numbers, holder)
             entry, delivered = self._with_expired(plan), allowed - plan.messages
         entry.operations = [*entry.operations, *throttle.after(group.throttle, now_ms, delivered)]
         return entry
@@ -214,10 +215,11 @@ class Engine(State):
         bound: Bound,
         remote: bool = False,
         numbers: Collection[int] | None = None,
+        holder: int = 0,
     ) -> FetchPlan:
         """Plan a receive, without copying expired messages. Raises 1404 if the group was deleted."""
         group = self.groups.get(group.id) or self._current(group)
-        plan = FetchPlan(self.next_lease_id, group, now_ms, max_messages, bound, self.contents, remote)
+        plan = FetchPlan(self.next_lease_id, group, now_ms, max_messages, bound, self.contents, remote, holder)
         condition = group.condition()
         if condition is not None:
             plan.scan = FilterScan(self.contents, condition)
@@ -260,16 +262,51 @@ class Engine(State):
                             filter_scan.lease_matching(plan, cursor, plan.scan, start, end, deliveries)
                         else:
                             plan.lease(cursor, start, end, deliveries)
-        elif plan.scan is not None:
-            filter_scan.serve(plan, cursors, plan.scan)
-        else:
-            for cursor in cursors:
-                if plan.open and len(cursor.waiting):
-                    for span in cursor.waiting.due(now_ms, plan.messages):
-                        plan.lease(cursor, span.start, span.end, span.attempt)
-            for cursor in cursors:
-                if plan.open and cursor.next < cursor.partition.visible:
-                    plan.lease(cursor, cursor.next, cursor.partition.visible, 0)
+            return
+
+        retrying = [cursor for cursor in cursors if cursor.waiting.has_due(now_ms)]
+        if not retrying:
+            self._serve_new(plan, cursors)
+            return
+
+        # Released messages are due at time 0. A retry goes before the next new message only if it has waited longer.
+        wanted = plan.messages
+        stored_ms = self._next_stored_ms(cursors, now_ms)
+        self._serve_due(plan, retrying, wanted, 0, 0)
+        self._serve_due(plan, retrying, wanted, 1, stored_ms)
+        self._serve_new(plan, cursors)
+        self._serve_due(plan, retrying, wanted, stored_ms + 1, now_ms)
+
+    def _next_stored_ms(self, cursors: Sequence[Cursor], now_ms: int) -> int:
+        """When the new message that is next in turn was stored; `now_ms` if there is none."""
+        for cursor in cursors:
+            if cursor.next < cursor.partition.visible:
+                return min(self.contents.store_ms(cursor.partition.id, cursor.next), now_ms)
+        return now_ms
+
+    def _serve_due(self, plan: FetchPlan, cursors: Sequence[Cursor], wanted: int, first_ms: int, last_ms: int) -> None:
+        """Of each cursor's first `wanted` waiting messages, lease those due from `first_ms` to `last_ms`."""
+        for cursor in cursors:
+            if not plan.open:
+                return
+
+            for span in cursor.waiting.due(last_ms, wanted):
+                if span.visible_ms < first_ms:
+                    continue
+                if plan.scan is None:
+                    plan.lease(cursor, span.start, span.end, span.attempt)
+                else:
+                    filter_scan.lease_matching(plan, cursor, plan.scan, span.start, span.end, span.attempt)
+
+    def _serve_new(self, plan: FetchPlan, cursors: Sequence[Cursor]) -> None:
+        """Lease messages that were never delivered."""
+        if plan.scan is not None:
+            filter_scan.serve_new(plan, cursors, plan.scan)
+            return
+
+        for cursor in cursors:
+            if plan.open and cursor.next < cursor.partition.visible:
+                plan.lease(cursor, cursor.next, cursor.partition.visible, 0)
 
     def _serve_some(self, plan: FetchPlan, group: Group, numbers: Sequence[int], messages: int) -> int:
         """As `_serve`, from partitions by number, at most N messages; returns how many."""
@@ -299,7 +336,7 @@ class Engine(State):
             shared = InFlight() if len(family) > 1 else None
             condition = group.condition()
             misses = FilterScan(self.contents, condition).misses if condition is not None else None
-            made = [KeyOrder(each, self.contents.keys, shared, misses) for each in family]
+            made = [KeyOrder(each, self.contents, shared, misses) for each in family]
             for each, keys in zip(family, made, strict=True):
                 each.keys = keys
         assert cursor.keys is not None
@@ -393,7 +430,9 @@ class Engine(State):
             if deadline is None or deadline > now_ms:
                 break
             lease = self.leases[heappop(self._deadlines)[1]]
-            if lease.id not in expired:
+            if lease.grace_until_ms > now_ms:
+                heappush(self._deadlines, (lease.grace_until_ms, lease.id))
+            elif lease.id not in expired:
                 expired[lease.id] = lease
                 dead_letters += self._fail(draft, lease, None, None, "the lease expired")
         for lease in expired.values():  # until the entry is applied they are held
@@ -442,6 +481,8 @@ class Engine(State):
             lease = self.leases.get(lease_id)
             if lease is not None and lease.deadline_ms == deadline:
                 return deadline
+            if lease is not None and lease.deadline_ms < deadline == lease.grace_until_ms:
+                return deadline
             heappop(deadlines)
         return None
 
@@ -472,7 +513,10 @@ class Engine(State):
             if dead_letters.damaged != wanted:
                 spans = dead_letters.damaged  # retry these, so that nothing is lost or blocked
         wait_ms = lease.group.backoff_ms(lease.attempt, self.random()) if delay is None else int(delay * 1000)
-        draft.operations.append(Retry(lease.id, spans, draft.now_ms + wait_ms))
+        visible_ms = draft.now_ms + wait_ms
+        if delay == 0:  # as for a crashed consumer: the messages keep their place ahead of the new ones
+            visible_ms = 0
+        draft.operations.append(Retry(lease.id, spans, visible_ms))
         return count
 
     def held(self, group_id: int, lease_id: int) -> HeldLease:
@@ -679,6 +723,7 @@ class FetchPlan:
         "_lifetime_ms",
         "expired_runs",
         "group",
+        "holder",
         "messages",
         "now_ms",
         "open",
@@ -696,6 +741,7 @@ class FetchPlan:
         bound: Bound,
         contents: Contents,
         remote: bool = False,
+        holder: int = 0,
     ) -> None:
         self.operations: list[AnyOperation] = []
         self.messages = messages  # how many are still wanted
@@ -705,6 +751,8 @@ class FetchPlan:
         self.group = group
         self.remote = remote
         """Whether the consumer is in another process than the store."""
+        self.holder = holder
+        """As in `Lease`."""
         self.scan: FilterScan | None = None
         """The scan for the group's filter, if any."""
         self._lifetime_ms = int(group.config.invisible_time * 1000)
@@ -746,7 +794,15 @@ class FetchPlan:
                     self.open = self.expired_runs < expiry.AT_ONCE
                     continue
             operation = Lease(
-                self._lease_id, self.group.id, partition_id, start, stop, deliveries + 1, deadline_ms, self.remote
+                self._lease_id,
+                self.group.id,
+                partition_id,
+                start,
+                stop,
+                deliveries + 1,
+                deadline_ms,
+                self.remote,
+                self.holder,
             )
             self.operations.append(operation)
             if holes:  # offsets without a message are settled at once
@@ -775,7 +831,7 @@ class FetchPlan:
         lease_id = self._lease_id if kept else 0
         deadline_ms = self.now_ms + self._lifetime_ms
         partition_id = cursor.partition.id
-        select = Select(lease_id, self.group.id, partition_id, reached, kept, deadline_ms, self.remote)
+        select = Select(lease_id, self.group.id, partition_id, reached, kept, deadline_ms, self.remote, self.holder)
         self.operations.append(select)
         if kept:
             self._lease_id += 1

@@ -37,6 +37,8 @@ THROTTLE_FORMAT = 2
 """The version of an entry with a `Throttle`."""
 NEWEST_FORMAT = 3
 """The version of an entry with a `TopicOperation`."""
+SHARES_DIRECTORY = 1
+"""The bit of `Lease.holder` that is set if the holder opens the store's directory itself when the owner ends."""
 
 
 class Placed(msgspec.Struct, gc=False):
@@ -124,6 +126,8 @@ class Lease(Operation, tag=9, frozen=True):
     deadline_ms: int
     remote: bool = False
     """Whether the consumer is in another process, which may outlive the store's owner."""
+    holder: int = 0
+    """The subscription that can resume the lease after a reconnect; 0 for none. Releases up to 0.4 pass over it."""
 
 
 class Settle(Operation, tag=10, frozen=True):
@@ -305,6 +309,8 @@ class Select(Operation, tag=40, frozen=True):
     found: list[int]
     deadline_ms: int
     remote: bool = False
+    """As in `Lease`."""
+    holder: int = 0
     """As in `Lease`."""
 
 

@@ -112,6 +112,10 @@ class Waiting:
         """The lowest offset that waits."""
         return self._starts[0] if self._starts else None
 
+    def has_due(self, now_ms: int) -> bool:
+        """Whether any message is due."""
+        return bool(self._starts and self.due(now_ms, 1))
+
     def due(self, now_ms: int, messages: int) -> list[Span]:
         """Enough due spans to cover `messages`, earliest first. Removes nothing."""
         found: dict[int, Span] = {}
@@ -210,6 +214,10 @@ class HeldLease:
     deadline_ms: int
     remote: bool = False
     """Whether the consumer is in another process than the store."""
+    holder: int = 0
+    """As in `Lease`."""
+    grace_until_ms: int = 0
+    """After a downtime, the lease does not expire before this time, so that its holder can reconnect; soft state."""
 
     def take(self, wanted: list[tuple[int, int]] | None) -> list[tuple[int, int]]:
         """Remove ranges (None: all) from the lease; return those it actually held."""

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 from openmessaging.broker import snapshot
 from openmessaging.broker.applier import Applier
 from openmessaging.broker.engine import Engine
-from openmessaging.broker.entry import HEAD, Entry, Reclaim, SetBack, decode
+from openmessaging.broker.entry import Entry, Reclaim, SetBack, decode
 from openmessaging.broker.leader import LeaderRunner, LeaderStore
 from openmessaging.broker.maintenance.maintenance import (
     FAILOVER_SNAPSHOT_ENTRIES,
@@ -30,12 +30,12 @@ from openmessaging.broker.maintenance.maintenance import (
     snapshot_is_due,
 )
 from openmessaging.broker.rebuild import rebuild_state
-from openmessaging.broker.receiving import in_flight
+from openmessaging.broker.receiving import downtime, in_flight
 from openmessaging.broker.runner import SET_BACK_MS, store_closed
 from openmessaging.broker.store import StoreOptions, check_begin, load_state, open_signer, skip_leases, take_over
 from openmessaging.broker.timers import delays
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException
-from openmessaging.storage.interface import EntryKind, Storage
+from openmessaging.storage.interface import Storage
 from openmessaging.storage.snapshot import SnapshotStore
 from openmessaging.system import Clock, Disk, SystemClock, SystemDisk
 
@@ -265,12 +265,13 @@ class ReplicatedStore:
         """
         applier = self._applier
         applier.replay(storage.flush())
-        last_ms = _time_of(applier.storage, applier.applied)
+        last_ms = downtime.last_entry_ms(applier.storage, applier.applied)
         runner = LeaderRunner(storage, applier, self._clock, read_index)
         runner.rebuild_state = partial(rebuild_state, self._snapshots)
         runner.store_id = lambda: cluster_id
         try:
             store = LeaderStore(runner, Maintenance(runner, self._snapshots, self._snapshot_index, "always", 0), None)
+            downtime.extend_leases(runner, self._clock.now_ms())
             runner.change(partial(_decide_begin, last_ms, self._chance))
             # Only a former single node has an in-flight file.
             take_over(runner, in_flight.left_behind(self._disk, self._directory)[0])
@@ -291,15 +292,6 @@ def _decide_begin(last_ms: int, chance: random.Random, engine: Engine, now_ms: i
     """A new leader's first entry. A clock behind its predecessor's is treated as one that was set back."""
     skip = skip_leases(engine, chance)
     return Entry(now_ms, (skip, SetBack(last_ms - now_ms)) if last_ms - now_ms > SET_BACK_MS else (skip,))
-
-
-def _time_of(log: Storage, last_index: int) -> int:
-    """The time in ms of the broker's last entry up to an index; 0 without any."""
-    for index in range(last_index, log.min_index() - 1, -1):
-        stored = log.get(index)
-        if stored.kind == EntryKind.DATA:
-            return int(HEAD.unpack_from(stored.body)[3])
-    return 0
 
 
 def _read_index(replica: Replica, storage: Storage) -> None:

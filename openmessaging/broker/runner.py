@@ -410,11 +410,12 @@ class Runner:
         wake: Wake | None,
         remote: bool = False,
         place: Place | None = None,
+        holder: int = 0,
     ) -> list[Delivery] | None:
         """Lease and read messages. If there are none, register `wake` to be called once when there may be some.
 
         None means that messages were only skipped: call again at once. `remote` marks a consumer in another process,
-        and `place` keeps its place in the line from one call to the next.
+        and `place` keeps its place in the line from one call to the next. `holder` is as in `Lease`.
 
         Raises OMSRuntimeException 1404 when the group was deleted, 1501 for damage in the log (with its position).
         """
@@ -422,7 +423,7 @@ class Runner:
         try:
             while True:
                 with self.lock:
-                    found = self.lease_locked(group, max_messages, max_bytes, wake, remote, place, leases)
+                    found = self.lease_locked(group, max_messages, max_bytes, wake, remote, place, leases, None, holder)
                 if not found:
                     return None if found is None else []
                 damaged: Damaged = {}
@@ -457,6 +458,7 @@ class Runner:
         place: Place | None = None,
         leases: list[Lease] | None = None,
         numbers: Collection[int] | None = None,
+        holder: int = 0,
     ) -> list[Found] | None:
         """Lease messages into `leases`, from all partitions or those with `numbers`, and look up their batches.
         Otherwise as `receive`."""
@@ -469,7 +471,7 @@ class Runner:
                 self.check_unassigned(group.queue.name, group.name)
             now_ms = self.tick_locked()
             budget = self.contents.budget(max_bytes, remote=remote)
-            entry = self.engine.decide_receive(now_ms, group, max_messages, budget, remote, numbers)
+            entry = self.engine.decide_receive(now_ms, group, max_messages, budget, remote, numbers, holder)
             if entry.operations:
                 leases[:] = entry.leases()
                 self.stage_locked(entry)
@@ -526,6 +528,17 @@ class Runner:
             ]
             if retries:
                 self.stage_locked(Entry(now_ms, retries))
+
+    def lease_holders(self, group_id: int) -> dict[int, int]:
+        """The holder of each lease of a group, by lease id. Raises OMSRuntimeException 1503 when closed."""
+        with self.lock:
+            if self.closed:
+                raise self.closed
+
+            group = self.engine.groups.get(group_id)
+            if group is None:
+                return {}
+            return {lease.id: lease.holder for cursor in group.cursors for lease in cursor.leases.values()}
 
     def forget_receiver(self, group: Group, wake: Wake) -> None:
         """Unregister a `wake` passed to `receive`."""

@@ -68,6 +68,8 @@ class _Lease(msgspec.Struct, array_like=True, gc=False):
     deadline_ms: int
     left: list[int]
     remote: bool = False
+    holder: int = 0
+    """Releases up to 0.4 pass over it."""
 
 
 class _DelayedPartition(msgspec.Struct, array_like=True, gc=False):
@@ -191,7 +193,7 @@ def _dump(state: State) -> _State:
         (state.next_queue_id, state.next_partition_id, state.next_group_id, state.next_lease_id),
         sorted(state.namespaces),
         [_dump_queue(queue) for queue in queues],
-        [_Lease(x.id, x.group.id, x.cursor.partition.id, x.attempt, x.deadline_ms, x.left, x.remote) for x in leases],
+        [_dump_lease(lease) for lease in leases],
         _dump_time(state, queues),
         _dump_transactions(state),
         [_Compaction(x.id, x.generation, x.compacted, x.holes, x.first_index) for x in compacted],
@@ -201,6 +203,15 @@ def _dump(state: State) -> _State:
         [group.throttle for _, group in sorted(state.groups.items()) if group.throttle is not None],
         _dump_kafka(state, queues),
     )
+
+
+def _dump_lease(lease: HeldLease) -> Any:
+    """The fields of a `_Lease`. One without a holder keeps the bytes that it had in 0.4: backups hold their digests."""
+    partition_id = lease.cursor.partition.id
+    fields = (lease.id, lease.group.id, partition_id, lease.attempt, lease.deadline_ms, lease.left, lease.remote)
+    if lease.holder:
+        return (*fields, lease.holder)
+    return fields
 
 
 def _dump_kafka(state: State, queues: list[Queue]) -> _Kafka | None:
@@ -338,7 +349,7 @@ def _load(state: State, stored: _State) -> None:
     for x in stored.leases:
         group = state.groups[x.group_id]
         cursor = group.by_partition[x.partition_id]
-        state.add_lease(HeldLease(x.id, group, cursor, x.left, x.attempt, x.deadline_ms, x.remote))
+        state.add_lease(HeldLease(x.id, group, cursor, x.left, x.attempt, x.deadline_ms, x.remote, x.holder))
     if stored.transactions is not None:
         if stored.transactions.prepared_partition is not None:
             state.create_prepared_partition(*stored.transactions.prepared_partition)

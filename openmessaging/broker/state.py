@@ -333,7 +333,9 @@ class State:
         if cursor.keys is not None:
             cursor.keys.delivered(start, end)
         attempt, deadline_ms = operation.attempt, operation.deadline_ms
-        self.add_lease(HeldLease(lease_id, group, cursor, [start, end], attempt, deadline_ms, operation.remote))
+        self.add_lease(
+            HeldLease(lease_id, group, cursor, [start, end], attempt, deadline_ms, operation.remote, operation.holder)
+        )
 
     def _deliver_direct(self, operation: ops.DeliverDirect, _: int) -> None:
         group = self.groups.get(operation.group_id)
@@ -399,6 +401,7 @@ class State:
         """Move lease deadlines, retries and rate limits earlier after the clock was set back, preserving durations."""
         for lease in self.leases.values():
             lease.deadline_ms = max(lease.deadline_ms - by_ms, 0)
+            lease.grace_until_ms = max(lease.grace_until_ms - by_ms, 0)
         self._deadlines = [(lease.deadline_ms, lease.id) for lease in self.leases.values()]
         heapify(self._deadlines)
         self._wakes = [(due_ms - by_ms, group_id) for due_ms, group_id in self._wakes]
@@ -416,6 +419,7 @@ class State:
     def _extend(self, operation: ops.Extend, _: int) -> None:
         if (lease := self.leases.get(operation.lease_id)) is not None:
             lease.deadline_ms = operation.deadline_ms
+            lease.grace_until_ms = 0
             self._push_deadline(lease)
 
     def _release_all(self, operation: ops.ReleaseAll, _: int) -> None:

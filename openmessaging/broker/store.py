@@ -26,7 +26,7 @@ from openmessaging.broker.group import Group
 from openmessaging.broker.maintenance.disk_log import DiskLog
 from openmessaging.broker.maintenance.maintenance import Maintenance
 from openmessaging.broker.rebuild import rebuild_state
-from openmessaging.broker.receiving import in_flight
+from openmessaging.broker.receiving import downtime, in_flight
 from openmessaging.broker.receiving.in_flight import InFlightTracker
 from openmessaging.broker.runner import Runner
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
@@ -118,6 +118,7 @@ class Store:
         """
         runner = self.runner
         self.direct_requests.record()
+        downtime.record_stop(runner)
         if not runner.shut():
             return
         try:
@@ -163,6 +164,7 @@ def open_store(
     disk = disk or SystemDisk()
     clock = clock or SystemClock()
     chance = chance or random.SystemRandom()
+    opening_ms = clock.now_ms()
     real = disk.__class__ is SystemDisk
     _check_single(disk, directory)  # before the lock too, which a running node holds
     lock = StoreLock.acquire(directory) if real else None
@@ -188,6 +190,7 @@ def open_store(
         applier.replay(storage.max_index())
         storage.keep_headroom()
         runner = Runner(storage, applier, clock, durable=options.flush == "always")
+        downtime.extend_leases(runner, opening_ms)
         left, lasts = in_flight.left_behind(disk, directory)
         take_over(runner, left)
         in_flight.forget(disk, directory)

@@ -27,6 +27,10 @@ class Subscription(AnySubscription, Protocol):
         """Return messages as soon as there are any. Some may be passed to `take` before they are returned."""
         ...
 
+    def lease_holders(self) -> dict[int, int]:
+        """Return the holder of each lease of the group, by lease id; 0 if it is unknown."""
+        ...
+
     def abandon(self, lease_id: int, first: int, behind: int, reason: str) -> None:
         """End the lease of a consumer that died while processing the offsets from `first` to `behind` (exclusive).
 

@@ -178,6 +178,9 @@ class SubscriptionSpec(msgspec.Struct, frozen=True):
     """Whether `config` replaces the settings of an existing group."""
     outside: bool = False
     """Set by a server: the consumer runs in another process, so its leases survive the store's process."""
+    holder: int = 0
+    """Set by a client of the native protocol that calls `resume_leases`: a random number that names the subscription
+    across reconnects."""
 
 
 class QueueInfo(msgspec.Struct, frozen=True):
@@ -306,6 +309,13 @@ class SubscriptionDefaults(Protocol):
 
     def on_revoke(self, callback: Callable[[frozenset[int]], None]) -> None:  # noqa: ARG002 - the default never calls
         """Have `callback` called with partitions that go to another consumer; it releases their waiting messages."""
+        return
+
+    def on_lost(self, callback: Callable[[frozenset[int]], None]) -> None:  # noqa: ARG002 - the default never calls
+        """Have `callback` called with the ids of leases that have ended, so that work on their messages can stop.
+
+        An id may come more than once, and may be that of a lease which the consumer has settled itself.
+        """
         return
 
     def obstacle(self) -> str | None:

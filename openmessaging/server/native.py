@@ -46,7 +46,7 @@ class NativeListener(Server, Listener):
             self.port = await self.listen(*self._tcp, self._tls)
 
     async def close(self, grace: float = 5.0) -> None:
-        """Disconnect, and release the messages in flight: no other process takes over the clients."""
+        """Disconnect, and release the messages of the clients that cannot resume their leases."""
         await super().close(grace)
         await self.release_in_flight()
 

@@ -132,6 +132,16 @@ class ConnectionCalls(Protocol):
     def subscribe(self, spec: spi.SubscriptionSpec) -> int:
         """Join a consumer group, creating it if needed, and return the number of the subscription."""
 
+    def resume_leases(
+        self,
+        subscription: int,
+        lease_ids: list[int],
+        keep_up_to: int = 0,
+        started: list[tuple[int, int, int]] | None = None,
+    ) -> list[int]:
+        """After a reconnect, keep the holder's leases that are named or have ids up to `keep_up_to`, and release its
+        others uncounted. `started` repeats what STARTED has said. Returns the named leases that have ended."""
+
     def unsubscribe(self, subscription: int) -> None:
         """Leave the group. Open leases last until they expire."""
 
@@ -154,6 +164,7 @@ class ConnectionCalls(Protocol):
 CONNECTION_OPERATIONS = {
     "check_uses": Operation(),
     "subscribe": Operation(writes=True, idempotent=True, errors=(1404, 1405, 1416)),
+    "resume_leases": Operation(writes=True, idempotent=True),
     "unsubscribe": Operation(),
     "flush": Operation(),
     "move": Operation(writes=True, errors=(1404, 1405, 1416)),

@@ -174,6 +174,23 @@ def test_a_clock_that_is_behind_prolongs_no_retry(cluster, old, leader_changes):
     assert drain(client) == ["a"]
 
 
+def test_time_without_a_leader_does_not_count_against_a_lease_with_a_holder(cluster, old):
+    old.send("a")
+    (delivery,) = old.runner.receive(old.join(invisible_time=30), 1, 1 << 20, None, remote=True, holder=2)
+    old.runner.flush()
+    cluster.isolate("a")
+    cluster.jump(3_600)
+
+    new = cluster.fail_over()
+    cluster.jump(20)
+    assert not drain(new)
+    assert new.runner.lease_holders(new.join().id) == {delivery.lease_id: 2}
+
+    cluster.jump(20)
+    drain(new)
+    assert delivery.lease_id not in new.runner.engine.leases
+
+
 # ---- time, transactions, routes
 
 

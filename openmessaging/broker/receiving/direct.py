@@ -47,16 +47,20 @@ class WaitingFetch:
         take: gets the deliveries immediately, before the awaiting task resumes.
         max_messages: the fetch's limit.
         remote: as in `Lease`.
+        holder: as in `Lease`.
     """
 
-    __slots__ = ("found", "max_messages", "remote", "take", "wake")
+    __slots__ = ("found", "holder", "max_messages", "remote", "take", "wake")
 
-    def __init__(self, wake: Wake, found: Found, take: OnDelivery, max_messages: int, remote: bool) -> None:
+    def __init__(
+        self, wake: Wake, found: Found, take: OnDelivery, max_messages: int, remote: bool, holder: int = 0
+    ) -> None:
         self.wake = wake
         self.found = found
         self.take = take
         self.max_messages = max_messages
         self.remote = remote
+        self.holder = holder
 
     def __call__(self) -> None:
         """Wake the fetch."""
@@ -99,7 +103,7 @@ def _lease(runner: Runner, count: int, loop: object, leased: _Leased, partition:
                 number = runner.engine.next_lease_id + len(leases)
                 end = start + min(count, fetch.max_messages)
                 deadline_ms = runner.clock.now_ms() + int(config.invisible_time * 1000)
-                lease = Lease(number, group.id, partition.id, start, end, 1, deadline_ms, fetch.remote)
+                lease = Lease(number, group.id, partition.id, start, end, 1, deadline_ms, fetch.remote, fetch.holder)
                 leases.append(lease)
                 leased.append((fetch, lease))
                 if len(fetches) == 1:

@@ -68,13 +68,8 @@ class FilterScan:
         return found
 
 
-def serve(plan: FetchPlan, cursors: Iterable[Cursor], scan: FilterScan) -> None:
-    """Lease matches and settle the rest, for groups without key order."""
-    cursors = list(cursors)
-    for cursor in cursors:
-        if plan.open and len(cursor.waiting):
-            for span in cursor.waiting.due(plan.now_ms, plan.messages):
-                lease_matching(plan, cursor, scan, span.start, span.end, span.attempt)
+def serve_new(plan: FetchPlan, cursors: Iterable[Cursor], scan: FilterScan) -> None:
+    """Lease the matches among the new messages and settle the rest, for groups without key order."""
     for cursor in cursors:
         if not (plan.open and scan.open and cursor.next < cursor.partition.visible):
             continue
@@ -127,7 +122,11 @@ def apply_select(state: State, operation: Select, _: int) -> None:
         if group.priorities.decided is not None:
             group.priorities.record_served(*group.priorities.decided)
         found = list(operation.found)
-        state.add_lease(HeldLease(operation.lease_id, group, cursor, found, 1, operation.deadline_ms, operation.remote))
+        state.add_lease(
+            HeldLease(
+                operation.lease_id, group, cursor, found, 1, operation.deadline_ms, operation.remote, operation.holder
+            )
+        )
 
 
 def apply_skip(state: State, operation: Skip, _: int) -> None:

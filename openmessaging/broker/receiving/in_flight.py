@@ -19,7 +19,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, NamedTuple
 
 from openmessaging.broker import ranges
-from openmessaging.broker.entry import AnyOperation, Entry, Lease, Retry
+from openmessaging.broker.entry import AnyOperation, Entry, Extend, Lease, Retry
 from openmessaging.system import Disk, SystemDisk
 from openmessaging.system.ownership import hand_over
 
@@ -157,13 +157,15 @@ def decide_counted(engine: Engine, now_ms: int, left: bytes) -> Entry:
         if lease is None:
             if slot.lease_id >= engine.next_lease_id:
                 unknown.append(slot)
-        elif not lease.remote and slot[1:3] == (lease.group.id, lease.cursor.partition.id):
+        elif (lease.holder or not lease.remote) and slot[1:3] == (lease.group.id, lease.cursor.partition.id):
             others = list(lease.left)
             counted = _counted_from(slot.attempt, slot.start, slot.first, lease.group)
             if counted < slot.behind:
                 ranges.subtract(others, counted, slot.behind)
             if others:
                 operations.append(Retry(lease.id, ranges.pairs(others), 0, counted=False))
+            if lease.remote:  # its holder had become the store's owner since, and has ended with it
+                operations.append(Extend(lease.id, now_ms))
     number = engine.next_lease_id
     leased: dict[tuple[int, int], list[tuple[int, int]]] = {}
     for slot in sorted(unknown, reverse=True):  # newest first: released messages reappear in a later lease

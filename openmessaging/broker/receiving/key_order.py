@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from openmessaging.broker.group import Cursor
     from openmessaging.broker.queue import Partition
+    from openmessaging.broker.stored import Contents
 
 LOOK_AHEAD = 20_000
 """Maximum blocked messages tracked per cursor."""
@@ -27,8 +28,6 @@ _CHUNK = 512
 
 Misses = Callable[["Partition", int, int], set[int]]
 """Which of the messages `[start, end)` of a partition do not match the group's filter."""
-ReadKeys = Callable[[int, int, int], list[str | None]]
-"""Keys of the messages `[start, end)` of a partition id."""
 
 
 class InFlight:
@@ -64,15 +63,15 @@ class KeyOrder:
     """A FIFO per key, and the deliverable heads. `shared` is set if there are priority partitions."""
 
     __slots__ = (
-        "_cursor", "_keys", "_later", "_lines", "_misses", "_offered", "_parked", "_read", "_ready", "_scanned",
+        "_contents", "_cursor", "_keys", "_later", "_lines", "_misses", "_offered", "_parked", "_ready", "_scanned",
         "_shared", "missed",
     )  # fmt: skip
 
     def __init__(
-        self, cursor: Cursor, read: ReadKeys, shared: InFlight | None = None, misses: Misses | None = None
+        self, cursor: Cursor, contents: Contents, shared: InFlight | None = None, misses: Misses | None = None
     ) -> None:
         self._cursor = cursor
-        self._read = read
+        self._contents = contents
         self._shared = shared
         self._misses = misses
         self._lines: dict[str, deque[int]] = {}
@@ -103,7 +102,12 @@ class KeyOrder:
     def ready(self, now_ms: int, messages: int) -> int:
         """Count ready heads, up to `messages`; some may still be blocked by another priority."""
         self._revoke()
-        return min(self._find(now_ms, messages), messages)
+        self._scan_ahead(messages)
+
+        due = self._take_due(now_ms, messages - len(self._ready))
+        for retry in due:  # counting them must not move them ahead of the new messages
+            heappush(self._later, retry)
+        return min(len(self._ready) + len(due), messages)
 
     def _revoke(self) -> None:
         """Make messages deliverable again that were chosen for a lease that was never stored."""
@@ -114,16 +118,40 @@ class KeyOrder:
         self._offered.clear()  # before reading, which may fail
 
     def _find(self, now_ms: int, messages: int) -> int:
-        """Scan until `messages` heads are ready; return the number ready."""
-        while self._later and self._later[0][0] <= now_ms:
-            heappush(self._ready, heappop(self._later)[1])
+        """Make up to `messages` heads ready, and return the number ready.
+
+        A due retry goes before the next ready head only if it has waited longer. Released heads are due at time 0.
+        """
+        self._scan_ahead(messages)
+
+        has_due = bool(self._later) and self._later[0][0] <= now_ms
+        if not has_due:
+            return len(self._ready)
+
+        if self._ready:
+            stored_ms = self._contents.store_ms(self._cursor.partition.id, self._ready[0])
+            for _, offset in self._take_due(min(stored_ms, now_ms), messages):
+                heappush(self._ready, offset)
+
+        for _, offset in self._take_due(now_ms, messages - len(self._ready)):
+            heappush(self._ready, offset)
+        return len(self._ready)
+
+    def _take_due(self, until_ms: int, messages: int) -> list[tuple[int, int]]:
+        """Remove and return up to `messages` waiting heads that are due by a time, earliest first."""
+        due: list[tuple[int, int]] = []
+        while len(due) < messages and self._later and self._later[0][0] <= until_ms:
+            due.append(heappop(self._later))
+        return due
+
+    def _scan_ahead(self, messages: int) -> None:
+        """Scan new messages until `messages` heads are ready."""
         while len(self._ready) < messages and self._parked < LOOK_AHEAD and len(self.missed) < MAX_MISSED:
             end = min(self._scanned + _CHUNK, self._cursor.partition.visible)
             if end <= self._scanned:
                 break
             self._scan(self._scanned, end)
             self._scanned = end
-        return len(self._ready)
 
     def unblock(self, offset: int) -> None:
         """Mark a head as ready once its key is free."""
@@ -167,7 +195,7 @@ class KeyOrder:
     def _scan(self, start: int, end: int) -> None:
         waiting = self._cursor.waiting
         missed = self._misses(self._cursor.partition, start, end) if self._misses is not None else ()
-        for offset, key in enumerate(self._read(self._cursor.partition.id, start, end), start):
+        for offset, key in enumerate(self._contents.keys(self._cursor.partition.id, start, end), start):
             if offset in missed and (offset >= self._cursor.next or waiting.at(offset) is not None):
                 self.missed.add(offset)
                 continue

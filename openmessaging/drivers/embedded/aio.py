@@ -223,6 +223,7 @@ class EmbeddedSubscription(SubscriptionDefaults):
         self.runner = runner
         self.group = blocking.group
         self._remote = blocking.remote
+        self._holder = blocking.holder
         self.in_flight_tracker = blocking.in_flight_tracker
         self.ack = blocking.ack
         self.nack = blocking.nack
@@ -240,14 +241,19 @@ class EmbeddedSubscription(SubscriptionDefaults):
         loop may lease messages and pass them to `take` inside its send; they are returned one iteration later.
         """
         group, remote, place = self.group, self._remote, self._blocking.place
+        holder = self._holder
         receive = self.runner.receive
 
         return await until(
             wait,
-            lambda wake: receive(group, max_messages, max_bytes, wake, remote, place),
+            lambda wake: receive(group, max_messages, max_bytes, wake, remote, place, holder),
             lambda wake: self.runner.forget_receiver(group, wake),
-            None if take is None else lambda wake, found: WaitingFetch(wake, found, take, max_messages, remote),
+            None if take is None else lambda wake, found: WaitingFetch(wake, found, take, max_messages, remote, holder),
         )
+
+    def lease_holders(self) -> dict[int, int]:
+        """Return the holder of each lease of the group, by lease id."""
+        return self.runner.lease_holders(self.group.id)
 
     async def move(
         self,

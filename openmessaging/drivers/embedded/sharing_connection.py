@@ -23,6 +23,8 @@ INTERVAL = 0.2
 class SharingConnection(Connection):
     """A client of a shared directory."""
 
+    shares_directory = True
+
     def __init__(self, runner: Runner, state: ConnectionState) -> None:
         super().__init__(state)
         self._runner = runner

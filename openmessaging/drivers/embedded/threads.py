@@ -201,6 +201,7 @@ class BlockingSubscription(SubscriptionDefaults):
         self.runner = driver.runner
         self.group = group
         self.remote = spec.outside
+        self.holder = spec.holder
         self.place = Place(self.runner.engine.next_lease_id - 1)
         self._broadcast = spec.broadcast
         self.in_flight_tracker = None if spec.outside else driver.in_flight_tracker()
@@ -212,7 +213,7 @@ class BlockingSubscription(SubscriptionDefaults):
         return until(
             runner,
             wait,
-            lambda wake: runner.receive(group, max_messages, max_bytes, wake, remote, self.place),
+            lambda wake: runner.receive(group, max_messages, max_bytes, wake, remote, self.place, self.holder),
             lambda wake: runner.forget_receiver(group, wake),
         )
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
 
 from openmessaging.system.loops import runs_here
 from openmessaging.transport.connection import MOMENT
@@ -38,6 +39,9 @@ class InFlightTracker:
         self._settle = settle
         self._loop = asyncio.get_running_loop()
         self._unreported: dict[int, _Bounds] = {}
+        self._reported: WeakValueDictionary[int, _Bounds] = WeakValueDictionary()
+        """The reported leases, for as long as the consumer keeps their callbacks."""
+        self._has_reported = False
         self._throttled = False
         """Whether a report was just sent, so that changes wait for the next one."""
 
@@ -49,6 +53,12 @@ class InFlightTracker:
     def fetched(self, lease_id: int) -> Callable[[int, int], None] | None:
         """Register a new lease. Returns its progress callback, or None if the server wants no reports."""
         return None if self.urgency == NEVER else _Bounds(self, lease_id)
+
+    def started(self) -> list[tuple[int, int, int]] | None:
+        """The reports to repeat on a new connection; None if the consumer has never made one."""
+        if not self._has_reported:
+            return None
+        return [(bounds.lease_id, bounds.first, bounds.end) for bounds in self._reported.values()]
 
     def note(self, bounds: _Bounds) -> None:
         """Schedule a report."""
@@ -95,9 +105,12 @@ class InFlightTracker:
         leases = []
         while self._unreported:  # other threads may add to it
             _, bounds = self._unreported.popitem()
-            bounds.reported = True
+            if not bounds.reported:
+                bounds.reported = True
+                self._reported[bounds.lease_id] = bounds
             leases.append((bounds.lease_id, bounds.first, bounds.end))
         if leases:
+            self._has_reported = True
             self._settle()
             link.put_first()  # RECEIVED must arrive first, so the server knows which client has these messages
             link.send_frame(Kind.STARTED, 0, Started(leases).encoded())
@@ -107,7 +120,7 @@ class InFlightTracker:
 class _Bounds:
     """The range of a lease's offsets that is in flight."""
 
-    __slots__ = ("end", "first", "lease_id", "reported", "tracker")
+    __slots__ = ("__weakref__", "end", "first", "lease_id", "reported", "tracker")
 
     def __init__(self, tracker: InFlightTracker, lease_id: int) -> None:
         self.tracker = tracker

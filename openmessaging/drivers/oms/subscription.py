@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import secrets
 import threading
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -35,8 +36,8 @@ MAX_LISTED = 5
 """Maximum number of settlements listed in an error."""
 MARGIN_MS = 1_000
 """How far the estimate of the server's clock may lag."""
-PRUNE_LEASES_ABOVE = 10_000
-"""Number of tracked lease deadlines above which expired ones are pruned."""
+PRUNE_LEASES_ABOVE = 20_000
+"""Number of remembered leases above which half are forgotten. Many end unseen, for example in a transaction."""
 RECONNECT_WAIT = 1.0
 """Seconds that a probe waits for a connection."""
 EXTENDER_IDLE_TIMEOUT = 10.0
@@ -51,14 +52,17 @@ class OmsSubscription(SubscriptionDefaults):
 
     def __init__(self, channel: Channel, spec: SubscriptionSpec) -> None:
         self._channel = channel
-        self._spec = spec
+        self._spec = msgspec.structs.replace(spec, holder=secrets.randbits(63))
         self._loop = asyncio.get_running_loop()
         self.number = 0
         """The subscription id on the current connection."""
         self._steps: list[Step] = []
         self._unconfirmed: dict[int, list[Step]] = {}
         self._deadlines: dict[int, int] = {}
-        """Confirmed lease deadlines, in ms on the server's clock."""
+        """The leases that may still be held, with their confirmed deadlines in ms on the server's clock."""
+        self._forgotten_up_to = 0
+        """The highest lease id that was pruned. Up to it, a lease that is not remembered may still be held."""
+        self._report_lost: Callable[[frozenset[int]], None] = lambda _: None
         self._late: list[Step] = []
         """Late settlements for the next `flush` to report."""
         self._flushing: list[list[Step]] = []
@@ -98,6 +102,14 @@ class OmsSubscription(SubscriptionDefaults):
         """Have `callback` release the prefetched messages when their leases are lost, or cannot be renewed."""
         self._release_waiting = callback
 
+    def on_lost(self, callback: Callable[[frozenset[int]], None]) -> None:
+        """Have `callback` called in the event loop when the server says that leases have ended."""
+        self._report_lost = callback
+
+    def _lost(self, lease_ids: frozenset[int]) -> None:
+        """Report lost leases, from any thread. The callback runs by itself, so that it cannot break a reconnect."""
+        self._loop.call_soon_threadsafe(self._report_lost, lease_ids)
+
     def _revoke(self) -> None:
         for future in self._fetches:  # what they bring would overtake the released messages
             settle(future, None, None)
@@ -111,13 +123,43 @@ class OmsSubscription(SubscriptionDefaults):
         self._channel.resume(self)
 
     async def resume(self) -> None:
-        """Rejoin the group on a new connection and queue unconfirmed settlements again."""
-        self.number = await self._channel.call_on_opening("subscribe", self._spec)
+        """Rejoin the group on a new connection, resume the leases, and queue unconfirmed settlements again."""
+        for future in self._fetches:  # what the old connection still brings is not named below, and so is released
+            settle(future, None, ConnectionResetError("the connection was replaced"))
+
+        number = await self._channel.call_on_opening("subscribe", self._spec)
+        ended = await self._resume_leases(number)
+
+        self.number = number
         self._unanswered.clear()  # a server that is shutting down answers none
         again, self._unconfirmed = self._unconfirmed, {}
         sent = [step for steps in again.values() for step in steps]
         self._resent.update(map(id, sent))
         self._steps = sent + self._steps
+        self._drop_ended(ended)
+
+    async def _resume_leases(self, number: int) -> frozenset[int]:
+        """Tell the server which leases have arrived, and return those of them that have ended."""
+        try:
+            ended = await self._channel.call_on_opening(
+                "resume_leases", number, list(self._deadlines), self._forgotten_up_to, self._tracker.started()
+            )
+        except OMSRuntimeException as failure:
+            if failure.field != "operation":
+                raise
+            return frozenset()  # servers up to 0.4 lack the operation
+        return frozenset(ended)
+
+    def _drop_ended(self, ended: frozenset[int]) -> None:
+        """Forget leases that ended during a reconnect, and report those that were not being settled as a whole."""
+        settlements = [step for step in self._steps if step.verb != Verb.EXTEND]
+        for lease_id in ended - {step.lease_id for step in settlements}:  # `_failed` needs the others' deadlines
+            self._deadlines.pop(lease_id, None)
+
+        lost = ended - {step.lease_id for step in settlements if step.offsets is None}
+        if lost:
+            self._revoke()
+            self._lost(lost)
 
     async def fetch(self, max_messages: int, max_bytes: int, wait: float) -> list[Delivery]:
         """Return messages as soon as there are any; empty after `wait` seconds."""
@@ -194,9 +236,15 @@ class OmsSubscription(SubscriptionDefaults):
             deadlines[each.lease_id] = each.deadline_ms
             self._partitions.add(each.partition)
         if len(deadlines) > PRUNE_LEASES_ABOVE:
-            now = self._server_ms()
-            self._deadlines = {lease: deadline for lease, deadline in deadlines.items() if deadline > now}
+            self._prune_leases()
         return deliveries
+
+    def _prune_leases(self) -> None:
+        """Forget the half of the leases with the earliest deadlines."""
+        by_deadline = sorted(self._deadlines, key=self._deadlines.__getitem__)
+        for lease_id in by_deadline[: len(by_deadline) // 2]:
+            del self._deadlines[lease_id]
+            self._forgotten_up_to = max(self._forgotten_up_to, lease_id)
 
     def _server_ms(self) -> int:
         link = self._channel.link or self._channel.draining
@@ -244,6 +292,7 @@ class OmsSubscription(SubscriptionDefaults):
         if self._loop.is_running() and not runs_here(self._loop):
             if self._extender is None:
                 self._extender = LeaseExtender(self._channel, self._spec)
+                self._extender.report_lost = self._lost
             self._extender.extend(lease_id, invisible_time)
         else:
             self._step(Step(Verb.EXTEND, lease_id, None, invisible_time))
@@ -305,6 +354,8 @@ class OmsSubscription(SubscriptionDefaults):
     def _failed(self, step: Step, failure: OMSRuntimeException) -> None:
         if step.verb == Verb.RELEASE:
             return  # the messages are visible again anyway
+        if failure.field == RETURNED or (step.verb == Verb.EXTEND and failure.field == "receipt"):
+            self._lost(frozenset({step.lease_id}))
         expired = step.verb == Verb.EXTEND and self._server_ms() > self._deadlines.get(step.lease_id, inf)
         if (expired or failure.field == RETURNED) and self._partitions:
             self._revoke()
@@ -399,6 +450,8 @@ class LeaseExtender:
     def __init__(self, channel: Channel, spec: SubscriptionSpec, idle_timeout: float = EXTENDER_IDLE_TIMEOUT) -> None:
         self._channel = channel
         self._idle_timeout = idle_timeout
+        self.report_lost: Callable[[frozenset[int]], None] = lambda _: None
+        """Called in the extender's thread with the leases whose extension was refused."""
         self._spec = msgspec.structs.replace(spec, broadcast=False, update=False)  # closing must keep the group
         self._pending: SimpleQueue[tuple[int, float]] = SimpleQueue()
         self._mutex = threading.Lock()
@@ -434,6 +487,7 @@ class LeaseExtender:
         await channel.open()
         try:
             subscription = OmsSubscription(channel, self._spec)
+            subscription.on_lost(self.report_lost)
             await subscription.open()
             for lease_id, seconds in asked:
                 subscription.extend(lease_id, seconds)

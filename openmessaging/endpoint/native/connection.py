@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from time import monotonic
 
+from openmessaging.endpoint.native.in_flight import holder_id
 from openmessaging.endpoint.native.requests import Requests
 from openmessaging.endpoint.native.state import ClientInfo, ConnectionState, as_address
 from openmessaging.endpoint.process_limits import full
@@ -34,6 +35,9 @@ _AWAITED = frozenset((Kind.DELIVERED, Kind.STORED))
 
 class Connection(FramedConnection):
     """The server side of one client connection."""
+
+    shares_directory = False
+    """Whether the client opens the store's directory itself when this process ends."""
 
     def __init__(self, state: ConnectionState) -> None:
         super().__init__(_FIRST_FRAME_BYTES, logger)
@@ -130,6 +134,7 @@ class Connection(FramedConnection):
             self._state.security.leave(self.identity, self._hang_up)
         if self._requests is not None:
             requests, self._requests = self._requests, None
+            requests.keep_for_resume()
             self._tracker.leave()
             task = self._loop.create_task(requests.close())
             self._state.ending.add(task)
@@ -265,6 +270,7 @@ class Connection(FramedConnection):
             self._limits.max_frame_bytes - HEAD.size,
             self._tracker,
             state.handlers,
+            partial(holder_id, identity.name, shares_directory=self.shares_directory),
         )
         self.send_frame(Kind.WELCOME, request, self._greeting().encoded())
         self._beat_every(self._limits.heartbeat)

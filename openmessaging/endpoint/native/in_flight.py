@@ -1,4 +1,4 @@
-"""Tracking of in-flight messages, which are requeued when their client disconnects or the server stops.
+"""Tracking of in-flight messages, which are requeued when their client disconnects and does not come back.
 
 One of them may have crashed the client. Clients report which messages they have started to process, and only those
 count as delivery attempts. For clients that do not report this, such as 0.1.0, all count.
@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 
+from openmessaging.broker.entry import SHARES_DIRECTORY
 from openmessaging.endpoint.native.acknowledgements import ReleasedLeases
 from openmessaging.endpoint.spi import Subscription
 from openmessaging.endpoint.timing import Timing
@@ -27,14 +29,31 @@ _PER_ITERATION = 50
 """Leases requeued per event-loop iteration."""
 
 
+def holder_id(user: str, named: int, *, shares_directory: bool) -> int:
+    """The holder to store for the one that a client has `named`; 0 for none.
+
+    It depends on the user, so that nobody gets another account's leases by naming the same number.
+    """
+    if not named:
+        return 0
+
+    digest = hashlib.blake2b(f"{named}:{user}".encode(), digest_size=8).digest()
+    holder = int.from_bytes(digest) >> 1  # the log's integers are signed
+    if shares_directory:
+        return holder | SHARES_DIRECTORY
+    return holder & ~SHARES_DIRECTORY
+
+
 class GroupMember:
     """A client's subscription to a consumer group."""
 
-    __slots__ = ("group", "is_new", "reports_starts", "subscription")
+    __slots__ = ("group", "holder", "is_new", "reports_starts", "subscription")
 
-    def __init__(self, subscription: Subscription, queue: str, group: str) -> None:
+    def __init__(self, subscription: Subscription, queue: str, group: str, holder: int) -> None:
         self.subscription = subscription
         self.group = queue, group
+        self.holder = holder
+        """What marks its leases in the store; 0 if the client does not resume leases."""
         self.is_new = True
         """Whether nothing was delivered yet. A message that crashed the previous process comes first."""
         self.reports_starts = False
@@ -81,6 +100,8 @@ class InFlightTracker:
         self._leases: dict[int, GroupMember] = {}
         self._begun: dict[int, tuple[int, int]] = {}
         """Per lease, the half-open range of offsets being processed."""
+        self._unconfirmed: set[int] = set()
+        """The leases that were on their way when a connection ended."""
         self._prune_at = _MANY
         self._connections = 0
         self._timer: asyncio.TimerHandle | None = None
@@ -91,6 +112,38 @@ class InFlightTracker:
         self._leases.update(dict.fromkeys(lease_ids, member))
         if len(self._leases) > self._prune_at:
             self._prune_at = 2 * len(self.leases()) + _MANY
+
+    def add_unconfirmed(self, member: GroupMember, lease_ids: list[int]) -> None:
+        """Track leases that may not have arrived. Unless the client resumes them, they are released uncounted."""
+        self._unconfirmed.update(lease_ids)
+        self.add(member, lease_ids)
+
+    async def resume(self, member: GroupMember, named: set[int], keep_up_to: int) -> list[int]:
+        """Track a member's leases that are `named` or have ids up to `keep_up_to`, and release its others uncounted.
+
+        Returns the named leases that have ended.
+        """
+        if self._requeuing is not None:  # the client is late, and must hear of all that it has lost
+            await asyncio.shield(self._requeuing)
+
+        holders = member.subscription.lease_holders()
+        for lease_id, holder in holders.items():
+            if holder != member.holder:
+                continue
+
+            self._unconfirmed.discard(lease_id)
+            if lease_id in named or lease_id <= keep_up_to:
+                self._leases[lease_id] = member
+                member.record(lease_id)
+            else:
+                self._release(member, lease_id)
+
+        # A lease that an earlier release granted has no holder. It stays valid, but nobody can claim it.
+        return sorted(lease_id for lease_id in named if holders.get(lease_id) not in (0, member.holder))
+
+    def forget_resumable(self) -> None:
+        """Stop tracking the leases that the client can resume on the next server."""
+        self._keep({each: owner for each, owner in self._leases.items() if not owner.holder})
 
     def leases(self) -> dict[int, GroupMember]:
         """Forget the settled leases, and return the others."""
@@ -103,6 +156,7 @@ class InFlightTracker:
 
     def _keep(self, leases: dict[int, GroupMember]) -> None:
         self._leases = leases
+        self._unconfirmed.intersection_update(leases)
         self._begun = {each: bounds for each, bounds in self._begun.items() if each in leases}
 
     def report_mode(self, member: GroupMember) -> int:
@@ -148,7 +202,9 @@ class InFlightTracker:
     def _fail(self, member: GroupMember, lease_id: int) -> None:
         self._crashes.add(member.group)
         failed = "the connection of its consumer ended"
-        if member.reports_starts:
+        if lease_id in self._unconfirmed:
+            member.subscription.release(lease_id, None)
+        elif member.reports_starts:
             member.subscription.abandon(lease_id, *self._begun.pop(lease_id, (0, 0)), failed)
         else:
             member.subscription.nack(lease_id, None, 0.0, failed)
@@ -156,16 +212,20 @@ class InFlightTracker:
     def lost(self, member: GroupMember, lease_id: int) -> None:
         """Release a lease whose connection closed before the client confirmed receipt."""
         self._crashes.add(member.group)
+        self._release(member, lease_id)
+
+    def _release(self, member: GroupMember, lease_id: int) -> None:
         self._returned.add(lease_id)
         with contextlib.suppress(OMSRuntimeException):
             member.subscription.release(lease_id, None)
 
     async def end(self) -> None:
-        """Release all leases at shutdown, uncounted, so that they are redelivered right after a restart."""
+        """At shutdown, release the leases that cannot be resumed. They are redelivered right after a restart."""
         if self._timer is not None:
             self._timer.cancel()
         if self._requeuing is not None:
             await self._requeuing
+        self.forget_resumable()
         await self._requeue(lambda member, lease_id: member.subscription.release(lease_id, None))
 
     async def _requeue(self, settle: Callable[[GroupMember, int], object]) -> None:
@@ -201,6 +261,6 @@ class InFlightTrackers:
         return found
 
     async def end(self) -> None:
-        """Release the leases of all clients."""
+        """Release the leases of all clients that cannot resume them."""
         for each in list(self._clients.values()):
             await each.end()

@@ -81,6 +81,8 @@ class Requests:
     """The client's in-flight messages."""
     _handlers: Mapping[str, Handler]
     """As `ConnectionState.handlers`."""
+    _holder_id: Callable[[int], int]
+    """Maps the holder that the client names to the one that is stored with its leases."""
 
     def __post_init__(self) -> None:
         self._handling: set[int] = set()
@@ -385,10 +387,27 @@ class Requests:
         self._answer(Kind.RESULT, request, body)
 
     async def _subscribe(self, spec: SubscriptionSpec) -> int:
-        subscription = await self._driver.subscribe(msgspec.structs.replace(spec, outside=self._written is not None))
+        holder = self._holder_id(spec.holder)
+        spec = msgspec.structs.replace(spec, outside=self._written is not None, holder=holder)
+        subscription = await self._driver.subscribe(spec)
+
         self._last_subscription += 1
-        self._members[self._last_subscription] = GroupMember(subscription, spec.destination, spec.group)
+        self._members[self._last_subscription] = GroupMember(subscription, spec.destination, spec.group, holder)
         return self._last_subscription
+
+    async def _resume_leases(
+        self, number: int, lease_ids: list[int], keep_up_to: int, started: list[tuple[int, int, int]] | None
+    ) -> list[int]:
+        member = self._member(number)
+        if not member.holder:
+            text = f"subscription {number} has no holder, so its leases cannot be resumed"
+            raise bad_argument(text, next_step="Give a holder when you subscribe", field="subscription")
+
+        ended = await self._tracker.resume(member, set(lease_ids), keep_up_to)
+        if started is not None:
+            member.reports_starts = True
+            self._tracker.begun(started)
+        return ended
 
     async def _unsubscribe(self, number: int) -> None:
         if number in self._members:
@@ -491,9 +510,20 @@ class Requests:
         for request in list(self._fetching):
             self.cancel(request)
 
+    def keep_for_resume(self) -> None:
+        """At the end of the connection, keep the leases about which the client will report when it reconnects."""
+        subscribed = set(self._members.values())
+        for request, (member, leases) in list(self._in_transit.items()):
+            if member.holder and member in subscribed:
+                del self._in_transit[request]
+                self._tracker.add_unconfirmed(member, leases)
+
+        if self._draining:  # the client was sent away, so its absence is no sign of a crash
+            self._tracker.forget_resumable()
+
     async def close(self) -> None:
-        """Release the connection's resources. Leases in transit are released now; those that the client received stay,
-        because it may reconnect."""
+        """Release the connection's resources. Leases still in transit are released now; the others stay, because the
+        client may reconnect."""
         self._draining = True  # suppresses responses
         # Newest first, because asyncio removes all cancelled timers at the head of its heap in one iteration.
         for number, task in enumerate(list(reversed(self._tasks.values())), 1):
@@ -521,6 +551,7 @@ _BULKY = {"peek", "read", "read_backup", "read_before", "read_page"}
 _OWN: dict[str, Callable[..., Coroutine[Any, Any, Any]]] = {
     "check_uses": Requests._check_uses,
     "subscribe": Requests._subscribe,
+    "resume_leases": Requests._resume_leases,
     "unsubscribe": Requests._unsubscribe,
     "flush": Requests._flush,
     "move": Requests._move,

@@ -151,7 +151,7 @@ class Server:
         return [each for each in self.state.connections if each.uses_store]
 
     async def release_in_flight(self) -> None:
-        """Release in-flight messages, so that they are redelivered right after a restart. Call after `close`."""
+        """Release the messages of clients that cannot resume their leases after a restart. Call after `close`."""
         await self.state.in_flight_tracker.end()
 
     async def close(self, grace: float = 5.0) -> None:

@@ -303,6 +303,7 @@ class GuardedSubscription(SubscriptionDefaults):
         self.reject = inner.reject
         self.release = inner.release
         self.abandon = inner.abandon
+        self.lease_holders = inner.lease_holders
         self.extend = inner.extend
         self.flush = inner.flush
         self.close = inner.close

@@ -1,0 +1,79 @@
+"""Keeps the time for which a store was down from counting against the leases of clients that can resume.
+
+A deadline moves by the downtime, instead of starting anew, so that a dead client's lease ends even in a store that is
+restarted again and again.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from openmessaging.broker.entry import HEAD, SHARES_DIRECTORY, Entry, Extend
+from openmessaging.broker.group import HeldLease
+from openmessaging.broker.runner import Runner
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.storage.interface import EntryKind, Storage
+
+RESUME_GRACE_MS = 5_000
+"""The time to reconnect that even the shortest lease gets. Clients pause for up to two seconds between attempts."""
+
+
+def extend_leases(runner: Runner, opening_ms: int) -> None:
+    """Move deadlines by the downtime. Call it before the first tick; `opening_ms` is when recovery began."""
+    with runner.lock:
+        leases = _resumable_leases(runner)
+        if not leases:
+            return
+
+        now_ms = runner.clock.now_ms()
+        stopped_ms = 0
+        with suppress(OMSRuntimeException):  # damage in one entry must not keep the store from opening
+            stopped_ms = last_entry_ms(runner.local_log, runner.local_log.max_index())
+
+        extensions = []
+        for lease in leases:
+            left_ms = _time_left_ms(lease, stopped_ms, opening_ms)
+            if left_ms > 0:
+                extensions.append(Extend(lease.id, max(lease.deadline_ms, now_ms + left_ms)))
+
+        # The entry's time does not go back: from it, a later leader tells how far its own clock is behind.
+        with suppress(OMSRuntimeException):  # on a full disk, the holders still get the grace period
+            runner.stage_locked(Entry(max(now_ms, stopped_ms), extensions))
+
+        for extension in extensions:
+            runner.engine.leases[extension.lease_id].grace_until_ms = now_ms + RESUME_GRACE_MS
+
+
+def record_stop(runner: Runner) -> None:
+    """Log the time at which the store closes, so that the idle time before it is not taken for downtime."""
+    if runner.closed:
+        return
+
+    with runner.lock, suppress(OMSRuntimeException):  # without the entry, leases only last longer
+        if _resumable_leases(runner):
+            runner.stage_locked(Entry(runner.clock.now_ms()))
+
+
+def last_entry_ms(log: Storage, last_index: int) -> int:
+    """The time of the broker's last entry up to an index; 0 without any."""
+    for index in range(last_index, log.min_index() - 1, -1):
+        stored = log.get(index)
+        if stored.kind == EntryKind.DATA:
+            return int(HEAD.unpack_from(stored.body)[3])
+    return 0
+
+
+def _resumable_leases(runner: Runner) -> list[HeldLease]:
+    return [lease for lease in runner.engine.leases.values() if lease.remote and lease.holder]
+
+
+def _time_left_ms(lease: HeldLease, stopped_ms: int, opening_ms: int) -> int:
+    """What was left of a lease when its holder lost the store. `stopped_ms` is 0 if that time is unknown."""
+    if lease.holder & SHARES_DIRECTORY:
+        # A living holder would have opened the directory itself, so it has waited only for this recovery.
+        return lease.deadline_ms - opening_ms
+
+    if not stopped_ms:
+        return int(lease.group.config.invisible_time * 1000)
+
+    return lease.deadline_ms - stopped_ms
