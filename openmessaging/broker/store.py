@@ -12,9 +12,7 @@ import os
 import random
 from collections.abc import Callable
 from functools import cache, partial
-from typing import TYPE_CHECKING, Literal
-
-import msgspec
+from typing import TYPE_CHECKING
 
 from openmessaging.broker.applier import Applier
 from openmessaging.broker.calls.direct_requests import DirectRequests
@@ -25,6 +23,7 @@ from openmessaging.broker.entry import Entry, OpenProducer, SkipLeases
 from openmessaging.broker.group import Group
 from openmessaging.broker.maintenance.disk_log import DiskLog
 from openmessaging.broker.maintenance.maintenance import Maintenance
+from openmessaging.broker.options import StoreOptions as StoreOptions
 from openmessaging.broker.rebuild import rebuild_state
 from openmessaging.broker.receiving import downtime, in_flight
 from openmessaging.broker.receiving.in_flight import InFlightTracker
@@ -52,29 +51,6 @@ _LEASE_GAP_BITS = 36
 """Of the random part of a skip. Ids have 62 bits, which lasts for a hundred million elections."""
 _EPOCH_GAP = 1 << 20
 """The fewest epochs of a named producer that a restore skips, to pass those that were opened after the backup."""
-
-
-class StoreOptions(msgspec.Struct, frozen=True):
-    """How a store is run; none of it is stored.
-
-    Attributes:
-        flush: When a send returns. `always`: after its data is synced to the disk; nothing is lost. `interval`: once
-            the operating system has it, with a sync every `flush_interval` seconds; a power cut loses at most that.
-            `never`: the same, but the operating system decides when to sync. A killed process loses nothing in any
-            mode.
-        flush_interval: Seconds between syncs with `interval`.
-        auto_create: Whether the first send or subscription creates a missing queue.
-        partitions: Partitions of queues created that way.
-        segment_bytes: Size of a segment file of the log.
-        proof_key: Path of an Ed25519 private key that signs the log, for `oms ledger prove`. Empty: off.
-    """
-
-    flush: Literal["always", "interval", "never"] = "always"
-    flush_interval: float = 1.0
-    auto_create: bool = True
-    partitions: int = 1
-    segment_bytes: int = 64 << 20
-    proof_key: str = ""
 
 
 class Store:
