@@ -67,6 +67,22 @@ class StoreLock:
             os.close(descriptor)
 
 
+def is_locked(directory: str) -> bool:
+    """Whether a process holds the lock of a directory. If none does, this holds it for a moment."""
+    try:
+        descriptor = ownership.open_file(os.path.join(directory, LOCK), os.O_RDWR)
+    except OSError:
+        return False
+
+    try:
+        lock(descriptor, wait=False)
+    except OSError:
+        return True
+    finally:
+        os.close(descriptor)
+    return False
+
+
 def holder(directory: str) -> dict[str, Any] | None:
     """The last owner's pid, host and started_ms, or None. The lock may no longer be held."""
     try:

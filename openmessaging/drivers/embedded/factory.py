@@ -1,7 +1,7 @@
 """Opens embedded stores.
 
 All access points of a process share one store per directory. One process owns the directory, and others connect to its
-endpoint as clients (`docs/design/protocol.md`).
+endpoint as clients (`docs/design/protocol.md`). The broker is imported only by a process that becomes an owner.
 """
 
 from __future__ import annotations
@@ -16,32 +16,36 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
-from openmessaging.broker.store import Store, StoreOptions, open_memory, open_store
-from openmessaging.drivers.embedded.aio import EmbeddedDriver
+from openmessaging.broker.options import StoreOptions
 from openmessaging.drivers.embedded.endpoint import open_endpoint, read_endpoint
 from openmessaging.drivers.embedded.ownership import Keeper, keeper_of, may_own
-from openmessaging.drivers.embedded.sharing_server import SharingServer
-from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.model.access_point import AccessPoint, operation_timeout
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, closed_error, error
 from openmessaging.model.spi import Driver, FactoryDefaults
-from openmessaging.storage.lock import StoreLock
+from openmessaging.storage.files import MEMBER
+from openmessaging.storage.lock import StoreLock, is_locked
 from openmessaging.system.fork import at_fork
 from openmessaging.wire.bodies import software
+
+if TYPE_CHECKING:
+    from openmessaging.broker.store import Store
+    from openmessaging.drivers.embedded.aio import EmbeddedDriver
+    from openmessaging.drivers.embedded.sharing_server import SharingServer
+    from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 
 logger = logging.getLogger("openmessaging.store")
 _OPTIONS = frozenset(StoreOptions.__struct_fields__)
 IF_OWNER = "_if_owner"
 """The attribute for a command's `auto_create`, which applies only while no other process has used the store."""
-_SHARING = (
+_CLIENT_MODULES = ("openmessaging.drivers.embedded.sharing_client", "openmessaging.runtime.bridge")
+_OWNER_MODULES = (
     "openmessaging.endpoint.native.server",
-    "openmessaging.drivers.embedded.sharing_client",
+    "openmessaging.drivers.embedded.sharing_server",
     "openmessaging.drivers.embedded.sharing_connection",
-    "openmessaging.runtime.bridge",
     "resource",
 )
 """Modules that are imported only when processes share a store."""
@@ -67,6 +71,12 @@ class SharedStore:
         if self._keeper is not None:
             self._keeper.keep(self.key, msgspec.to_builtins(self.options))
             return False
+        if _is_served(self.key):
+            return False
+
+        from openmessaging.broker.store import open_store
+        from openmessaging.drivers.embedded.sharing_server import SharingServer
+
         try:
             store = open_store(self.key, msgspec.structs.replace(self.options, **while_alone))
         except OMSRuntimeException as failure:
@@ -111,6 +121,8 @@ class EmbeddedFactory(FactoryDefaults):
         """
         shared = await _in_thread(partial(self._enter, access_point, attributes), self._release)
         if shared.store is not None:
+            from openmessaging.drivers.embedded.aio import EmbeddedDriver
+
             return EmbeddedDriver(self._driver(shared, shared.store))
         from openmessaging.drivers.embedded.sharing_client import open_client
 
@@ -124,8 +136,10 @@ class EmbeddedFactory(FactoryDefaults):
 
     async def hold(self, access_point: AccessPoint, attributes: dict[str, Any]) -> EmbeddedDriver:
         """Open an asyncio driver as the store's owner. Raises as `open`, and 1503 if another process owns it."""
+        from openmessaging.drivers.embedded.aio import EmbeddedDriver
+
         opening = partial(self._open_as_owner, access_point, attributes)
-        return EmbeddedDriver(await _in_thread(opening, BlockingEmbeddedDriver.close))
+        return EmbeddedDriver(await _in_thread(opening, lambda driver: driver.close()))
 
     def open_blocking(self, access_point: AccessPoint, attributes: dict[str, Any]) -> BlockingEmbeddedDriver | None:
         """Open a blocking driver. Returns None if another process owns the store: use `open`. Raises as `open`."""
@@ -149,11 +163,15 @@ class EmbeddedFactory(FactoryDefaults):
 
     def _share_memory(self, access_point: AccessPoint, directory: str) -> SharingServer:
         """Serve an open store in memory to the processes that open an empty `directory` after `never_own`."""
+        from openmessaging.drivers.embedded.sharing_server import SharingServer
+
         shared = self._stores[f"memory:{access_point.path or ''}"]
         assert shared.store is not None
         return SharingServer(shared.store, open_endpoint(directory, msgspec.to_builtins(shared.options)))
 
     def _driver(self, shared: SharedStore, store: Store) -> BlockingEmbeddedDriver:
+        from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
+
         return BlockingEmbeddedDriver(store, partial(self._release, shared))
 
     def _open_as_owner(self, access_point: AccessPoint, attributes: dict[str, Any]) -> BlockingEmbeddedDriver:
@@ -185,6 +203,8 @@ class EmbeddedFactory(FactoryDefaults):
             if shared.users and given and options != shared.options:
                 raise _options_conflict("this process", access_point.url)
             if shared.store is None and memory:
+                from openmessaging.broker.store import open_memory
+
                 shared.store = open_memory(options)
             elif shared.store is None:
                 self._own_or_join(shared, bool(given), {} if "auto_create" in given else preferred)
@@ -230,8 +250,10 @@ class EmbeddedFactory(FactoryDefaults):
     def _before_fork(self) -> None:
         """Wait for changes and imports in progress, since the child inherits a copy of every lock."""
         if self._stores:
-            _import_all()
+            _import_all(_CLIENT_MODULES)
         self._lock.acquire()
+        if any(shared.store is not None for shared in self._stores.values()):
+            _import_all(_OWNER_MODULES)
         for shared in self._stores.values():
             if shared.store is not None:
                 shared.store.runner.before_fork()
@@ -251,9 +273,15 @@ class EmbeddedFactory(FactoryDefaults):
         self._stores = {}
 
 
-def _import_all() -> None:
+def _is_served(directory: str) -> bool:
+    """Whether a store has a living owner that takes clients. Every other case is for `open_store` to judge."""
+    is_cluster_node = os.path.exists(os.path.join(directory, MEMBER))
+    return not is_cluster_node and read_endpoint(directory) is not None and is_locked(directory)
+
+
+def _import_all(names: tuple[str, ...]) -> None:
     """Import the sharing modules now. A child forked during an import would wait forever for that module's lock."""
-    for name in _SHARING:
+    for name in names:
         importlib.import_module(name)
     software()
 

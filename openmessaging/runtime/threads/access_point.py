@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Annotated, Any, Literal, Self, Unpack
+from typing import TYPE_CHECKING, Annotated, Any, Literal, Self, Unpack
 
 from openmessaging.model.access_point import PathLike, operation_timeout
 from openmessaging.model.arguments.conversion import Limit, as_given, converting
@@ -17,7 +17,7 @@ from openmessaging.model.arguments.other_words import explains_attributes, unkno
 from openmessaging.model.destination import DEFAULT_NAMESPACE, check_name, check_namespace, full_name
 from openmessaging.model.driver.transaction import TransactionCheck
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
-from openmessaging.model.message import VERSION
+from openmessaging.model.message import VERSION, Message
 from openmessaging.model.spi import Backoff, Capability, GroupConfig
 from openmessaging.model.timing import Seconds, seconds, wait_seconds
 from openmessaging.runtime.arguments import count_of, either, queue_of
@@ -28,19 +28,22 @@ from openmessaging.runtime.requirements import Requirements, requirements_of
 from openmessaging.runtime.result import SendResult
 from openmessaging.runtime.rpc import Request
 from openmessaging.runtime.state import ServiceState, not_started
-from openmessaging.runtime.threads.admin.resources import ResourceManager
 from openmessaging.runtime.threads.consuming.message import ReceivedMessage
-from openmessaging.runtime.threads.consuming.pull import PullConsumer
-from openmessaging.runtime.threads.consuming.push import PushConsumer
-from openmessaging.runtime.threads.consuming.router import Function, Router
-from openmessaging.runtime.threads.consuming.stream import StreamingConsumer
-from openmessaging.runtime.threads.consuming.table import Table
 from openmessaging.runtime.threads.driver import Openable, open_driver
 from openmessaging.runtime.threads.lifecycle import Service
 from openmessaging.runtime.threads.primitives import Driver, Lock, current_scope, finalize, with_usage_errors
 from openmessaging.runtime.threads.producing.producer import Producer
-from openmessaging.runtime.threads.requesting.service import ServiceEndpoint
 from openmessaging.runtime.transaction_check import CheckFunction, TransactionStateCheckListener
+
+# These are imported by the methods that create them, so that a program which only sends starts sooner.
+if TYPE_CHECKING:
+    from openmessaging.runtime.threads.admin.resources import ResourceManager
+    from openmessaging.runtime.threads.consuming.pull import PullConsumer
+    from openmessaging.runtime.threads.consuming.push import PushConsumer
+    from openmessaging.runtime.threads.consuming.router import Router
+    from openmessaging.runtime.threads.consuming.stream import StreamingConsumer
+    from openmessaging.runtime.threads.consuming.table import Table
+    from openmessaging.runtime.threads.requesting.service import ServiceEndpoint
 
 _SERVICE_BACKOFF = Backoff(initial=0.1, max_delivery=3)
 DEFAULT_GROUP = "default"
@@ -332,6 +335,8 @@ class AccessPoint(Openable):
                 From this library's store, a slow consumer fetches fewer by itself.
             backoff: an alias of `retry`.
         """
+        from openmessaging.runtime.threads.consuming.pull import PullConsumer
+
         retry = either("retry", retry, "backoff", backoff) or Backoff()
         config = GroupConfig(start, order, seconds(invisible_time, "invisible_time"), retry, filter=filter)
         return PullConsumer(
@@ -374,6 +379,8 @@ class AccessPoint(Openable):
             grace: seconds that `stop` waits for running listeners.
             batch_size: an alias of `batch`.
         """
+        from openmessaging.runtime.threads.consuming.push import PushConsumer
+
         size = either("batch", batch, "batch_size", batch_size, 100)
         retry = either("retry", retry, "backoff", backoff) or Backoff()
         config = GroupConfig(start, order, seconds(invisible_time, "invisible_time"), retry, filter=filter)
@@ -420,6 +427,8 @@ class AccessPoint(Openable):
 
         Raises OMSRuntimeException 1418 for an invalid name or a concurrency below 1.
         """
+        from openmessaging.runtime.threads.requesting.service import ServiceEndpoint
+
         retry = either("retry", retry, "backoff", backoff) or _SERVICE_BACKOFF
         config = GroupConfig("earliest", "none", seconds(invisible_time, "invisible_time"), retry)
         membership = Membership(self.group_name(group), config, broadcast, False)
@@ -434,11 +443,18 @@ class AccessPoint(Openable):
 
     def create_streaming_consumer(self) -> StreamingConsumer:
         """Create a consumer that reads partitions forwards and backwards, without a group."""
+        from openmessaging.runtime.threads.consuming.stream import StreamingConsumer
+
         return StreamingConsumer(self)
 
     @converting
     def create_router(
-        self, functions: Mapping[str, Function], *, concurrency: Limit = 1, batch: Limit = 100, batch_size: Limit = 100
+        self,
+        functions: Mapping[str, Callable[[Message], Any]],
+        *,
+        concurrency: Limit = 1,
+        batch: Limit = 100,
+        batch_size: Limit = 100,
     ) -> Router:
         """Create a router, which runs the routes of the current namespace that call the given functions.
 
@@ -453,11 +469,15 @@ class AccessPoint(Openable):
             batch: maximum messages per commit.
             batch_size: an alias of `batch`.
         """
+        from openmessaging.runtime.threads.consuming.router import Router
+
         size = either("batch", count_of(batch, "batch", 1), "batch_size", count_of(batch_size, "batch_size", 1), 100)
         return Router(self, functions, concurrency=concurrency, batch_size=size)
 
     def table(self, queue: str) -> Table:
         """View a queue as a table of the newest message per key. Raises OMSRuntimeException 1418 for a bad name."""
+        from openmessaging.runtime.threads.consuming.table import Table
+
         return Table(self, queue)
 
     def create_consumer(self, queue: str | Iterable[str] | None = None, group: str | None = None) -> PullConsumer:
@@ -466,6 +486,8 @@ class AccessPoint(Openable):
 
     def resource_manager(self) -> ResourceManager:
         """Return the admin client for namespaces, queues, groups, routes and schedules."""
+        from openmessaging.runtime.threads.admin.resources import ResourceManager
+
         return ResourceManager(self)
 
     def message_factory(self) -> Producer:

@@ -15,7 +15,7 @@ from openmessaging.runtime.schedule import scheduled_message
 
 
 def options_of(function):
-    hints = get_type_hints(function)
+    hints = get_type_hints(function, localns={"PullConsumer": oms.PullConsumer})
     parameters = inspect.signature(function).parameters.values()
     return {each.name: hints[each.name] for each in parameters if each.kind is each.KEYWORD_ONLY}
 

@@ -22,14 +22,12 @@ from openmessaging.model.headers import LONG_MAX
 from openmessaging.model.message import Message, Record, body_too_large
 from openmessaging.model.spi import Capability
 from openmessaging.model.timing import Seconds
-from openmessaging.runtime.aio.admin.resources import Extension
 from openmessaging.runtime.aio.lifecycle import Service
 from openmessaging.runtime.aio.primitives import AWAITS, Driver, Future, Lock, Task
 from openmessaging.runtime.aio.producing.atomic_send import PackedSend, batches_for, statement_for
 from openmessaging.runtime.aio.producing.idempotent import OnceDriver, send_once
 from openmessaging.runtime.aio.producing.outbox import Outbox
 from openmessaging.runtime.aio.producing.transaction import Checker, Preparer, Transaction, TransactionalResult
-from openmessaging.runtime.aio.requesting.durable_calls import resume
 from openmessaging.runtime.aio.requesting.requester import ReplyStream, Requester
 from openmessaging.runtime.arguments import NO_BODY, count_of, either, message_of, messages_of, queue_of
 from openmessaging.runtime.failures import LogLimiter
@@ -44,6 +42,7 @@ from openmessaging.runtime.transaction_check import CheckFunction, TransactionSt
 
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
+    from openmessaging.runtime.aio.admin.resources import Extension
 
 
 @explains_attributes("producer")
@@ -431,6 +430,8 @@ class Producer(Service):
         """
         self._require_started()
         timeout = check_timeout(self._timeout if timeout is None else timeout)
+        from openmessaging.runtime.aio.requesting.durable_calls import resume  # It needs a reader, unlike sends.
+
         return await resume(await self._access_point.get_driver(), self._access_point.full(queue), call_id, timeout)
 
     @converting
@@ -510,6 +511,8 @@ class Producer(Service):
 
     def get_extension(self) -> Extension:
         """Return the accessor for queue metadata."""
+        from openmessaging.runtime.aio.admin.resources import Extension
+
         return Extension(self._access_point)
 
     def leave(self) -> None:

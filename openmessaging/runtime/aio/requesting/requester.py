@@ -22,7 +22,6 @@ from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability, Placement, Timing
 from openmessaging.runtime import clock
 from openmessaging.runtime.aio.primitives import Driver, Event, Task, call, call_by, settled
-from openmessaging.runtime.aio.requesting.durable_calls import ask
 from openmessaging.runtime.aio.requesting.mailboxes import mailboxes_of
 from openmessaging.runtime.aio.waits import Slot, Slots, in_scope
 from openmessaging.runtime.deadline import Overdue
@@ -119,6 +118,8 @@ class Requester:
     async def _request_durably(
         self, message: Message, timeout: float, idempotent: bool, call_id: str, spent: float
     ) -> Message:
+        from openmessaging.runtime.aio.requesting.durable_calls import ask  # It needs a reader, unlike sends.
+
         asking = partial(ask, self._driver, self._packer, message, call_id, timeout, idempotent=idempotent)
         try:
             reply: Message = await call_by(self._deadline(timeout - spent + DURABLE_GRACE), asking)

@@ -31,20 +31,19 @@ from openmessaging.runtime.packer import NamedPacker, Packer, checked_records, n
 from openmessaging.runtime.result import SendResult, SendResults
 from openmessaging.runtime.rpc import Replies, broker_timeout, check_timeout
 from openmessaging.runtime.state import ServiceState
-from openmessaging.runtime.threads.admin.resources import Extension
 from openmessaging.runtime.threads.lifecycle import Service
 from openmessaging.runtime.threads.primitives import AWAITS, Driver, Future, Lock, Task
 from openmessaging.runtime.threads.producing.atomic_send import PackedSend, batches_for, statement_for
 from openmessaging.runtime.threads.producing.idempotent import OnceDriver, send_once
 from openmessaging.runtime.threads.producing.outbox import Outbox
 from openmessaging.runtime.threads.producing.transaction import Checker, Preparer, Transaction, TransactionalResult
-from openmessaging.runtime.threads.requesting.durable_calls import resume
 from openmessaging.runtime.threads.requesting.requester import ReplyStream, Requester
 from openmessaging.runtime.timing import due_from_now
 from openmessaging.runtime.transaction_check import CheckFunction, TransactionStateCheckListener, check_of, check_times
 
 if TYPE_CHECKING:
     from openmessaging.runtime.threads.access_point import AccessPoint
+    from openmessaging.runtime.threads.admin.resources import Extension
 
 
 @explains_attributes("producer")
@@ -432,6 +431,8 @@ class Producer(Service):
         """
         self._require_started()
         timeout = check_timeout(self._timeout if timeout is None else timeout)
+        from openmessaging.runtime.threads.requesting.durable_calls import resume  # It needs a reader, unlike sends.
+
         return resume(self._access_point.get_driver(), self._access_point.full(queue), call_id, timeout)
 
     @converting
@@ -511,6 +512,8 @@ class Producer(Service):
 
     def get_extension(self) -> Extension:
         """Return the accessor for queue metadata."""
+        from openmessaging.runtime.threads.admin.resources import Extension
+
         return Extension(self._access_point)
 
     def leave(self) -> None:

@@ -39,7 +39,6 @@ from openmessaging.runtime.rpc import (
     stored_request,
 )
 from openmessaging.runtime.threads.primitives import Driver, Event, Task, call, call_by, settled
-from openmessaging.runtime.threads.requesting.durable_calls import ask
 from openmessaging.runtime.threads.requesting.mailboxes import mailboxes_of
 from openmessaging.runtime.threads.waits import Slot, Slots, in_scope
 
@@ -120,6 +119,8 @@ class Requester:
     def _request_durably(
         self, message: Message, timeout: float, idempotent: bool, call_id: str, spent: float
     ) -> Message:
+        from openmessaging.runtime.threads.requesting.durable_calls import ask  # It needs a reader, unlike sends.
+
         asking = partial(ask, self._driver, self._packer, message, call_id, timeout, idempotent=idempotent)
         try:
             reply: Message = call_by(self._deadline(timeout - spent + DURABLE_GRACE), asking)
