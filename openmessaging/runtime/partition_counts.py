@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from time import monotonic
 
 MAX_AGE = 1.0
@@ -22,11 +22,21 @@ class PartitionCounts:
 
     async def fetch(self, queue: str, counting: Awaitable[int]) -> int:
         """Await a queue's number of partitions, and cache it unless `clear` was called meanwhile."""
-        if monotonic() >= self._until:
-            self._counts, self._until = {}, monotonic() + MAX_AGE
-        counts = self._counts
+        counts = self._unexpired()
         count = counts[queue] = await counting
         return count
+
+    def fetch_blocking(self, queue: str, count_of: Callable[[str], int]) -> int:
+        """Like `fetch`, for any thread."""
+        counts = self._unexpired()
+        count = counts[queue] = count_of(queue)
+        return count
+
+    def _unexpired(self) -> dict[str, int]:
+        if monotonic() >= self._until:
+            self._counts = {}
+            self._until = monotonic() + MAX_AGE
+        return self._counts
 
     def clear(self) -> None:
         """Forget all counts."""

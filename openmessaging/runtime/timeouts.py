@@ -126,8 +126,8 @@ class BoundedDriver:
         self.inner = inner
         self._limit = limit
         self.timeout = limit.timeout
-        self._counts = PartitionCounts()
-        self.recent_partition_count = self._counts.get
+        self.partition_counts = PartitionCounts()
+        self.recent_partition_count = self.partition_counts.get
 
     def __getattr__(self, name: str) -> Any:
         found = getattr(self.inner, name)
@@ -141,7 +141,9 @@ class BoundedDriver:
     def partition_count(self, destination: str) -> int | Awaitable[int]:
         """Number of partitions of a queue."""
         count = self.inner.partition_count(destination)
-        return self._counts.fetch(destination, self._limit.call(_same, count)) if is_awaitable(count) else count
+        if not is_awaitable(count):
+            return count
+        return self.partition_counts.fetch(destination, self._limit.call(_same, count))
 
     async def delete_queue(self, queue: str) -> None:
         """Delete a queue."""
@@ -155,7 +157,7 @@ class BoundedDriver:
         try:
             await self._limit.call(delete, name)
         finally:
-            self._counts.clear()
+            self.partition_counts.clear()
 
     async def read(
         self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0

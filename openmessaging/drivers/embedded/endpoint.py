@@ -49,6 +49,11 @@ class Address(msgspec.Struct, frozen=True):
     secret: str = ""
     """The shared secret for TCP, which any local user can connect to."""
 
+    @property
+    def family(self) -> int:
+        """The address family of the socket."""
+        return socket.AF_UNIX if self.unix else socket.AF_INET
+
     def socket_path(self, directory: str) -> str:
         """The path of the socket."""
         return os.path.join(directory, self.unix)

@@ -22,9 +22,23 @@ async def authenticate_as_client(connection: socket.socket, secret: str) -> None
     challenge = secrets.token_bytes(_BYTES)
     await loop.sock_sendall(connection, challenge)
     answer = await _read(loop, connection, 2 * _BYTES)
+    await loop.sock_sendall(connection, _client_proof(secret, challenge, answer))
+
+
+def authenticate_blocking(connection: socket.socket, secret: str) -> None:
+    """Run the client side of the handshake on a blocking socket. Raises OSError."""
+    challenge = secrets.token_bytes(_BYTES)
+    connection.sendall(challenge)
+    with connection.makefile("rb") as stream:  # It cannot read too far, since the owner now waits for the proof.
+        answer = stream.read(2 * _BYTES)
+    connection.sendall(_client_proof(secret, challenge, answer))
+
+
+def _client_proof(secret: str, challenge: bytes, answer: bytes) -> bytes:
+    """Check the owner's answer to the client's challenge, and return the answer to the owner's."""
     if not hmac.compare_digest(answer[:_BYTES], _hmac(secret, _OWNER, challenge)):
         raise ConnectionRefusedError("the listening process is not the owner of the store")
-    await loop.sock_sendall(connection, _hmac(secret, _CLIENT, answer[_BYTES:]))
+    return _hmac(secret, _CLIENT, answer[_BYTES:])
 
 
 async def authenticate_as_owner(connection: socket.socket, secret: str) -> None:

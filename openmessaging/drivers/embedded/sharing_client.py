@@ -6,10 +6,12 @@ import asyncio
 import random
 import socket
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from openmessaging.drivers.embedded.endpoint import Address, client_name, read_endpoint
-from openmessaging.drivers.embedded.handshake import authenticate_as_client
+from openmessaging.drivers.embedded.handshake import authenticate_as_client, authenticate_blocking
 from openmessaging.drivers.embedded.ownership import may_own, with_keeper
+from openmessaging.drivers.oms.blocking import Peer
 from openmessaging.drivers.oms.channel import CONNECT_SHARE, Channel
 from openmessaging.drivers.oms.connection import Connection, hello
 from openmessaging.drivers.oms.driver import OmsDriver
@@ -101,10 +103,13 @@ class _Connector:
         loop = asyncio.get_running_loop()
         async with asyncio.timeout(self._connect_timeout):
             if address.unix:
-                _, link = await loop.create_unix_connection(make, address.socket_path(self._directory))
+                peer = Peer(address.family, address.socket_path(self._directory))
+                _, link = await loop.create_unix_connection(make, peer.address)
             else:
+                handshake = partial(authenticate_blocking, secret=address.secret)
+                peer = Peer(address.family, ("127.0.0.1", address.port), handshake=handshake)
                 link = await _connect_tcp(address, make)
-            await link.open(self._hello)
+            await link.open(self._hello, peer)
         return link
 
 

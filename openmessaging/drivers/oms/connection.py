@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from openmessaging.drivers.oms.blocking import ConnectionPool, Peer
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, error
 from openmessaging.model.limits import MAX_ANSWER_BYTES
 from openmessaging.system.loops import settle
@@ -78,6 +79,10 @@ class Connection(FramedConnection):
         """The number of checks by `while_silent` since the last frame."""
         self._next_check: asyncio.TimerHandle | None = None
         self._on_silence: asyncio.Task[None] | None = None
+        self.peername: Any = None
+        self.pool: ConnectionPool | None = None
+        """Blocking connections to the same server, for other threads; None in a tunnel."""
+        self._closed_by_client = False
 
     @property
     def _peer(self) -> str:
@@ -110,8 +115,11 @@ class Connection(FramedConnection):
         """Estimate the server's clock (ms since the epoch) from WELCOME and the time elapsed since."""
         return self.welcome.now_ms + int((self._loop.time() - self._opened_at) * 1000)
 
-    async def open(self, hello: Hello) -> None:
-        """Send HELLO and wait for WELCOME. Raises the server's error, or 1410 on timeout."""
+    async def open(self, hello: Hello, peer: Peer | None = None) -> None:
+        """Send HELLO and wait for WELCOME. Raises the server's error, or 1410 on timeout.
+
+        With `peer`, which says how to reach the same server again, the connection gets a `pool`.
+        """
         welcomed: asyncio.Future[Welcome] = self._loop.create_future()
 
         first = msgspec.structs.replace(hello, channel="") if self._secondary else hello
@@ -133,6 +141,13 @@ class Connection(FramedConnection):
         self.max_send_bytes = self.welcome.max_frame_bytes - HEAD.size
         self._reader.skips = True
         self._beat_every(self.welcome.heartbeat_ms / 1000)
+        if peer is not None:
+            self.pool = ConnectionPool(peer, hello, self.welcome)
+
+    def _beat(self) -> None:
+        super()._beat()
+        if self.pool is not None:
+            self.pool.heartbeat()
 
     def while_silent(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run `work` whenever requests are pending and the server does not answer a PING; cancel it when it does."""
@@ -142,7 +157,8 @@ class Connection(FramedConnection):
         if self._quiet_checks == 0:
             self._end_silence()
         elif self._quiet_checks == 1:
-            if not self._pending:
+            threads_wait = self.pool is not None and self.pool.is_busy
+            if not self._pending and not threads_wait:
                 return
             self.send_frame(Kind.PING, 0)
         elif self._on_silence is None:
@@ -157,9 +173,22 @@ class Connection(FramedConnection):
     def close(self) -> None:
         """Flush all frames and close."""
         self._end_silence()  # now, since a silent server delays the end of the connection
+        self._closed_by_client = True
+        self._close_pool()
         super().close()
 
+    def _close_pool(self) -> None:
+        """End the blocking connections. Their sends may finish, unless the server is lost."""
+        if self.pool is not None:
+            self.pool.close()
+            self.pool.interrupt(calls_only=self._closed_by_client)
+
     # ---- asyncio.Protocol --------------------------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Note the server's address, which a TLS transport cannot be asked for once it is closed."""
+        super().connection_made(transport)
+        self.peername = transport.get_extra_info("peername")
 
     def connection_lost(self, failure: Exception | None) -> None:
         """Fail all pending requests."""
@@ -176,6 +205,7 @@ class Connection(FramedConnection):
         for on_response in asked.values():
             on_response(None, reason)
         self._lost(self, reason)
+        self._close_pool()
 
     def abort(self) -> None:
         """Close without flushing."""
@@ -214,6 +244,8 @@ class Connection(FramedConnection):
             self.send_frame(Kind.PONG, frame.request)
         elif kind == Kind.GOAWAY:
             self._leave(self)
+            if self.pool is not None:
+                self.pool.close()  # Nobody reads an idle socket, so the server would wait for it.
         elif kind == Kind.ERROR and frame.request == 0:
             self._refused = decode_body(kind, frame.body).error()
 

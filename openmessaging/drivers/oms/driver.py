@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 
 from openmessaging.drivers.oms.channel import Channel, PendingSend
+from openmessaging.drivers.oms.direct import DirectSession
 from openmessaging.drivers.oms.subscription import OmsSubscription, listed
 from openmessaging.model.driver.checking import NotChecked, Problem, Use
 from openmessaging.model.driver.rpc import RequestSink, RpcMessage
@@ -53,6 +54,7 @@ class OmsDriver(DriverDefaults):
         self.max_body_bytes = welcome.max_body_bytes
         self.submit = channel.submit
         self.soon = channel.soon
+        self.begin_direct = partial(DirectSession.begin, channel, self._loop)
         self._mailboxes: dict[str, OmsMailbox] = {}
 
     @property

@@ -10,6 +10,7 @@ import ssl
 from collections.abc import Callable
 from typing import Any
 
+from openmessaging.drivers.oms.blocking import Peer
 from openmessaging.drivers.oms.channel import CONNECT_SHARE, Channel
 from openmessaging.drivers.oms.connection import Connection, hello
 from openmessaging.drivers.oms.driver import OmsDriver
@@ -46,9 +47,13 @@ def tcp_dial(access_point: AccessPoint, attributes: dict[str, Any]) -> Dial:
 
     async def dial(make: Callable[[], Connection], first: Hello, host: str, port: int) -> Connection:
         loop = asyncio.get_running_loop()
+        context = tls() if tls else None
         async with asyncio.timeout(CONNECT_TIMEOUT):
-            _, link = await loop.create_connection(make, host, port, ssl=tls() if tls else None)
-        await link.open(first)
+            _, link = await loop.create_connection(make, host, port, ssl=context)
+
+        address = link.peername or (host, port)  # A name may stand for several servers.
+        family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
+        await link.open(first, Peer(family, address, context, host))
         return link
 
     return dial

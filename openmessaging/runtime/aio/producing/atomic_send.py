@@ -35,7 +35,7 @@ async def send_whole(
     Raises what `Producer.send` raises; OMSUnsupportException where the list needs several batches and the driver
     cannot store them as one.
     """
-    batches, places = _pack(
+    batches, places = pack_list(
         packer, messages, checked, counts or await partition_counts(driver, packer, messages, checked)
     )
     if settlements is None and len(batches) > 1 and Capability.ATOMIC_BATCH not in driver.capabilities:
@@ -47,16 +47,16 @@ async def send_whole(
         placements = await call_within(timeout, driver.send, batches)
     else:
         placements = await call_within(timeout, driver.commit, batches, settlements)
-    return _results(messages, places, placements)
+    return set_results(messages, places, placements)
 
 
 async def statement_for(
     driver: Driver, packer: Packer, messages: Sequence[Message], checked: Checked
 ) -> tuple[SendResults, tuple[str, str]]:
     """Set the ids of validated messages; return their results and `Driver.send_statement`. Raises as that does."""
-    batches, places = _pack(packer, messages, checked, await partition_counts(driver, packer, messages, checked))
+    batches, places = pack_list(packer, messages, checked, await partition_counts(driver, packer, messages, checked))
     statement = await call(driver.send_statement, batches)
-    return _results(messages, places, [origin.placement for origin, _ in places]), statement
+    return set_results(messages, places, [origin.placement for origin, _ in places]), statement
 
 
 class PackedSend:
@@ -97,9 +97,10 @@ async def partition_counts(
     return {each: await call(driver.partition_count, packer.full(each)) for each in sorted(destinations)}
 
 
-def _pack(
+def pack_list(
     packer: Packer, messages: Sequence[Message], checked: Checked, counts: dict[str, int]
 ) -> tuple[list[OutgoingBatch], _Places]:
+    """Encode validated messages as batches. `counts` are as those of `partition_counts`."""
     batches: list[OutgoingBatch] = []
     places: _Places = []
     records, destinations = checked.records, list(counts)
@@ -129,7 +130,8 @@ def _pack(
     return batches, places
 
 
-def _results(messages: Sequence[Message], places: _Places, placements: Sequence[Placement]) -> SendResults:
+def set_results(messages: Sequence[Message], places: _Places, placements: Sequence[Placement]) -> SendResults:
+    """Give stored messages their ids and offsets, and return their results."""
     for (origin, placed), placement in zip(places, placements, strict=True):
         origin.placement = placement
         chosen = messages if isinstance(placed, range) else [messages[index] for index in placed]
