@@ -117,6 +117,8 @@ class Welcome(Body):
     """Each side sends PING after being idle this long, and disconnects after three intervals without input."""
     now_ms: int
     cluster: ClusterView | None = None
+    pooling: bool = False
+    """Whether the client may open further connections just for speed. They would use up a quota of connections."""
 
 
 class SendItem(Body):

@@ -17,6 +17,7 @@ from openmessaging.chaos.proxy import Proxy
 from openmessaging.drivers.oms.blocking import POOL_SIZE
 from openmessaging.drivers.oms.direct import RESERVED_FOR_SENDS
 from openmessaging.endpoint.native.settings import Limits
+from openmessaging.endpoint.security.quotas import Quota
 from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException, OMSTimeOutException
 from openmessaging.runtime.aio.primitives import call
 from openmessaging.runtime.bridge import bridge_loop
@@ -27,7 +28,7 @@ from tests.drivers.embedded.processes import ROOT, holder
 from tests.endpoint.security.helpers import add_user
 from tests.server.cluster.nodes import Nodes
 from tests.servers import memory, serving
-from tests.waiting import PATIENCE, until
+from tests.waiting import ENDLESS, PATIENCE, until
 
 QUEUE = "default://jobs"
 unix_only = pytest.mark.skipif(sys.platform == "win32", reason="needs forks, signals or Unix sockets")
@@ -206,6 +207,23 @@ def test_tls_and_accounts(tmp_path):
         with pytest.raises(OMSSecurityException, match="1403"):
             client.send(queue="other")
         assert server.server.state.connections == connections
+
+
+def test_a_quota_of_connections_is_left_to_other_clients(tmp_path):
+    token = add_user(tmp_path / "users", "alice", "send *", quota=Quota(connections=2))
+
+    with (
+        serving(memory(), security={"users": str(tmp_path / "users")}) as server,
+        Client(server.url, ACCOUNT_KEY=token) as client,
+    ):
+        assert not client.send()
+        Client(server.url, ACCOUNT_KEY=token).close()
+
+
+def test_a_leader_that_hands_over_does_not_wait_for_idle_sockets(server, client, monkeypatch):
+    monkeypatch.setattr("openmessaging.endpoint.native.connection._GOAWAY_WAIT", ENDLESS)
+
+    server.run(server.server.dismiss(ENDLESS))
 
 
 def test_a_send_whose_answer_is_lost_is_stored_once(server, proxy, client, threads):

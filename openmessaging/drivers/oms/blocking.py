@@ -184,6 +184,7 @@ class ConnectionPool:
         self._peer = peer
         self._hello = hello
         self._leadership = _leadership(welcome)
+        self._is_allowed = welcome.pooling
         self._all = [BlockingConnection() for _ in range(POOL_SIZE)]
         self._free = list(self._all)
         """The most recently used is last."""
@@ -271,7 +272,7 @@ class ConnectionPool:
             yield connection
 
     def _open(self, connection: BlockingConnection, timeout: float) -> bool:
-        if monotonic() < self._paused_until:
+        if not self._is_allowed or monotonic() < self._paused_until:
             return False
 
         try:

@@ -124,6 +124,7 @@ class Connection(FramedConnection):
         """Release the client's resources."""
         super().connection_lost(failure)
         self._backlog.clear()  # unconfirmed, so the client resends them
+        self._goaway_pending = False
         self._state.connections.discard(self)
         if self._has_slot:
             self._has_slot = False
@@ -272,7 +273,9 @@ class Connection(FramedConnection):
             state.handlers,
             partial(holder_id, identity.name, shares_directory=self.shares_directory),
         )
-        self.send_frame(Kind.WELCOME, request, self._greeting().encoded())
+        welcome = self._greeting()
+        welcome.pooling = identity.usage is None or identity.usage.quota.connections is None
+        self.send_frame(Kind.WELCOME, request, welcome.encoded())
         self._beat_every(self._limits.heartbeat)
 
     def _ends_with_server(self) -> bool:
