@@ -51,7 +51,7 @@ class JobMethods(Sender):
         codecs = self._job_queues(job_id, queue, group)
 
         found_in, record = await self._run_connected(lambda client: client.find(list(codecs), job_id, timeout))
-        codec = codecs[found_in] if found_in in codecs else self.codec
+        codec = self.codec if found_in is None else codecs.get(found_in, self.codec)
         return decode_job(record, found_in, codec, kind)
 
     @overload

@@ -105,7 +105,8 @@ async def _handle(app: App, message: Message) -> Outcome:
         driver = await app.access_point.get_driver()
         await driver.send([OutgoingBatch(message.destination, None, batch)])
         await test.settle()
-        for callee in (*app.tasks.by_name.values(), *app.listeners, *app.services, *app.routes):
+        callees: list[Any] = [*app.tasks.by_name.values(), *app.listeners, *app.services, *app.routes]
+        for callee in callees:
             for call in test.calls(callee.function):
                 if call.error is None:
                     outcome.calls.append(f"{callee.name} returned {call.result!r}")

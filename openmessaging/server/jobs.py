@@ -33,9 +33,18 @@ class Jobs:
 
     async def catalog(self, driver: Driver) -> Catalog:
         """Return a client's catalog of jobs."""
+        catalog, _ = await self._connect(driver)
+        return catalog
+
+    async def producer(self, driver: Driver) -> Producer:
+        """Return the producer that sends a client's jobs."""
+        _, producer = await self._connect(driver)
+        return producer
+
+    async def _connect(self, driver: Driver) -> tuple[Catalog, Producer]:
         self._used.add(driver)
         if driver in self._catalogs:
-            return self._catalogs[driver][0]
+            return self._catalogs[driver]
 
         access_point = self.access_point or RequestAccessPoint(driver, DEFAULT_NAMESPACE)
         producer = access_point.create_producer()
@@ -44,7 +53,7 @@ class Jobs:
         catalog, kept = self._catalogs.setdefault(driver, (Catalog(JobClient(access_point, producer)), producer))
         if kept is not producer:  # Another request was quicker.
             await producer.stop()
-        return catalog
+        return catalog, kept
 
     async def find_job(self, driver: Driver, job_id: str, queue: str, group: str | None, wait: float) -> JobStatus:
         """See `JobCalls.find_job`."""

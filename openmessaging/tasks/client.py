@@ -66,7 +66,7 @@ class JobClient:
 
     def enqueue_directly(self, tasks: TaskRegistry, request: EnqueueRequest) -> bool:
         """Store the jobs of a request on this thread. Returns False if that takes the event loop."""
-        if self._store is None or _is_in_event_loop() or request.unique or request.chosen_ids:
+        if self._store is None or request.unique or request.chosen_ids:
             return False
 
         queue, changes = self._begin(tasks, request)
@@ -137,8 +137,8 @@ class JobClient:
         return queue, job
 
     def find_directly(self, queue: JobQueue, job_id: str, wait: float) -> JobRecord | None:
-        """Look a job up on this thread. Returns None if that takes the event loop, and may not wait for all of `wait`."""
-        if self._store is None or _is_in_event_loop():
+        """Look a job up on this thread, as `JobStore.get_directly` does."""
+        if self._store is None:
             return None
 
         job = self._store.get_directly(queue, job_id, wait)
@@ -166,8 +166,3 @@ class JobClient:
                 found |= await store.get([queue.beside(job.moved_to)], job_id, max(deadline - loop.time(), 0.0))
 
         return {queue: job for queue, job in found.items() if job.state is not JobState.UNKNOWN}
-
-
-def _is_in_event_loop() -> bool:
-    """Whether this thread runs an event loop. A blocking call must then check that it does not wait for itself."""
-    return asyncio._get_running_loop() is not None

@@ -34,6 +34,7 @@ from openmessaging.runtime.lease import DeliveryOrigin
 from openmessaging.runtime.listener import ListenerContext
 from openmessaging.runtime.result import SendResult
 from openmessaging.system.threads import in_thread
+from openmessaging.tasks.definition import TaskDefinition
 from openmessaging.tasks.task import Task
 from openmessaging.testing.chaos import Chaos
 from openmessaging.testing.time import Stopwatch, VirtualTime
@@ -333,7 +334,7 @@ class TestApp(Recording):
         left = [seconds for each, seconds in self._time.timers() if _current in each and each[_current] in alive]
         return min(left, default=0.0) > 0  # on a busy machine a short timer may be due and not have fired yet
 
-    def _watch(self, callee: Callee, planned: Planned) -> Planned:
+    def _watch(self, callee: Callee | TaskDefinition, planned: Planned) -> Planned:
         calls = self._calls.setdefault(callee.function, [])
         threaded = not waits(callee.function)
         if self._chaos is not None:

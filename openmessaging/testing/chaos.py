@@ -25,6 +25,7 @@ from openmessaging.model.arguments.conversion import shown
 from openmessaging.runtime.listener import Reject, Retry
 from openmessaging.runtime.sending import is_pending
 from openmessaging.tasks.arguments.parameters import Arguments
+from openmessaging.tasks.definition import TaskDefinition
 from openmessaging.tasks.worker.execution import Execution
 from openmessaging.testing.interruption import Interrupted, Interruption
 from openmessaging.testing.time import Stopwatch, VirtualTime
@@ -55,7 +56,7 @@ class _Delivery:
         self.turn = asyncio.Event()
         self.overtaken = 0
         self.interruption: Interruption | None = None
-        self.callee: Callee | None = None
+        self.callee: Callee | TaskDefinition | None = None
         self.name = f"the delivery of {self.messages[0].destination}"
         self.chance = chance
 
@@ -115,7 +116,7 @@ class Chaos:
 
         return disturbed
 
-    def interrupting(self, callee: Callee, planned: Call) -> Call:
+    def interrupting(self, callee: Callee | TaskDefinition, planned: Call) -> Call:
         """Wrap the call of a function, inside all middleware."""
 
         def call(body: Any, message: Any, context: Any) -> Awaitable[Any]:
@@ -231,7 +232,9 @@ def _place(delivery: _Delivery) -> str:
     return delivery.interruption.place if delivery.interruption else ""
 
 
-def _call_text(callee: Callee, body: Any) -> str:
-    args, kwargs = body if isinstance(body, Arguments) else ((body,) if callee.bodies else (), {})
+def _call_text(callee: Callee | TaskDefinition, body: Any) -> str:
+    args, kwargs = (
+        body if isinstance(body, Arguments) else ((body,) if isinstance(callee, Callee) and callee.bodies else (), {})
+    )
     given = [*map(shown, args), *(f"{name}={shown(value)}" for name, value in kwargs.items())]
     return f"{callee.name}({', '.join(given)})"

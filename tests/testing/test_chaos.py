@@ -11,7 +11,7 @@ from unittest import mock
 import pytest
 
 import openmessaging as oms
-from openmessaging.app.run.tracker import Tracker
+from openmessaging.tasks.worker.attempt import JobAttempt
 from openmessaging.testing import SyncTestApp, TestApp
 
 SEEDS = range(4)
@@ -177,20 +177,20 @@ def test_retries_replay_too(app, run):
 
 
 def test_a_seed_gives_the_same_run_when_jobs_overtake_one_another_on_their_way(app, monkeypatch, caplog):
-    order, begin = [], Tracker._begin
+    order, begin = [], JobAttempt._start
     work = app.task(name="work")(lambda n: order.append(n))
 
     def history(delays):
-        async def delayed(self, messages):
-            for _ in range(delays[messages[0].offset]):
+        async def delayed(self, *arguments):
+            for _ in range(delays[self.message.offset]):
                 await asyncio.sleep(0)
-            await begin(self, messages)
+            await begin(self, *arguments)
 
         async def send():
             for n in range(3):
                 await work.using(delay=1).aenqueue(n)
 
-        monkeypatch.setattr(Tracker, "_begin", delayed)
+        monkeypatch.setattr(JobAttempt, "_start", delayed)
         order.clear()
         caplog.clear()
         in_async_kit(app, 3, send, later=2)

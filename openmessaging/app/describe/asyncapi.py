@@ -124,7 +124,7 @@ class _Writer:
                 **_described(inspect.getdoc(task.function) or ""),
                 **self._references(queue, message),
                 "x-oms-task": task.name,
-                "x-oms-group": task.group,
+                "x-oms-group": self._app.tasks.group,
                 "x-oms-max-delivery": task.options.retry.max_delivery,
             }
 

@@ -28,6 +28,7 @@ from openmessaging.system.processes import inherited_socket
 from openmessaging.system.signals import stop_once
 from openmessaging.system.stacks import current_frames
 from openmessaging.system.user_threads import on_thread
+from openmessaging.tasks.definition import TaskDefinition
 from openmessaging.wire import Refusal
 
 if TYPE_CHECKING:
@@ -93,7 +94,7 @@ class Line:
         finally:
             self._served = None
 
-    def watch(self, of: Callee, call: Call) -> Call:
+    def watch(self, of: Callee | TaskDefinition, call: Call) -> Call:
         """Wrap the calls of a function, so that each is on the board while it runs."""
         board, slots, name, thread = self._board, self._slots, of.name.encode(), threading.get_native_id()
 

@@ -132,7 +132,7 @@ def _report(claim: JobClaim, state: JobState, lasts: float) -> Report:
         claim.attempt,
         claim.redrives,
         claim.partition,
-        claim.offset,
+        claim.offset if claim.offset >= 0 else None,  # Some systems do not tell where a message is.
         expires_ms=claim.expires_ms,
         task=claim.task,
         enqueued_ms=claim.enqueued_ms,

@@ -126,10 +126,10 @@ class QueueJobStore(ABC):
             key = waiting_key(pending.id)
             messages.append(self._note(queue.beside(pending.queue), key, _encode(pending.call), pending.task))
         for entry in changes.group_entries:
-            messages.append(self._note(queue.beside(entry.queue), entry.key, _encode(entry.value)))
+            body = _encode(entry.value)
+            messages.append(self._note(queue.beside(entry.queue), entry.key, body))
 
-        for job in changes.jobs:
-            messages.append(self._job_message(job))
+        messages.extend(map(self._job_message, changes.jobs))
         for ended in changes.ended:
             messages.append(self._state_message(queue.beside(ended.queue), _record_of(ended)))
             if ended.outcome.state is JobState.CANCELLED:

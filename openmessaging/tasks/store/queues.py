@@ -166,10 +166,8 @@ async def find_queues(driver: Driver, wanted: str | None, job_id: str) -> list[J
     namespaces = [split_name(wanted)[0]] if wanted else await driver.list_namespaces()
     names = {name for namespace in namespaces for name in await driver.list_queues(namespace)}
 
-    found = []
-    for name in sorted(names):
-        if name.endswith(STATES) and (queue := await _split_stem(driver, name.removesuffix(STATES), names)):
-            found.append(queue)
+    stems = [name.removesuffix(STATES) for name in sorted(names) if name.endswith(STATES)]
+    found = [queue for stem in stems if (queue := await _split_stem(driver, stem, names))]
     served = {queue.name for queue in found}
 
     candidates = {wanted} if wanted else {name for name in names | served if job_id.startswith(id_prefix(name))}

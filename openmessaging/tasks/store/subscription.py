@@ -12,9 +12,9 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.records import CANCELLATIONS
 from openmessaging.model.spi import Delivery, Driver, Subscription
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage, flush_and_close, release
+from openmessaging.runtime.aio.consuming.reception import Reception
 from openmessaging.runtime.aio.primitives import Fetcher
 from openmessaging.runtime.failures import text_of
-from openmessaging.runtime.interceptor import Reception
 from openmessaging.runtime.intervals import Intervals
 from openmessaging.runtime.lease import leased, offsets_of
 from openmessaging.runtime.positions import READ_MESSAGES, end_of

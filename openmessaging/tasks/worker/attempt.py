@@ -134,6 +134,8 @@ class JobAttempt:
         elif policy.has_expired(job, now_ms()):
             logger.warning("the job %s of %s is dropped: its ttl has ended", job.id, job.task)
             await self._finish(job, JobOutcome(JobState.FAILED, error=EXPIRED))
+        elif job.call.version > 1:
+            await self._put_off(job, f"this worker has no task {job.task} in format {job.call.version}")
         elif job.definition is None:
             await self._put_off(job, f"this worker has no task {job.task}")
         elif job.is_misplaced:
@@ -227,7 +229,7 @@ class JobAttempt:
                 return
 
     async def _finish(self, job: ClaimedJob, outcome: JobOutcome, changes: Changes | None = None) -> bool:
-        """Store an outcome with the changes that follow from it. Returns False if the job is no longer this worker's."""
+        """Store an outcome with the changes that follow from it. Returns False if the claim had ended."""
         # Middleware may have nacked or rejected the message itself, and then the outcome does not end the job.
         was_returned = job.message.lease.was_returned(job.message.leased_offset)
         if was_returned and outcome.state in ENDED:
@@ -265,6 +267,9 @@ class JobAttempt:
         """Keep a job for a worker that can run it, such as one of the next deploy, without using up its attempts."""
         if await self._finish_if_cancelled(job):
             return
+
+        if job.definition is not None:  # It waits as a copy of this message, which operators will look at.
+            job.message.data = job.definition.parameters.mark_secrets(job.body)
 
         outcome = policy.outcome_of_putting_off(job, reason, now_ms())
         self._services.log.put_off(job, reason)

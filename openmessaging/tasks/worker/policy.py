@@ -29,6 +29,8 @@ UNKNOWN_SECONDS = 86_400.0
 """How long a job waits for a worker that can run it, before it becomes a dead letter."""
 LONGEST_PUT_OFF = 60.0
 """Seconds after which such a job is offered to the workers again at the latest."""
+_SHORTEST_DELAY = 0.001
+"""Without any delay, a retry would go ahead of the jobs that wait, instead of taking its turn."""
 
 
 def has_expired(job: ClaimedJob, now_ms: int) -> bool:
@@ -62,8 +64,8 @@ def outcome_of_failure(job: ClaimedJob, failure: BaseException, drawn: float) ->
 
     delay = job.retry.delay(job.attempt, drawn)
     if isinstance(failure, Retry) and failure.delay is not None:
-        delay = min(max(failure.delay, 0.0), MAX_SECONDS)
-    return replace(outcome, state=JobState.RETRYING, delay=delay)
+        delay = min(failure.delay, MAX_SECONDS)
+    return replace(outcome, state=JobState.RETRYING, delay=max(delay, _SHORTEST_DELAY))
 
 
 def outcome_of_putting_off(job: ClaimedJob, reason: str, now_ms: int) -> JobOutcome:

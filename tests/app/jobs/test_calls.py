@@ -7,6 +7,7 @@ import msgspec
 import pytest
 
 import openmessaging as oms
+from openmessaging.app.declare.listener import job_queue
 from openmessaging.jobs import Job, JobContext
 from openmessaging.testing import TestApp
 from tests.waiting import PATIENCE, until, until_async
@@ -20,7 +21,7 @@ class Total(msgspec.Struct):
 
 
 @pytest.fixture
-def app():
+def app(each_job_store):
     return oms.App("memory://never-opened")
 
 
@@ -338,6 +339,7 @@ async def test_a_job_is_retrying_for_as_long_as_it_asked(app):
     async with TestApp(app) as test:
         job_id = await start(app)
         await test.advance(1)
-        await provide(app.access_point, app.listeners[0], "jobs", update=True)  # as another worker's start
+        store = await app.running.jobs.store()
+        await store.prepare(job_queue(app.listeners[0], "default://jobs"), update=True)  # as another worker's start
         await test.advance(DAY - 10)
         assert await app.job(job_id) == Job(job_id, "retrying", 1, error="tomorrow")

@@ -3,15 +3,22 @@
 import asyncio
 
 import openmessaging as oms
-from openmessaging.app.sender import Connection
 from openmessaging.jobs import JobState
-from openmessaging.model.jobs.records import Report
+from openmessaging.model.jobs.records import Report, new_record
 from openmessaging.tasks.catalog import Catalog
+from openmessaging.tasks.client import JobClient
+from openmessaging.tasks.store.base import state_message
 from openmessaging.tasks.store.emulated import failed
+from openmessaging.tasks.store.emulated.lookup import JobLookup
 from openmessaging.tasks.store.emulated.tail import Tail
+from openmessaging.tasks.store.interface import JobFilter
 from tests.app.jobs.shop import Shop
 from tests.servers import memory
 from tests.waiting import PATIENCE, until_async
+
+
+def catalog_of(access_point):
+    return Catalog(JobClient(access_point, access_point.create_producer()))
 
 
 async def check_a_long_history(url):
@@ -27,17 +34,19 @@ async def check_a_long_history(url):
     async with oms.connect(url) as access_point:
         driver = await access_point.get_driver()
 
+        catalog = catalog_of(access_point)
+
         async def listed(state, scan, limit=1000):
-            found = await list_jobs(driver, groups, state, None, limit, scan)
+            found = await catalog.page("long", JobFilter(state, limit=limit, scan=scan))
             return [each.id for each in found.jobs], found.more
 
         async with app:
-            groups = await Catalog(Connection(access_point, None)).groups("long")
+            [queue] = await catalog.queues("long")
             # The first keeps the group's offset from moving, so the messages of all later jobs stay in its backlog.
             retrying, dead, redriven = [await work.aenqueue(what) for what in ("retry", "dead", "redriven")]
             await redriven.ajob(PATIENCE)
             mended.add("redriven")
-            await until_async(lambda: failed.retry(driver, groups[0], redriven.id))
+            await until_async(lambda: catalog.retry(queue, redriven.id))
             await redriven.aresult(PATIENCE)
             await asyncio.gather(*(work.aenqueue("") for _ in range(400)))
             await until_async(lambda: driver.describe_group("default://long", "default"), lambda it: it.lag == 1)
@@ -52,7 +61,7 @@ async def check_a_long_history(url):
         assert await listed(None, 5000, 1) == (waiting[1:], True)
 
 
-async def test_what_was_not_read_gives_no_wrong_state():
+async def test_what_was_not_read_gives_no_wrong_state(emulated_jobs):
     await check_a_long_history(memory())
 
 
@@ -69,7 +78,7 @@ async def test_a_tail_reads_little_more_than_its_budget_and_misses_nothing():
         assert (tail.items, tail.horizon_ms) == (list(range(4999, -1, -1)), 0)
 
 
-async def test_the_jobs_of_listeners_in_several_groups():
+async def test_the_jobs_of_listeners_in_several_groups(each_job_store):
     app = oms.App(url := memory())
     for group in ("a", "b", "gone"):
 
@@ -84,7 +93,7 @@ async def test_the_jobs_of_listeners_in_several_groups():
             done = (await app.send("sums", [1, 2])).message_id
             assert [await app.job_result(done, group=each, timeout=PATIENCE) for each in "ab"] == [3, 3]
         await driver.delete_group("default://sums", "gone")
-        found = await list_jobs(driver, await Catalog(Connection(access_point, None)).groups())
+        found = await catalog_of(access_point).page(None, JobFilter())
         assert sorted((e.group, e.state) for e in found.jobs) == [(g, s) for g in "ab" for s in ("done", "waiting")]
 
 
@@ -92,7 +101,8 @@ async def test_a_job_that_is_retried_during_a_lookup_is_not_failed(monkeypatch):
     shop = Shop(url := memory())
     async with oms.connect(url) as access_point, shop.app:
         handle = await shop.charge.aenqueue(1)
-        jobs, _ = await Catalog(Connection(access_point, None)).find(handle.id, None, None, PATIENCE)
+        queue, _ = await catalog_of(access_point).find(handle.id, None, None, PATIENCE)
+        jobs = JobLookup(await access_point.get_driver(), shop.app.producer, queue)
 
         async def slow(*arguments):
             monkeypatch.undo()
@@ -105,7 +115,7 @@ async def test_a_job_that_is_retried_during_a_lookup_is_not_failed(monkeypatch):
         assert (await jobs.find(handle.id)).state == "done"
 
 
-async def test_a_list_and_a_lookup_agree_on_what_dead_workers_leave():
+async def test_a_list_and_a_lookup_agree_on_what_dead_workers_leave(emulated_jobs):
     lost = Report(JobState.RUNNING, 0, 1, offset=1)
     histories = {
         "lost": ("retrying", lost),
@@ -118,10 +128,13 @@ async def test_a_list_and_a_lookup_agree_on_what_dead_workers_leave():
     shop = Shop(url := memory())
     async with oms.connect(url) as access_point, access_point.create_producer() as producer, shop.app:
         await (await shop.echo.aenqueue()).aresult(PATIENCE)
-        [jobs] = await Catalog(Connection(access_point, None)).groups("tasks")
-        await access_point.resource_manager().pause_group("tasks", jobs.group)
+        catalog = catalog_of(access_point)
+        await access_point.resource_manager().pause_group("tasks", "default")
         await shop.echo.using(job_id="lost").aenqueue()
         for job_id, (state, *reports) in histories.items():
-            await producer.send([record(producer, jobs.stem, job_id, each) for each in reports])
-            listed = {each.id: each.state for each in (await list_jobs(await access_point.get_driver(), [jobs])).jobs}
-            assert (listed.get(job_id, "unknown"), (await jobs.find(job_id)).state) == (state, state), job_id
+            await producer.send(
+                [state_message(producer, "tasks.default", new_record(job_id, each)) for each in reports]
+            )
+            listed = {each.id: each.state for each in (await catalog.page("tasks", JobFilter())).jobs}
+            _, job = await catalog.find(job_id, "tasks", None)
+            assert (listed.get(job_id, "unknown"), job.state) == (state, state), job_id

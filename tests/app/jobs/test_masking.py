@@ -37,7 +37,7 @@ LOGIN = Login(**{"user": "ann", "pass": PASSWORD})
 
 
 @pytest.fixture
-def app():
+def app(each_job_store):
     return oms.App(memory(), tasks={"retry": oms.Backoff(max_delivery=1)})
 
 

@@ -4,5 +4,5 @@ import openmessaging as oms
 
 
 @pytest.fixture
-def app():
+def app(each_job_store):
     return oms.App("memory://never-opened", tasks={"retry": oms.Backoff(10, 1, jitter=0, max_delivery=2)})

@@ -4,6 +4,7 @@ import logging
 
 import openmessaging as oms
 from openmessaging.model.errors import error
+from openmessaging.tasks.store.base import QueueJobStore
 from openmessaging.testing import TestApp
 
 
@@ -42,10 +43,10 @@ async def test_no_dead_letter_is_claimed_before_there_is_one(app, caplog, monkey
     pay = raising(app, oms.Reject)
     async with TestApp(app) as test:
         with monkeypatch.context() as patch:
-            patch.setattr(TaskWorker, "_give_up", refuse)
+            patch.setattr(QueueJobStore, "finish", refuse)
             await pay.aenqueue()
             await test.settle()
-        assert "it comes again" in caplog.text
+        assert "trying again: the store is full" in caplog.text
         assert "dead-letter" not in caplog.text
         await test.advance(20)
     assert "because the task pay rejected it" in caplog.text

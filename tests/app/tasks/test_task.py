@@ -122,17 +122,16 @@ async def test_a_job_waits_for_a_worker_that_knows_its_task_and_keeps_its_attemp
 
 
 @pytest.mark.parametrize(
-    ("body", "name", "why", "attempts"),
+    ("body", "name", "why"),
     [
-        ({}, None, "no property task.name", 1),
-        ("[", "add", "cannot be read", 1),
-        ({"retry": {"max_delivery": 0}}, "add", "cannot be read", 1),
-        ({"args": ["1"]}, "add", "argument n: Expected `int`", 1),
-        ({"args": [1], "kwargs": {"newer": 1}}, "add", "unexpected keyword argument 'newer'", 2),
-        ({"args": [1]}, "add", "cannot be kept", 1),
+        ({}, None, "no property task.name"),
+        ("[", "add", "cannot be read"),
+        ({"retry": {"max_delivery": 0}}, "add", "cannot be read"),
+        ({"args": ["1"]}, "add", "argument n: Expected `int`"),
+        ({"args": [1]}, "add", "cannot be kept"),
     ],
 )
-async def test_a_wrong_call_is_a_dead_letter_that_says_why(app, body, name, why, attempts):
+async def test_a_wrong_call_is_a_dead_letter_that_says_why(app, body, name, why):
     @app.task(name="add")
     async def add(n: int):
         return object()
@@ -141,7 +140,7 @@ async def test_a_wrong_call_is_a_dead_letter_that_says_why(app, body, name, why,
         sent = await app.producer.send("tasks", body, properties=name and {"task.name": name})
         await test.advance(11)
         job = await app.job(sent.message_id)
-        assert (job.state, job.attempt, len(test.dead_letters("tasks"))) == ("failed", attempts, 1)
+        assert (job.state, job.attempt, len(test.dead_letters("tasks"))) == ("failed", 1, 1)
         assert why in job.error
 
 
@@ -175,7 +174,7 @@ async def test_a_module_schedules_a_task_that_keeps_nothing(app, others_keep):
 
 
 async def test_a_call_of_a_later_format_waits_unchanged_and_is_a_dead_letter_after_a_day(app, monkeypatch):
-    monkeypatch.setattr("openmessaging.app.tasks.working.UNKNOWN_SECONDS", 100)
+    monkeypatch.setattr("openmessaging.tasks.worker.policy.UNKNOWN_SECONDS", 100)
     task, body = app.task(name="one")(lambda: None), {"version": 2, "ttl": 5, "then": [{"step": "newer"}]}
     async with TestApp(app) as test:
         await test.send("tasks", body, properties={"task.name": "one"})

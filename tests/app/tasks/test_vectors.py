@@ -14,10 +14,9 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.jobs import current_job, group
-from openmessaging.model.jobs.call import GroupStep, JoinStep, TaskStep, new_id
+from openmessaging.model.jobs.call import GroupStep, JoinStep, TaskCall, TaskStep, new_id
 from openmessaging.model.jobs.records import RecordedState, Report, current_state, report_of
 from openmessaging.model.message import partition_of_key
-from openmessaging.runtime.rpc import TaskCall
 from openmessaging.tasks.arguments import values
 from openmessaging.tasks.store.changes import GroupPlan, StepOutcome
 from openmessaging.testing import TestApp
@@ -195,7 +194,7 @@ async def test_histories(app, vector):
                     )
             await consumer.flush()
         entry = None
-        for report in filter(None, map(report_of, test.messages(STATES))):
+        for report in filter(None, (report_of(each.record) for each in test.messages(STATES))):
             entry = current_state(
                 entry, RecordedState(report.state, 0, 0, redrives=report.redrives, attempt=report.attempt)
             )

@@ -81,8 +81,8 @@ class PackedSend:
 
 def batches_for(driver: Driver, packer: Packer, messages: Sequence[Message], checked: Checked) -> list[OutgoingBatch]:
     """Set the ids of validated messages, and return their batches."""
-    batches, places = _pack(packer, messages, checked, partition_counts(driver, packer, messages, checked))
-    _results(messages, places, [origin.placement for origin, _ in places])
+    batches, places = pack_list(packer, messages, checked, partition_counts(driver, packer, messages, checked))
+    set_results(messages, places, [origin.placement for origin, _ in places])
     return batches
 
 

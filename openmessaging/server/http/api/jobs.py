@@ -7,7 +7,6 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from openmessaging.app.queue.group import JobQueue
 from openmessaging.endpoint.security import Action
 from openmessaging.model.errors import Code, error
 from openmessaging.model.jobs.call import DEFAULT_QUEUE, Routing, TaskCall
@@ -30,7 +29,7 @@ from openmessaging.tasks.arguments import values
 from openmessaging.tasks.catalog import Catalog
 from openmessaging.tasks.job import Job, masked
 from openmessaging.tasks.options import SendOptions
-from openmessaging.tasks.store.interface import SCAN, JobFilter
+from openmessaging.tasks.store.interface import SCAN, JobFilter, JobQueue
 
 JOB = "/v1/jobs/{jobId}"
 Queue = Annotated[str, Meta(description="Only in this queue; `namespace://name` outside the default namespace.")]

@@ -181,7 +181,7 @@ async def run_schedule(request: Request) -> Sent:
     spec = await request.driver.read_schedule(request.params["schedule"])
     properties = {**(spec.record.properties or {}), f"{PREFIX}name": spec.name, f"{PREFIX}time": now_ms()}
     record = Record(spec.record.data, spec.record.message_key, properties, dict(spec.record.headers or {}) or None)
-    producer = (await request.app.node.jobs.catalog(request.driver)).connection.producer
+    producer = await request.app.node.jobs.producer(request.driver)
     return sent_view(await producer.send(Message(record, spec.queue)))
 
 

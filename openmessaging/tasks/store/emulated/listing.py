@@ -211,7 +211,7 @@ class Scan:
     def _recorded(self, entry: RecordedState, last: _Record, records: Sequence[_Record]) -> JobRow | None:
         report, lapsed, began = last.report, entry.has_lapsed(self._now_ms), _beginning(records)
         task = next((each.report.task for each in records if each.report.task), None)
-        job = JobRow(last.id, entry.state, task, entry.stored_ms, entry.attempt, began and began.report.worker)
+        job = JobRow(last.id, entry.state, task, entry.stored_ms, entry.attempt, began.report.worker if began else None)
         if entry.cancelling and lapsed:
             return replace(job, state=JobState.CANCELLED)
         floor = self._floors[report.partition] if report.partition < len(self._floors) else 0

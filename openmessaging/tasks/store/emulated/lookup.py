@@ -89,7 +89,7 @@ class JobLookup:
 
     async def _find(self, job_id: str, partition: int, entry: RecordedState | None) -> JobRecord:
         """Work out a job's state from its current record, its dead letter and its queue."""
-        record = entry and await self._states.message(partition, entry.offset, job_id)
+        record = None if entry is None else await self._states.message(partition, entry.offset, job_id)
         report = None if record is None else report_of(record.record)
         if entry is None or record is None or report is None:
             return await self._without_record(job_id, entry)
