@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 import openmessaging as oms
 from openmessaging.drivers.embedded import driver as embedded
+from openmessaging.endpoint.native import requests
 from openmessaging.model.access_point import parse
 from openmessaging.model.batch import encode, encode_shared
 from openmessaging.model.errors import OMSRuntimeException
@@ -108,7 +109,14 @@ async def test_in_flight_messages_are_settled_before_shutdown(tmp_path: Path) ->
                 await stack.aclose()
 
 
-async def test_shutdown_does_not_wait_forever_for_settlements(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("resumes", "in_flight"), [(True, 1), (False, 0)])
+async def test_shutdown_does_not_wait_forever_for_settlements(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, resumes: bool, in_flight: int
+) -> None:
+    if not resumes:  # as between a client and a server of which one is older
+        monkeypatch.setattr("openmessaging.endpoint.native.connection.holder_id", lambda *_, **__: 0)
+        monkeypatch.delitem(requests._OWN, "resume_leases")
+
     async with asyncio.timeout(PATIENCE):
         node = Node(replace(config_of(tmp_path), shutdown=ShutdownSection(grace=0.2)))
         await node.start()
@@ -122,5 +130,5 @@ async def test_shutdown_does_not_wait_forever_for_settlements(tmp_path: Path) ->
             await node.drain()
             await node.close()
             async with restarted(node) as info:
-                assert (info.lag, info.in_flight) == (1, 0)  # it comes again at once
+                assert (info.lag, info.in_flight) == (1, in_flight)
                 await stack.aclose()

@@ -109,7 +109,7 @@ class Result:
     """A view, or a subscription."""
 
     id = 1
-    ack = nack = reject = release = abandon = extend = flush = close = print
+    ack = nack = reject = release = abandon = lease_holders = extend = flush = close = print
 
 
 class Anything(DriverDefaults):
