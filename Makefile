@@ -6,7 +6,7 @@ PYTHON ?= $(shell for name in python3 python3.14 python3.13 python3.12 python3.1
 SEED ?=
 SEEDS ?= 1000
 FIRST ?= 0
-SIMULATIONS ?= storage broker order filters transactions time clock_jumps routing calls durable_calls tables backups sizes interrupts listeners throttles topics cluster
+SIMULATIONS ?= storage broker order filters transactions time clock_jumps routing calls durable_calls tables backups sizes interrupts listeners throttles topics jobs cluster
 SYSTEMS ?= embedded oms http redis nats postgresql rabbitmq kafka
 # The clients' own tests start this `oms serve`.
 CLIENT := OMS=$(abspath .venv/bin/oms) scripts/with_go.sh $(MAKE) --no-print-directory -C

@@ -39,6 +39,7 @@ SCOPES = {
     "connection": operations.CONNECTION_OPERATIONS,
     "cluster": operations.CLUSTER_OPERATIONS,
     "jobs": operations.JOB_OPERATIONS,
+    "job_store": operations.JOB_STORE_OPERATIONS,
 }
 
 

@@ -33,6 +33,12 @@ QUEUE |= {"config": {"retention": "keep"}, "lanes": [], "delayed": 0, "expired":
 GROUP = {"name": "kitchen", "queue": ORDERS, "lag": 1, "in_flight": 0, "retrying": 0, "floors": [0, 0]}
 GROUP |= {"dead_letter_queue": f"{ORDERS}.kitchen.dead-letter", "oldest_ms": BORN, "config": CONFIG, "expired": 0}
 JOB = {"state": "done", "attempt": 1, "progress": "null", "result": '{"total":7}', "error": None, "exception": None}
+WORKERS = ["default://tasks", "default"]
+DIGEST = "d" * 32
+CLAIM = {"job_id": "job-1", "task": "add", "lease_id": 1, "partition": 0, "offset": 0, "attempt": 1, "keep": 3600.0}
+VALUE = {"encoding": "tagged", "data": b"7"}
+DONE = {"id": "job-1", "state": "done"}
+JOB_ROW = DONE | {"task": "add", "since_ms": BORN, "attempt": 1, "worker": "host:7", "cursor": "0" * 28}
 DELIVERY = {"destination": ORDERS, "partition": 0, "base_offset": 0, "store_ms": BORN, "data": BATCH, "first": 0}
 DELIVERY |= {"last": 1, "lease_id": 0, "attempt": 1, "deadline_ms": 0}
 PAGE = {"deliveries": [DELIVERY], "history": f"5e-1-1-{BORN}", "first": 0, "partitions": 2}
@@ -148,6 +154,16 @@ CALLS: list[tuple[str, list[Any], Any]] = [
     ("cluster_transfer", ["b"], STATUS | {"role": "follower", "term": 4, "leader": "b", "serving": False}),
     ("find_job", [MESSAGE_ID, "default://tasks", "default", 5.0], JOB),
     ("cancel_job", [MESSAGE_ID, "default://tasks", None], False),
+    ("enqueue_jobs", [*WORKERS, [OUTGOING | {"destination": WORKERS[0]}], {"unique_key": DIGEST}, 0], "job-1"),
+    ("heartbeat_jobs", [*WORKERS, [{"claim": CLAIM, "worker": "host:7", "call": b"{}"}]], ["held"]),
+    ("finish_jobs", [*WORKERS, [{"claim": CLAIM, "outcome": {"state": "done", "result": VALUE}}]], ["held"]),
+    ("get_job", [*WORKERS, "job-1", 5.0], DONE | {"attempt": 1, "task": "add", "call": b"{}", "value": VALUE}),
+    ("list_jobs", [*WORKERS, "done", None, 50, ""], {"jobs": [JOB_ROW], "more": False}),
+    ("count_jobs", WORKERS, [{"task": "add", "state": "done", "count": 1}]),
+    ("revoke_job", [*WORKERS, "job-1"], False),
+    ("retry_job", [*WORKERS, "job-1"], False),
+    ("delete_job", [*WORKERS, "job-1"], None),
+    ("list_job_notes", [*WORKERS, f"unique:{DIGEST}", -1], {"offsets": {f"unique:{DIGEST}/job-1": 0}, "total": 1}),
 ]
 
 

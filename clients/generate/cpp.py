@@ -18,7 +18,7 @@ TOOLS_ONLY = ("check_uses", "explain_route", "seen_by_route")
 CALLED = [
     each
     for each in OPERATIONS.values()
-    if each.scope != "cluster" and each.capability != "backup" and each.name not in TOOLS_ONLY
+    if each.scope not in ("cluster", "job_store") and each.capability != "backup" and each.name not in TOOLS_ONLY
 ]
 BODIES: list[str] = [frame["body"] for frame in DOCUMENT["frames"].values() if frame["body"]]
 KEYWORDS = {"class", "default", "delete", "namespace", "new", "operator", "private", "public", "template", "this"}

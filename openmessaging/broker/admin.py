@@ -11,6 +11,7 @@ import msgspec
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry, Throttle, Trim
 from openmessaging.broker.group import Cursor, Group
+from openmessaging.broker.jobs.queues import purge_tables
 from openmessaging.broker.maintenance.statistics import QueueTotals, totals
 from openmessaging.broker.queue import Queue
 from openmessaging.broker.replay.history import checked
@@ -60,20 +61,23 @@ class Admin(RouteAdmin):
         """Delete a queue. Raises 1404 if it is missing."""
         runner = self.runner
         partitions: list[int] = []
+        trims: list[Trim] = []
 
         def decide(engine: Engine, now_ms: int) -> Entry:
             queue = engine.queue(name)
             partitions.extend(partition.id for partition in (*queue.partitions, *queue.delayed_partitions.values()))
-            return engine.decide_delete_queue(now_ms, name)
+            trims.extend(purge_tables(engine, name))
+            return Entry(now_ms, (*trims, *engine.decide_delete_queue(now_ms, name).operations))
 
         runner.change(decide)
+        self._after_purge(trims)
         with runner.lock:
             runner.readers.fire(partitions)  # so that they see the deletion
             for partition_id in partitions:
                 runner.indexes.drop(partition_id)
 
     def purge_queue(self, name: str) -> int:
-        """Drop all messages; returns how many. Raises 1404 when missing."""
+        """Drop all messages, with the notes and cancellations of their jobs; returns how many. Raises 1404."""
         runner = self.runner
         trims: list[Trim] = []
         starts: dict[int, int] = {}
@@ -84,12 +88,18 @@ class Admin(RouteAdmin):
             starts.update((each.id, each.end - each.pending) for each in queue.delayed_partitions.values())
             entry = engine.decide_purge(now_ms, name)
             trims.extend(operation for operation in entry.operations if isinstance(operation, Trim))
-            return entry
+            trims.extend(purge_tables(engine, name))
+            return Entry(now_ms, trims)
 
         runner.change(decide)
+        self._after_purge(trims)
+        return sum(trim.start - starts[trim.partition_id] for trim in trims if trim.partition_id in starts)
+
+    def _after_purge(self, trims: list[Trim]) -> None:
         for trim in trims:
-            runner.indexes.trim(trim.partition_id, trim.start)
-        return sum(trim.start - starts[trim.partition_id] for trim in trims)
+            self.runner.indexes.trim(trim.partition_id, trim.start)
+        with self.runner.lock:
+            self.runner.job_waiters.wake_all()
 
     def list_queues(self, namespace: str) -> list[str]:
         """Full names, sorted. Raises 1405 when the namespace is missing."""

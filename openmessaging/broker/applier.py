@@ -10,6 +10,7 @@ from openmessaging.broker.contents import StoredContents
 from openmessaging.broker.draft import Limits
 from openmessaging.broker.engine import Engine, Random
 from openmessaging.broker.entry import Compact, DeleteQueue, Entry, Generation, Trim, decode
+from openmessaging.broker.jobs.index import JobIndex
 from openmessaging.broker.reindex import index_compaction, rebuild_indexes
 from openmessaging.broker.timers import delays
 from openmessaging.model.errors import OMSRuntimeException
@@ -44,6 +45,7 @@ class Applier:
         contents.state = engine
         contents.place_of = partial(_place_of, engine)
         contents.repair = lambda number: rebuild_indexes(storage, indexes, engine, self.applied, [number])
+        self.job_index = JobIndex(storage, contents)
         self.applied = -1
         """The index of the last entry applied."""
         self.stale: set[int] = set()

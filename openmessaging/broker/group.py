@@ -155,7 +155,7 @@ class Waiting:
 class Cursor:
     """A group's position in one partition. `keys` is soft state for key order, built on first use."""
 
-    __slots__ = ("committed", "keys", "leases", "next", "partition", "waiting")
+    __slots__ = ("committed", "keys", "leases", "next", "partition", "waiting", "watchers")
 
     def __init__(self, partition: Partition, start: int) -> None:
         self.partition = partition
@@ -165,6 +165,8 @@ class Cursor:
         self.keys: KeyOrder | None = None
         self.committed: CommitOffset | None = None
         """The last commit of a Kafka client, unless the group was moved since."""
+        self.watchers: tuple[list[ranges.Range], ...] = ()
+        """Lists of the index of jobs, which get the offsets that are leased, returned or settled."""
 
     def floor(self) -> int:
         """The offset below which everything is settled."""
@@ -187,6 +189,8 @@ class Cursor:
 
     def deliver(self, start: int, end: int) -> None:
         """Mark messages as in flight; new messages that this skips become waiting."""
+        if self.watchers:
+            self.report(start, end)
         if start < self.next:
             self.waiting.remove(start, end)
             return
@@ -196,9 +200,15 @@ class Cursor:
 
     def skip(self, start: int, end: int) -> None:
         """Settle waiting or new messages without delivering them."""
+        self.report(start, end)
         self.waiting.remove(start, end)
         if end > self.next:
             self.deliver(max(start, self.next), end)
+
+    def report(self, start: int, end: int) -> None:
+        """Tell the watchers that messages are leased or settled."""
+        for changed in self.watchers:
+            changed.append((start, end))
 
 
 @dataclass(slots=True, eq=False)
@@ -222,6 +232,9 @@ class HeldLease:
     def take(self, wanted: list[tuple[int, int]] | None) -> list[tuple[int, int]]:
         """Remove ranges (None: all) from the lease; return those it actually held."""
         left = self.left
+        for changed in self.cursor.watchers:
+            changed += wanted or ranges.pairs(left)
+
         if wanted is None:
             taken = ranges.pairs(left)
             left.clear()

@@ -21,6 +21,7 @@ from openmessaging.broker import snapshot
 from openmessaging.broker.applier import Applier
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry, Reclaim, SetBack, decode
+from openmessaging.broker.jobs.index import remove_index
 from openmessaging.broker.leader import LeaderRunner, LeaderStore
 from openmessaging.broker.maintenance.maintenance import (
     FAILOVER_SNAPSHOT_ENTRIES,
@@ -126,6 +127,7 @@ class ReplicatedStore:
             return False
         elif replica.snapshot_ready:
             self.unload()
+            remove_index(replica.log)  # it lacks the jobs that were damaged in the old files
             replica.install()
         elif replica.log is self._damaged_log:
             return False
@@ -169,6 +171,7 @@ class ReplicatedStore:
                 store.runner.stop()
                 store.runner.drop_uncommitted_indexes()
         finally:  # a call that is still on its way must not write to the files of the next state
+            applier.job_index.close()
             applier.indexes.abandon(store_closed())
 
     def close(self) -> None:
@@ -176,6 +179,7 @@ class ReplicatedStore:
         if self._loaded is not None and self.store is None:
             with suppress(OMSRuntimeException):
                 self.snapshot()
+            self._loaded.job_index.save(self._clock.now_ms())
         self.unload()
 
     # ---- following -------------------------------------------------------------------------------------------------
@@ -185,6 +189,10 @@ class ReplicatedStore:
         if self._clock.monotonic() >= self._next_round:  # also while behind, or a busy follower's disk would fill
             self._next_round = self._clock.monotonic() + ROUND
             self.maintain(replica.drop_before)
+        elif self._applier.job_index.active and not behind:
+            self._applier.job_index.maintain(self._clock.now_ms())
+
+        behind = behind or self._applier.job_index.active
         if self.signer is None:
             return behind
         self.signer.step(replica.log, self._applier.applied)
@@ -224,6 +232,7 @@ class ReplicatedStore:
         applier.repair()
         engine.prune(self._clock.now_ms())
         merge_timers(engine.timers, nullcontext(), self._clock)
+        applier.job_index.maintain(self._clock.now_ms())
         keep_from = engine.reclaimed
         if self.signer is not None:
             self.signer.begin(applier.applied, engine.partition_ids())

@@ -30,6 +30,7 @@ from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import HELD_IN_MEMORY, AnyOperation, Entry, Lease, Retry, Settle, encode, encode_before
 from openmessaging.broker.fast_path import Attach, FastPath
 from openmessaging.broker.group import Group
+from openmessaging.broker.jobs.waiters import JobWaiters
 from openmessaging.broker.maintenance.counters import GroupCounters
 from openmessaging.broker.maintenance.live import LiveBytes
 from openmessaging.broker.maintenance.pins import BackupPins, Views
@@ -93,6 +94,9 @@ class Runner:
         engine.awaited = self.receivers.waiting
         self.readers = Wakeups()
         """By partition id."""
+        self.job_waiters = JobWaiters(self.contents, self.readers)
+        self.job_index = applier.job_index
+        self.job_index.runner = self
         self.assigned: set[tuple[str, str]] = set()
         """(queue, group) of the groups whose partitions are assigned to Kafka consumers."""
         self.live = LiveBytes(engine, self.indexes, self.lock, clock)
@@ -649,6 +653,12 @@ class Runner:
             self.stage_locked(entry)
         return entry
 
+    def sync_later_locked(self) -> None:
+        """Have the staged entries synced soon, although no caller waits for them."""
+        if not self._dirty:
+            self._schedule_commit()
+            self._dirty = True
+
     def _schedule_commit(self) -> None:
         if self.commit_at == inf:
             self.commit_at = self.clock.monotonic() + COMMIT_DELAY
@@ -709,11 +719,13 @@ class Runner:
 
     def before_fork(self) -> None:
         """Wait for the change in progress, and allow no other until `after_fork`."""
+        self.job_index.lock.acquire()
         self.lock.acquire()
 
     def after_fork(self) -> None:
         """Allow changes again. Called in both processes."""
         self.lock.release()
+        self.job_index.lock.release()
 
     def leave_locked(self, why: OMSRuntimeException) -> None:
         """Disable the store in a forked child: it belongs to the parent."""
@@ -755,6 +767,8 @@ class Runner:
                     self._call_receiver(group, self.clock.now_ms())
         if self.readers.waiting:
             self.readers.fire(engine.grown)
+            if self.job_waiters.positions:
+                self.job_waiters.on_durable(engine.grown)
         engine.woken.clear()
         engine.grown.clear()
 

@@ -105,10 +105,12 @@ class Store:
                 runner.stop()
                 with contextlib.suppress(OMSRuntimeException):
                     self.maintenance.snapshot()
+                runner.job_index.save(runner.clock.now_ms())
                 if self.maintenance.signer is not None:
                     self.maintenance.signer.finish(runner.storage, runner.engine.partition_ids())
                 runner.storage.close()
         finally:
+            runner.job_index.close()
             runner.indexes.close()
             runner.engine.timers.close()
             if self._lock is not None:

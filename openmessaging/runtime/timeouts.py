@@ -62,14 +62,16 @@ class _TimeLimit:
         self.timed_out = False
         """Whether the last call timed out."""
 
-    async def call(self, function: Callable[..., Awaitable[Any]], *arguments: Any, more: float = 0.0) -> Any:
+    async def call(
+        self, function: Callable[..., Awaitable[Any]], *arguments: Any, more: float = 0.0, **named: Any
+    ) -> Any:
         """Await a call. Raises OMSTimeOutException 1410 after the limit plus `more` seconds."""
         allowed = (self.timeout if self.left is None else max(self.left, MARGIN)) + more
         loop = asyncio.get_running_loop()
         since = loop.time()
         try:
             async with asyncio.timeout(allowed) as timer:
-                result = await function(*arguments)
+                result = await function(*arguments, **named)
         except TimeoutError:
             if not timer.expired():
                 raise
@@ -133,10 +135,17 @@ class BoundedDriver:
         found = getattr(self.inner, name)
         if not callable(found):
             return found
-        if name not in TIMED_BY_CALLER and iscoroutinefunction(found):
+        if name == "get_job":  # not a method, since only some drivers have it
+            found = partial(self._get_job, found)
+        elif name not in TIMED_BY_CALLER and iscoroutinefunction(found):
             found = partial(self._limit.call, found)
         setattr(self, name, found)
         return found
+
+    async def _get_job(
+        self, get: Callable[..., Awaitable[Any]], queue: str, group: str | None, job_id: str, wait: float = 0.0
+    ) -> Any:
+        return await self._limit.call(get, queue, group, job_id, wait, more=max(wait, 0.0))
 
     def partition_count(self, destination: str) -> int | Awaitable[int]:
         """Number of partitions of a queue."""

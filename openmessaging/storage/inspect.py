@@ -107,7 +107,7 @@ def info(directory: str, disk: Disk | None = None) -> StoreInfo:
     ]
     size = sum(
         disk.open(os.path.join(folder, name), read_only=True).size()
-        for folder in (logs, os.path.join(directory, "index"), os.path.join(directory, "snapshots"))
+        for folder in (logs, *(os.path.join(directory, each) for each in ("index", "snapshots", "jobs")))
         for name in disk.list(folder)
     )
     return StoreInfo(

@@ -21,6 +21,7 @@ from openmessaging.model.driver import rpc, transaction
 from openmessaging.model.driver.checking import Problem, Use
 from openmessaging.model.driver.replay import Refused
 from openmessaging.model.errors import Code, bad_argument, error
+from openmessaging.model.jobs.operations import JobOperations
 from openmessaging.wire.cluster import ClusterStatus
 from openmessaging.wire.frames import ProtocolError
 from openmessaging.wire.jobs import JobStatus
@@ -211,7 +212,20 @@ JOB_OPERATIONS = {
     "find_job": Operation(errors=(1404, 1405)),
     "cancel_job": Operation(writes=True, idempotent=True, errors=(1404, 1405)),
 }
-_DECLARED_IN = (ConnectionCalls, ClusterCalls, JobCalls, spi.Driver, rpc.Mailboxes)
+JOB_STORE_OPERATIONS = {
+    "enqueue_jobs": Operation(writes=True, idempotent=True, errors=(1404, 1405, 1406, 1411, 1412, 1416)),
+    "heartbeat_jobs": Operation(writes=True, idempotent=True, errors=(1404,)),
+    "finish_jobs": Operation(writes=True, idempotent=True, errors=(1404, 1405, 1411, 1412, 1416)),
+    "get_job": Operation(errors=(1404,)),
+    "list_jobs": Operation(errors=(1404,)),
+    "count_jobs": Operation(errors=(1404,)),
+    "revoke_job": Operation(writes=True, idempotent=True, errors=(1404,)),
+    "retry_job": Operation(writes=True, idempotent=True, errors=(1404, 1416)),
+    "delete_job": Operation(writes=True, idempotent=True, errors=(1404,)),
+    "list_job_notes": Operation(errors=(1404,)),
+}
+"""The methods of `JobOperations`. Their permissions are in `openmessaging/endpoint/security/jobs.py`."""
+_DECLARED_IN = (ConnectionCalls, ClusterCalls, JobCalls, JobOperations, spi.Driver, rpc.Mailboxes)
 
 
 class OperationCodec:
@@ -220,7 +234,8 @@ class OperationCodec:
     def __init__(self, name: str) -> None:
         self.name = name
         self.method = method = next(getattr(each, name) for each in _DECLARED_IN if hasattr(each, name))
-        hints = typing.get_type_hints(method, {**vars(rpc), **vars(transaction), **vars(spi), **globals()})
+        names = {**method.__globals__, **vars(rpc), **vars(transaction), **vars(spi), **globals()}
+        hints = typing.get_type_hints(method, names)
         self.result_type = _awaited(hints.pop("return"))
         fields: list[Any] = []
         for each in inspect.signature(method).parameters.values():

@@ -38,6 +38,7 @@ class GroupCounters:
     def applying(self, state: State, entry: Entry) -> None:
         """Count an entry before it is applied."""
         leased: Lease | None = None
+        placed: dict[str, int] | None = None
         for operation in entry.operations:
             kind = type(operation)
             if kind is Lease:
@@ -53,7 +54,9 @@ class GroupCounters:
                 assert isinstance(operation, Settle)
                 if leased is not None and leased.lease_id == operation.lease_id:  # its offsets without a message
                     self.by_group[leased.group_id].received -= sum(end - start for start, end in operation.ranges or ())
-                self._settled(state, entry, operation)
+                if placed is None and entry.placed:
+                    placed = _placed_by_queue(state, entry)
+                self._settled(state, placed, operation)
             elif kind is CommitOffset:
                 assert isinstance(operation, CommitOffset)
                 group = state.groups.get(operation.group_id)
@@ -71,21 +74,29 @@ class GroupCounters:
         for group in groups:
             self._ending(group, self.by_group.pop(group.id, Count()))
 
-    def _settled(self, state: State, entry: Entry, operation: Settle) -> None:
+    def _settled(self, state: State, placed: dict[str, int] | None, operation: Settle) -> None:
         lease = state.leases.get(operation.lease_id)
         if lease is None:
             return
         spans = operation.ranges
         messages = ranges.size(lease.left) if spans is None else sum(end - start for start, end in spans)
         count = self.by_group[lease.group.id]
-        if entry.placed and lease.group.dead_letter_queue in _queues(state, entry):
-            count.dead += messages
-        else:
-            count.acknowledged += messages
+
+        # One entry may end some jobs as done, and make others dead letters.
+        dead = 0
+        if placed and (name := lease.group.dead_letter_queue) in placed:
+            dead = min(messages, placed[name])
+            placed[name] -= dead
+        count.dead += dead
+        count.acknowledged += messages - dead
 
 
-def _queues(state: State, entry: Entry) -> set[str]:
-    """Names of the queues that an entry puts messages into."""
-    found = {operation.name for operation in entry.operations if isinstance(operation, CreateQueue)}
-    known = (state.partitions.get(placed.partition_id) for placed in entry.placed)
-    return found | {partition.queue.name for partition in known if partition is not None}
+def _placed_by_queue(state: State, entry: Entry) -> dict[str, int]:
+    """How many messages an entry puts into each existing queue, and into the first partition of each new one."""
+    new = {each.first_partition_id: each.name for each in entry.operations if isinstance(each, CreateQueue)}
+    counts: dict[str, int] = {}
+    for placed in entry.placed:
+        partition = state.partitions.get(placed.partition_id)
+        name = partition.queue.name if partition else new.get(placed.partition_id, "")
+        counts[name] = counts.get(name, 0) + placed.count
+    return counts

@@ -107,7 +107,8 @@ class Maintenance:
     def active(self) -> bool:
         """Whether work has begun that `work` should go on with at once."""
         signing = self.signer is not None and self.signer.active
-        return self.reclaimer.active or self.compactor.active or self.router.active or signing
+        indexing = self._runner.job_index.active
+        return self.reclaimer.active or self.compactor.active or self.router.active or signing or indexing
 
     def start(self) -> None:
         """Start the store's threads."""
@@ -246,6 +247,9 @@ class Maintenance:
             with runner.lock:
                 if damage.partition_id in runner.engine.partitions:
                     runner.contents.repair(damage.partition_id)
+        finally:  # neither holds up the other by failing
+            if full_round or runner.job_index.active:
+                runner.job_index.maintain(runner.clock.now_ms())
 
     def _clean(self, full_round: bool) -> None:
         """Run some steps of reclaiming and compaction. A failure of one does not hold up the other."""

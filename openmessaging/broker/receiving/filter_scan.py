@@ -116,6 +116,7 @@ def apply_select(state: State, operation: Select, _: int) -> None:
     """Advance a group past the scanned messages and lease the matches."""
     group = state.groups[operation.group_id]
     cursor = group.by_partition[operation.partition_id]
+    cursor.report(cursor.next, operation.end)
     cursor.next = operation.end
     if operation.lease_id:
         state.next_lease_id = operation.lease_id + 1

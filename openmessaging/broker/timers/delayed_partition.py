@@ -22,7 +22,7 @@ _ALL_DONE = b"\xff" * (PIECE >> 3)
 class DelayedPartition(Partition):
     """Delayed messages for the partition of the same number; `floor` is the lowest pending offset, or `end`."""
 
-    __slots__ = ("_done", "_done_count", "floor")
+    __slots__ = ("_done", "_done_count", "floor", "watchers")
 
     def __init__(self, partition_id: int, number: int, queue: Queue, start: int = 0, end: int = 0) -> None:
         super().__init__(partition_id, number, queue, start, end)
@@ -31,6 +31,8 @@ class DelayedPartition(Partition):
         """Bitmap pieces of finished offsets; None if the whole piece is finished."""
         self._done_count = 0
         """How many are done from `floor` on."""
+        self.watchers: tuple[list[tuple[int, int]], ...] = ()
+        """Lists of the index of jobs, which get the offsets that leave."""
 
     @property
     def pending(self) -> int:
@@ -84,6 +86,8 @@ class DelayedPartition(Partition):
             piece = self._done[number] = bytearray(PIECE >> 3)
         piece[bit >> 3] |= 1 << (bit & 7)
         self._done_count += 1
+        for changed in self.watchers:
+            changed.append((offset, offset + 1))
         if offset == self.floor:
             self._rise()
         elif piece == _ALL_DONE:

@@ -14,6 +14,7 @@ from inspect import iscoroutinefunction, signature
 from typing import TYPE_CHECKING, Any
 
 from openmessaging.broker.atomic.resends import ResendSearch
+from openmessaging.broker.jobs.service import JobService
 from openmessaging.broker.ownership import queues_of
 from openmessaging.broker.receiving.direct import OnDelivery, WaitingFetch
 from openmessaging.broker.runner import Runner
@@ -37,7 +38,7 @@ from openmessaging.model.spi import (
 )
 from openmessaging.system.loops import runs_here, settle
 from openmessaging.system.threads import in_thread
-from openmessaging.wire.operations import OPERATIONS
+from openmessaging.wire.operations import JOB_STORE_OPERATIONS, OPERATIONS
 
 _SEARCH_SECONDS = 3.0
 """Seconds for which the resends after an outage share one `ResendSearch`, before its memory is freed."""
@@ -66,6 +67,10 @@ class EmbeddedDriver(DriverDefaults):
         self.totals = blocking.totals
         self.signer = blocking.signer
         self.seen_by_route = blocking.seen_by_route
+
+        jobs = JobService(self.runner)
+        for name in JOB_STORE_OPERATIONS:
+            setattr(self, name, getattr(jobs, name))
 
     if TYPE_CHECKING:  # a real `__getattr__` would slow down every attribute lookup
 

@@ -26,7 +26,7 @@ from openmessaging.system.attempts import Attempts
 from openmessaging.system.loops import call_all, settle
 from openmessaging.wire import Kind, ReplyFrame, RequestFrame, Result, Stored
 from openmessaging.wire.bodies import LeaseOf, send_pieces, small_send
-from openmessaging.wire.operations import OPERATIONS, operation
+from openmessaging.wire.operations import JOB_STORE_OPERATIONS, OPERATIONS, operation
 
 logger = logging.getLogger("openmessaging.driver")
 Connect = Callable[[Callable[[], Connection]], Awaitable[Connection]]
@@ -329,9 +329,8 @@ class Channel:
         again = False
         while True:
             link = await self.ready()
-            if self._callbacks:  # the call must see the settlements that were made before it
-                for resumed in list(self._resumed):
-                    resumed.wake()
+            if self._callbacks:
+                self._send_settlements()
             try:
                 return operation(name).read_result(await self._call_on(link, name, arguments))
             except ConnectionError as cause:
@@ -343,6 +342,23 @@ class Channel:
                 if not again or refusal.code != code or field not in (None, refusal.field):
                     raise
                 return None  # the first attempt succeeded
+
+    async def call_anew(self, name: str, arguments: Callable[[Connection], Sequence[Any]]) -> Any:
+        """As `call`, for an operation on jobs. It is always repeated, with arguments that are made for each try."""
+        while True:
+            link = self.link or await self.ready()
+            if self._callbacks:
+                self._send_settlements()
+            try:
+                result = await self._call_on(link, name, arguments(link))
+            except ConnectionError:
+                continue
+            return operation(name, JOB_STORE_OPERATIONS).read_result(result)
+
+    def _send_settlements(self) -> None:
+        """Send the buffered settlements, since a call must see those that were made before it."""
+        for resumed in list(self._resumed):
+            resumed.wake()
 
     def notify(self, name: str, *arguments: Any) -> Awaitable[Any]:
         """Start a `call` at once; awaiting the result is optional.

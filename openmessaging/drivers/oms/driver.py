@@ -17,6 +17,7 @@ import msgspec
 
 from openmessaging.drivers.oms.channel import Channel, PendingSend
 from openmessaging.drivers.oms.direct import DirectSession
+from openmessaging.drivers.oms.jobs import call_job_operation
 from openmessaging.drivers.oms.subscription import OmsSubscription, listed
 from openmessaging.model.driver.checking import NotChecked, Problem, Use
 from openmessaging.model.driver.rpc import RequestSink, RpcMessage
@@ -33,7 +34,7 @@ from openmessaging.model.spi import (
 )
 from openmessaging.system.loops import settle
 from openmessaging.wire.bodies import ClusterView, LeaseOf
-from openmessaging.wire.operations import OPERATIONS
+from openmessaging.wire.operations import JOB_STORE_OPERATIONS, OPERATIONS
 
 logger = logging.getLogger("openmessaging.driver")
 MAILBOX_CACHE_MS = 250
@@ -64,9 +65,12 @@ class OmsDriver(DriverDefaults):
         return None if link is None else link.welcome.cluster
 
     def __getattr__(self, name: str) -> Any:
-        if name not in OPERATIONS:
+        if name in OPERATIONS:
+            call = partial(self._channel.call, name)
+        elif name in JOB_STORE_OPERATIONS:
+            call = partial(call_job_operation, self._channel, name)
+        else:
             raise AttributeError(name)
-        call = partial(self._channel.call, name)
         setattr(self, name, call)
         return call
 

@@ -62,9 +62,14 @@ def validate_send(item: SendItem, max_body_bytes: int) -> OutgoingBatch:
 
 def validate_prepared(preparation: Preparation, max_body_bytes: int) -> Preparation:
     """Validate a prepared message for storing. Raises as `validate_send`."""
-    batch = preparation.batch.batch
-    whole = validate_batch(batch.head + batch.payload, max_body_bytes, preparation.batch.timing)
-    return msgspec.structs.replace(preparation, batch=msgspec.structs.replace(preparation.batch, batch=whole))
+    validate_outgoing([preparation.batch], max_body_bytes)
+    return preparation
+
+
+def validate_outgoing(batches: Sequence[OutgoingBatch], max_body_bytes: int) -> None:
+    """Validate the batches in a call's arguments, and correct their counts in place. Raises as `validate_send`."""
+    for each in batches:
+        each.batch = validate_batch(each.batch.head + each.batch.payload, max_body_bytes, each.timing)
 
 
 def validate_batch(data: bytes | memoryview, max_body_bytes: int, timing: Timing | None = None) -> Batch:

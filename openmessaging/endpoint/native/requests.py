@@ -21,6 +21,7 @@ from openmessaging.endpoint.native.batches import (
     OVERHEAD_BYTES,
     fitting,
     last_fitting,
+    validate_outgoing,
     validate_prepared,
     validate_send,
 )
@@ -38,7 +39,7 @@ from openmessaging.model.spi import Delivery, OutgoingBatch, Placement, Subscrip
 from openmessaging.system.loops import is_awaitable
 from openmessaging.wire import Call, Fetch, Kind, Refusal, Send, Settle, Started, Stored
 from openmessaging.wire.bodies import LARGE_BYTES, delivered_pieces
-from openmessaging.wire.operations import operation
+from openmessaging.wire.operations import JOB_STORE_OPERATIONS, operation
 
 logger = logging.getLogger("openmessaging.server")
 Wait = Callable[[], Coroutine[Any, Any, None]]
@@ -86,7 +87,7 @@ class Requests:
 
     def __post_init__(self) -> None:
         self._handling: set[int] = set()
-        """The requests that run in `_handlers`."""
+        """The requests that run in `_handlers`, or wait for a job."""
         self.unsent_bytes = 0
         """Bytes leased for the client but not sent yet."""
         self._loop = asyncio.get_running_loop()
@@ -331,6 +332,9 @@ class Requests:
             if own is not None:
                 self._start_call(request, own(self, *operation(body.operation, _OWN).read_arguments(body.arguments)))
                 return
+            if body.operation in JOB_STORE_OPERATIONS:
+                self._call_job_store(request, body)
+                return
             if body.operation in self._handlers:
                 self._handle(request, body)
                 return
@@ -349,6 +353,24 @@ class Requests:
             self._start_call(request, value)
         else:
             self._result(request, value)
+
+    def _call_job_store(self, request: int, body: Call) -> None:
+        """Run an operation on jobs. A lookup may wait for long, so during shutdown it gets no answer."""
+        name = body.operation
+        arguments = operation(name, JOB_STORE_OPERATIONS).read_arguments(body.arguments)
+        if name == "enqueue_jobs":
+            validate_outgoing(arguments[2], self._driver.max_body_bytes)
+        elif name == "finish_jobs":
+            for finished in arguments[2]:
+                validate_outgoing(finished.batches, self._driver.max_body_bytes)
+
+        is_lookup = not JOB_STORE_OPERATIONS[name].writes
+        if is_lookup and self._draining:
+            return
+
+        self._start_call(request, getattr(self._driver, name)(*arguments))
+        if is_lookup:
+            self._handling.add(request)
 
     def _handle(self, request: int, body: Call) -> None:
         """Run a call in its handler. Ignored during shutdown, as a fetch is, since it may wait for long."""

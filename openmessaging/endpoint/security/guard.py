@@ -17,6 +17,7 @@ import msgspec
 from openmessaging.broker.receiving.direct import OnDelivery
 from openmessaging.endpoint.security.grants import GRANTABLE, Action
 from openmessaging.endpoint.security.identity import Identity
+from openmessaging.endpoint.security.jobs import GuardedJobs
 from openmessaging.endpoint.security.operations import ANYWHERE, TABLE, Rule, needs_of
 from openmessaging.endpoint.spi import Driver
 from openmessaging.model.driver.checking import Problem, Use
@@ -34,6 +35,7 @@ from openmessaging.model.spi import (
     SubscriptionSpec,
 )
 from openmessaging.system.loops import is_awaitable
+from openmessaging.wire.operations import JOB_STORE_OPERATIONS
 
 if TYPE_CHECKING:
     from openmessaging.broker.calls.mailboxes import OnReply
@@ -118,10 +120,12 @@ class Guard(DriverDefaults):
         return found
 
     def __getattr__(self, name: str) -> Any:
-        rule = TABLE.get(name)
-        if rule is None:
+        if name in JOB_STORE_OPERATIONS:
+            call = getattr(GuardedJobs(self, self._driver), name)
+        elif name in TABLE:
+            call = self._checked(name, TABLE[name])
+        else:
             raise AttributeError(f"a guarded driver has no {name!r}: an operation needs a rule in `operations.TABLE`")
-        call = self._checked(name, rule)
         setattr(self, name, call)
         return call
 
@@ -185,14 +189,18 @@ class Guard(DriverDefaults):
         count: int = await found if is_awaitable(found) else found
         return count
 
-    async def send(self, batches: Sequence[OutgoingBatch]) -> list[Placement]:
-        """Store all batches or none."""
+    async def admit(self, operation: str, batches: Sequence[OutgoingBatch]) -> None:
+        """Authorize batches and count them. Raises as `need`, and 1502 after a pause if a quota is used up."""
         try:
-            self._admit("send", batches)
+            self._admit(operation, batches)
         except OMSRuntimeException as failure:
             if failure.kind == ErrorKind.QUOTA_EXCEEDED:
                 await asyncio.sleep(REFUSED_AFTER)
             raise
+
+    async def send(self, batches: Sequence[OutgoingBatch]) -> list[Placement]:
+        """Store all batches or none."""
+        await self.admit("send", batches)
         return await self._driver.send(batches)  # type: ignore[no-any-return] # whichever driver
 
     def submit(self, batch: OutgoingBatch, done: Done) -> None:

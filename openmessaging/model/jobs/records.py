@@ -112,7 +112,7 @@ def heartbeat_record(heartbeat: JobHeartbeat, lasts: float) -> Record:
 def outcome_record(claim: JobClaim, outcome: JobOutcome) -> Record:
     """Return the record that ends an attempt."""
     if outcome.moved_to:  # It hides the job in the old queue, and leads lookups to the new one.
-        report = Report(JobState.FAILED, NO_TIME, redrives=claim.redrives, moved_to=outcome.moved_to)
+        report = Report(JobState.FAILED, NO_TIME, claim.attempt, claim.redrives, moved_to=outcome.moved_to)
         return new_record(claim.job_id, report)
 
     report = replace(
@@ -161,7 +161,7 @@ def report_of(record: Record) -> Report | None:
     """Return the report in a record, or None for a message that something else has sent to the queue."""
     try:
         return _read_report((record.properties or {})[PROPERTY])
-    except (KeyError, TypeError, msgspec.DecodeError):
+    except (KeyError, TypeError, msgspec.DecodeError, UnicodeError, RecursionError):
         return None
 
 

@@ -1,0 +1,5 @@
+"""Jobs in our own store. `docs/design/jobs.md` gives the reasons.
+
+A worker's calls are in `attempts.py`, and need only the engine. All others (`lookups.py`, `changes.py`) ask the index:
+`indexer.py` follows a group's queues, `states.py` decides each job's state, and `database.py` keeps the rows.
+"""

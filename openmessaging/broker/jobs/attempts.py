@@ -1,0 +1,203 @@
+"""A worker's calls: the start, the progress and the end of an attempt. They do not need the index."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from openmessaging.broker import ranges
+from openmessaging.broker.draft import Draft
+from openmessaging.broker.entry import Entry, Retry, Settle
+from openmessaging.broker.group import HeldLease
+from openmessaging.broker.jobs.queues import JobQueues, partition_for
+from openmessaging.broker.jobs.reader import MessageReader
+from openmessaging.broker.queue import Partition
+from openmessaging.broker.receiving.dead_letter import add_dead_letters
+from openmessaging.broker.runner import Runner
+from openmessaging.broker.stored import UNREADABLE_MS
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, bad_argument
+from openmessaging.model.jobs.operations import FinishedJob
+from openmessaging.model.jobs.records import heartbeat_record, outcome_record
+from openmessaging.model.jobs.types import ENDED, ClaimStatus, JobClaim, JobHeartbeat, JobState
+from openmessaging.model.spi import GroupConfig
+from openmessaging.model.timing import check_nack_delay
+from openmessaging.storage.log import Log
+from openmessaging.storage.segment.writer import reserve_bytes
+
+
+class Attempts:
+    """Checks the claims of workers, and stages what they report. Called under the runner's lock."""
+
+    def __init__(self, runner: Runner) -> None:
+        self._runner = runner
+        self._engine = runner.engine
+        self._reader = MessageReader(runner.contents)
+        self._cancelled: dict[int, _CancelledIds] = {}
+        """By the id of a partition of cancellations."""
+
+    def heartbeat_locked(self, queue: str, group: str, heartbeats: Sequence[JobHeartbeat]) -> list[ClaimStatus]:
+        """Record that jobs run. The records share a later sync, and lack of space is no error."""
+        now_ms = self._runner.tick_locked()
+        queues = JobQueues(self._engine, queue, group)
+
+        statuses = []
+        running = []
+        for heartbeat in heartbeats:
+            claim = heartbeat.claim
+            if claim.lease_id and self._lease_of(queues, claim) is None:
+                statuses.append(ClaimStatus.LOST)
+            elif self._is_cancelled(queues, claim.job_id):
+                statuses.append(ClaimStatus.CANCELLED)
+            else:
+                statuses.append(ClaimStatus.HELD)
+                if claim.keep is not None:
+                    running.append(heartbeat)
+
+        if running:
+            self._record_running(queues, running, now_ms)
+        return statuses
+
+    def finish_locked(self, queue: str, group: str, finished: Sequence[FinishedJob]) -> list[ClaimStatus]:
+        """Stage one entry that ends the attempts whose claims hold."""
+        draft = Draft(self._engine, self._engine.limits, self._runner.tick_locked())
+        queues = JobQueues(self._engine, queue, group)
+
+        statuses = []
+        used_tokens = set()
+        for job in finished:
+            _check_outcome(job)
+            token = (job.claim.lease_id, job.claim.offset)
+            lease = self._lease_of(queues, job.claim)
+            if job.claim.lease_id and (lease is None or token in used_tokens):
+                statuses.append(ClaimStatus.LOST)
+                continue
+
+            used_tokens.add(token)
+            statuses.append(ClaimStatus.HELD)
+            self._store_outcome(draft, queues, job)
+            if lease is not None:
+                self._end_delivery(draft, lease, job)
+
+        if used_tokens:
+            stage_with_headroom(self._runner, draft.entry())
+        return statuses
+
+    def _lease_of(self, queues: JobQueues, claim: JobClaim) -> HeldLease | None:
+        """The lease of a claim, if it is this group's and still holds the job's message."""
+        lease = self._engine.leases.get(claim.lease_id)
+        if lease is None or lease.group is not queues.group:
+            return None
+        return lease if ranges.holds(lease.left, claim.offset, claim.offset + 1) else None
+
+    def _record_running(self, queues: JobQueues, heartbeats: list[JobHeartbeat], now_ms: int) -> None:
+        runner = self._runner
+        try:
+            runner.stage_locked(self._running_entry(queues, heartbeats, now_ms), reserved=False)
+        except OMSRuntimeException as failure:
+            if failure.kind != ErrorKind.DISK_FULL:
+                raise
+
+            starts = [replace(each, call=b"") for each in heartbeats if each.worker]
+            entry = self._running_entry(queues, starts, now_ms)
+            if starts and _fits_headroom(runner, entry):
+                runner.stage_locked(entry)
+
+        runner.sync_later_locked()
+
+    def _running_entry(self, queues: JobQueues, heartbeats: list[JobHeartbeat], now_ms: int) -> Entry:
+        config = queues.group.config if queues.group else GroupConfig()
+        draft = Draft(self._engine, self._engine.limits, now_ms)
+        for heartbeat in heartbeats:
+            queues.add_record(draft, heartbeat_record(heartbeat, config.invisible_time))
+        return draft.entry()
+
+    def _store_outcome(self, draft: Draft, queues: JobQueues, job: FinishedJob) -> None:
+        for batch in job.batches:
+            draft.send(batch)
+
+        if job.claim.keep is not None:
+            queues.add_record(draft, outcome_record(job.claim, job.outcome))
+
+        # The next worker of a job that was moved looks for its cancellation here.
+        has_ended = job.outcome.state in ENDED and not job.outcome.moved_to
+        if has_ended and self._is_cancelled(queues, job.claim.job_id):
+            queues.set_cancelled(draft, job.claim.job_id, False)
+
+    def _end_delivery(self, draft: Draft, lease: HeldLease, job: FinishedJob) -> None:
+        """Settle a job's message, make it a dead letter, or have it delivered again."""
+        outcome = job.outcome
+        offsets = [(job.claim.offset, job.claim.offset + 1)]
+        if outcome.state not in ENDED:
+            due_ms = draft.now_ms + int(outcome.delay * 1000)
+            draft.operations.append(Retry(lease.id, offsets, due_ms, counted=outcome.state is JobState.RETRYING))
+            return
+
+        if outcome.state is JobState.FAILED and outcome.exception:
+            reason = job.reason or outcome.error or ""
+            if add_dead_letters(draft, self._engine.contents, lease, offsets, reason).damaged:
+                draft.operations.append(Retry(lease.id, offsets, draft.now_ms + UNREADABLE_MS))
+                return
+
+        draft.operations.append(Settle(lease.id, offsets))
+
+    def _is_cancelled(self, queues: JobQueues, job_id: str) -> bool:
+        if queues.cancellations is None:
+            return False
+
+        partition = partition_for(queues.cancellations, job_id)
+        cancelled = self._cancelled.get(partition.id)
+        # Compaction may have removed deletions that were not read yet.
+        if cancelled is None or cancelled.position < partition.compacted or cancelled.start != partition.start:
+            cancelled = self._cancelled[partition.id] = _CancelledIds(partition.start)
+
+        while cancelled.position < partition.end:
+            cancelled.read_more(self._reader, partition)
+        return job_id in cancelled.ids
+
+
+class _CancelledIds:
+    """The keys in a partition of cancellations, between the offsets `start` and `position`."""
+
+    def __init__(self, start: int) -> None:
+        self.start = start
+        self.position = start
+        self.ids: set[str | None] = set()
+
+    def read_more(self, reader: MessageReader, partition: Partition) -> None:
+        found, position = reader.read(partition, self.position, partition.end)
+        for _, _, message in found:
+            if message.data:
+                self.ids.add(message.key)
+            else:
+                self.ids.discard(message.key)
+        self.position = position
+
+
+def _check_outcome(job: FinishedJob) -> None:
+    check_nack_delay(job.outcome.delay)
+    if job.outcome.state in (JobState.RUNNING, JobState.UNKNOWN):
+        raise bad_argument(f"an attempt cannot end as {job.outcome.state}", field="state")
+    if job.claim.keep is not None and not 0 <= job.claim.keep < math.inf:
+        raise bad_argument(f"keep must be a number of seconds, not {job.claim.keep!r}", field="keep")
+
+
+def stage_with_headroom(runner: Runner, entry: Entry) -> None:
+    """Stage an entry that ends jobs, also on a disk that is too full for sends. The caller must sync it."""
+    try:
+        runner.stage_locked(entry, reserved=False)
+    except OMSRuntimeException as failure:
+        if failure.kind != ErrorKind.DISK_FULL or not _fits_headroom(runner, entry):
+            raise
+        runner.stage_locked(entry)
+
+
+def _fits_headroom(runner: Runner, entry: Entry) -> bool:
+    """Whether an entry leaves the room that it takes to purge a queue and to copy a segment forward."""
+    log = runner.local_log
+    if not entry.batches or not isinstance(log, Log):
+        return True
+
+    needed = min(log.headroom * 2 // 3, log.segment_bytes - reserve_bytes(log.segment_bytes))
+    return log.room() - sum(batch.size for batch in entry.batches) > needed

@@ -1,0 +1,227 @@
+"""The changes that depend on a job's state. Each is called through `JobIndex.ask`, and stages at most one entry."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+import msgspec
+
+from openmessaging.broker.draft import Draft, original
+from openmessaging.broker.entry import CreateGroup, Skip
+from openmessaging.broker.jobs.attempts import stage_with_headroom
+from openmessaging.broker.jobs.indexer import GroupIndex
+from openmessaging.broker.jobs.lookups import list_notes
+from openmessaging.broker.jobs.queues import REDRIVE_GROUP, JobQueues, partition_for
+from openmessaging.broker.jobs.states import IndexedJob, dead_letter_of
+from openmessaging.broker.runner import Runner
+from openmessaging.model import dead_letter
+from openmessaging.model.batch import encode_own
+from openmessaging.model.errors import Code, error
+from openmessaging.model.jobs.call import stored_ms
+from openmessaging.model.jobs.operations import JobConditions
+from openmessaging.model.jobs.records import LOCK_SECONDS, NO_TIME, Report, new_record, waiting_key
+from openmessaging.model.jobs.types import JobState
+from openmessaging.model.spi import Backoff, GroupConfig, OutgoingBatch
+
+_LIVE = (JobState.WAITING, JobState.RUNNING, JobState.RETRYING)
+_REDRIVE_CONFIG = GroupConfig(invisible_time=3600.0, backoff=Backoff(max_delivery=1_000_000))
+
+
+class KeyLocked(Exception):
+    """A sender of 0.4.0 has locked an id or a unique key, and is about to send its job."""
+
+
+def enqueue(
+    runner: Runner, batches: Sequence[OutgoingBatch], conditions: JobConditions, index: GroupIndex, *others: GroupIndex
+) -> str | None:
+    """Store batches, or return the job that holds their unique key. Raises KeyLocked, and 1406 for an id in use."""
+    draft = _draft(runner, index)
+    for job_id in conditions.ids:
+        for each in (index, *others):
+            _free_id(draft, each, job_id)
+
+    if conditions.unique_key and (holder := _free_key(draft, index, conditions.unique_key)):
+        return holder
+
+    if batches:
+        for batch in batches:
+            draft.send(batch)
+        runner.stage_locked(draft.entry(), reserved=False)
+    return None
+
+
+def revoke(runner: Runner, job_id: str, index: GroupIndex) -> bool:
+    """Cancel a job, and return whether it is cancelled or will be."""
+    found = index.find(job_id)
+    if found is None:
+        return False
+
+    job, status = found
+    if status.state not in _LIVE:
+        return status.state is JobState.CANCELLED
+    if _is_cancelled(index, job):
+        return True
+
+    # Without an attempt, the record is only a request to the worker of a running job. This one has lost its worker.
+    attempt = 0
+    if job.recorded and job.recorded.state is JobState.RUNNING and status.state is not JobState.RUNNING:
+        attempt = job.recorded.attempt
+
+    draft = _draft(runner, index)
+    keep = index.queues.require_states().config.get("retention_age") or 0.0
+    index.queues.set_cancelled(draft, job_id, True)
+    index.queues.add_record(draft, new_record(job_id, Report(JobState.CANCELLED, keep, attempt, task=job.task)))
+    stage_with_headroom(runner, draft.entry())
+    return True
+
+
+def retry(runner: Runner, job_id: str, index: GroupIndex) -> bool:
+    """Send a failed job's dead letter back, and return whether it has one. Raises 1502 while a redrive holds it."""
+    queues = index.queues
+    job = _failed_job(index, job_id)
+    letter = dead_letter_of(job, queues) if job else None
+    if job is None or letter is None:
+        return False
+
+    record = original(runner.contents, letter.partition_id, letter.offset)
+    properties = record.properties or {}
+    if properties.get(f"{dead_letter.PREFIX}queue") != queues.queue_name:  # The broker has not written this letter.
+        return False
+    record.properties = dead_letter.sent_back(properties)
+
+    draft = _draft(runner, index)
+    draft.require_queue(queues.queue_name)
+    number = _partition_number(draft, queues.queue_name, properties.get(f"{dead_letter.PREFIX}partition"))
+    priority = (record.headers or {}).get("priority")
+    draft.place(queues.queue_name, number, encode_own([record], draft.now_ms), priority, _only_for(queues))
+    _settle_letters(runner, draft, queues, job)
+    runner.stage_locked(draft.entry(), reserved=False)
+    return True
+
+
+def delete(runner: Runner, job_id: str, index: GroupIndex) -> None:
+    """Make a failed job unknown. Raises 1502 while a redrive holds its dead letter."""
+    job = _failed_job(index, job_id)
+    if job is None:
+        return
+
+    draft = _draft(runner, index)
+    _settle_letters(runner, draft, index.queues, job)
+    if job.note:
+        index.queues.delete_note(draft, waiting_key(job_id))
+
+    # A record that lapses at once hides the earlier ones, unless it is of an earlier attempt.
+    attempts = [(letter.redrives, 0) for letter in job.letters]
+    if job.recorded:
+        attempts.append((job.recorded.redrives, job.recorded.attempt))
+    redrives, attempt = max(attempts)
+    index.queues.add_record(draft, new_record(job_id, Report(JobState.FAILED, NO_TIME, attempt, redrives)))
+    stage_with_headroom(runner, draft.entry())
+
+
+def _draft(runner: Runner, index: GroupIndex) -> Draft:
+    return Draft(runner.engine, runner.engine.limits, index.now_ms)
+
+
+def _is_cancelled(index: GroupIndex, job: IndexedJob) -> bool:
+    return job.cancellation is not None and index.queues.exists(job.cancellation)
+
+
+# ---- ids and unique keys ---------------------------------------------------------------------------------------------
+
+
+def _free_id(draft: Draft, index: GroupIndex, job_id: str) -> None:
+    """Delete what an earlier job has left under an id. Raises 1406 if that would pass for the new job's."""
+    if found := index.find(job_id):
+        job, status = found
+        is_known = status.state is not JobState.UNKNOWN
+        if is_known or status.anchor == job.record:
+            text = f"there is a job {job_id}, which is {status.state if is_known else 'over, but still on record'}"
+            step = "Choose another id. To send a job only while no such job waits or runs, use unique="
+            raise error(Code.DESTINATION_ALREADY_EXISTS, text, next_step=step, field="job_id")
+
+        if _is_cancelled(index, job):
+            index.queues.set_cancelled(draft, job_id, False)
+
+    for key, is_fresh in _locks(index, f"id:{job_id}"):
+        if is_fresh:
+            raise KeyLocked
+        index.queues.delete_note(draft, key)
+
+
+def _free_key(draft: Draft, index: GroupIndex, digest: str) -> str | None:
+    """Delete the stale locks on a unique key. Returns the id of the job that holds it, if one does."""
+    for key, is_fresh in _locks(index, f"unique:{digest}"):
+        found = index.find(key.rpartition("/")[2])
+        if found is None and is_fresh:
+            raise KeyLocked
+
+        if found is not None:
+            job, status = found
+            if status.state in _LIVE and not _is_cancelled(index, job):
+                return job.id
+        index.queues.delete_note(draft, key)
+    return None
+
+
+def _locks(index: GroupIndex, subject: str) -> Iterator[tuple[str, bool]]:
+    """Yield the key of each note of a subject, the oldest first, and whether it still holds without a job."""
+    if index.queues.notes is None:
+        return
+
+    partition = partition_for(index.queues.notes, subject)
+    after = -1
+    while offsets := list_notes(index, subject, after).offsets:
+        for key, after in offsets.items():
+            note = index.reader.get(partition.id, after)
+            yield key, note is not None and abs(index.now_ms - stored_ms(note)) < LOCK_SECONDS * 1000
+
+
+# ---- dead letters ----------------------------------------------------------------------------------------------------
+
+
+def _failed_job(index: GroupIndex, job_id: str) -> IndexedJob | None:
+    found = index.find(job_id)
+    return found[0] if found and found[1].state is JobState.FAILED else None
+
+
+def _partition_number(draft: Draft, queue: str, failed_in: object) -> int | None:
+    """The partition in which a job has failed, if its queue still has that."""
+    if not isinstance(failed_in, int):
+        return None
+
+    number = draft.base(queue, failed_in)
+    return number if 0 <= number < draft.partitions(queue) else None
+
+
+def _only_for(queues: JobQueues) -> int | None:
+    """The id of the group that alone gets a job again. Raises 1404 if it is gone, and others would get the job."""
+    if queues.group:
+        return queues.group.id
+
+    if queues.queue and queues.queue.groups:
+        text = f"{queues.queue_name} has no group {queues.group_name} any more"
+        raise error(Code.DESTINATION_NOT_FOUND, text, next_step="Start one of its workers, and try again")
+    return None
+
+
+def _settle_letters(runner: Runner, draft: Draft, queues: JobQueues, job: IndexedJob) -> None:
+    """Settle a job's dead letters as a redrive does, so that no later one finds them."""
+    if queues.letters is None:
+        return
+
+    group = queues.letters.groups.get(REDRIVE_GROUP)
+    group_id = group.id if group else runner.engine.next_group_id
+    if group is None:
+        starts = [partition.start for partition in queues.letters.partitions]
+        config = msgspec.to_builtins(_REDRIVE_CONFIG)
+        draft.operations.append(CreateGroup(queues.letters.id, group_id, REDRIVE_GROUP, config, starts))
+
+    for letter in job.letters:
+        unsettled = queues.unsettled(letter.partition_id, letter.offset)
+        if unsettled is None:
+            continue
+        if unsettled.is_leased:
+            text = f"a redrive holds the dead letter of the job {job.id}"
+            raise error(Code.STORAGE_SERVICE_BUSY, text, next_step="Try again when it has ended")
+        draft.operations.append(Skip(group_id, letter.partition_id, [(letter.offset, letter.offset + 1)]))

@@ -1,0 +1,273 @@
+"""The tables of the index of jobs, in SQLite.
+
+Python's `sqlite3` releases the GIL for each row, and may then wait milliseconds for it. So rows go in and out as one
+JSON array per statement. Ids, tasks and keys are indexed by their digests, which keeps the B-trees small.
+"""
+
+# ruff: noqa: S608 - statements are put together from constants, and every value is bound
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from functools import partial
+from hashlib import blake2b
+from typing import Any, TypeVar
+from weakref import WeakSet
+from zlib import crc32
+
+import msgspec
+
+from openmessaging.broker.jobs.states import IndexedJob, Status
+from openmessaging.model.jobs.records import subject_of
+from openmessaging.model.jobs.types import JobState
+from openmessaging.system.fork import at_fork
+
+T = TypeVar("T")
+LARGEST = (1 << 63) - 1
+"""SQLite's largest integer."""
+
+# Without spilling, nothing is written between two commits. The index therefore goes on when the disk is full.
+_SCHEMA = """
+PRAGMA locking_mode = EXCLUSIVE;
+PRAGMA auto_vacuum = FULL;
+PRAGMA journal_mode = WAL;
+PRAGMA synchronous = NORMAL;
+PRAGMA secure_delete = OFF;
+PRAGMA cache_spill = OFF;
+PRAGMA cache_size = -16000;
+PRAGMA temp_store = MEMORY;
+BEGIN;
+CREATE TABLE IF NOT EXISTS checkpoint (number INTEGER PRIMARY KEY, data);
+
+CREATE TABLE IF NOT EXISTS jobs (
+    number INTEGER PRIMARY KEY, owner, id, task, state, since_ms, tie, until_ms, partition_id, position, data
+);
+CREATE INDEX IF NOT EXISTS by_id ON jobs (owner, id);
+CREATE INDEX IF NOT EXISTS by_state ON jobs (owner, state, since_ms, tie);
+CREATE INDEX IF NOT EXISTS by_task ON jobs (owner, task, state, since_ms, tie);
+CREATE INDEX IF NOT EXISTS by_anchor ON jobs (owner, partition_id, position);
+CREATE INDEX IF NOT EXISTS by_lapse ON jobs (owner, until_ms) WHERE until_ms > 0;
+
+CREATE TABLE IF NOT EXISTS notes (owner, key, subject, partition_id, position, data);
+CREATE INDEX IF NOT EXISTS by_key ON notes (owner, partition_id, key);
+CREATE INDEX IF NOT EXISTS by_subject ON notes (subject, position);
+CREATE INDEX IF NOT EXISTS by_position ON notes (owner, partition_id, position);
+
+CREATE TABLE IF NOT EXISTS subjects (subject INTEGER PRIMARY KEY, total);
+CREATE TRIGGER IF NOT EXISTS note_added AFTER INSERT ON notes BEGIN
+    INSERT INTO subjects VALUES (new.subject, 1) ON CONFLICT (subject) DO UPDATE SET total = total + 1;
+END;
+CREATE TRIGGER IF NOT EXISTS note_deleted AFTER DELETE ON notes BEGIN
+    UPDATE subjects SET total = total - 1 WHERE subject = old.subject;
+    DELETE FROM subjects WHERE subject = old.subject AND total = 0;
+END;
+"""
+_LISTED = "(SELECT value FROM json_each(?))"
+
+_encode = msgspec.json.Encoder().encode
+_JOBS = msgspec.json.Decoder(list[IndexedJob])
+_NOTES = msgspec.json.Decoder(list[tuple[int, str]])
+
+
+class DatabaseError(Exception):
+    """The database is damaged, or its disk has failed."""
+
+
+class Database:
+    """A connection that is always in a transaction, to a file in `directory` or else to memory.
+
+    It is not thread-safe. An `owner` is the number of a group's index. Every method may raise DatabaseError.
+    """
+
+    def __init__(self, directory: str | None) -> None:
+        import ctypes
+        import sqlite3
+
+        self.changes = 0
+        """The rows that were written or deleted since the last commit."""
+        self._pid = os.getpid()
+        try:
+            path = ":memory:"
+            if directory is not None:
+                os.makedirs(directory, exist_ok=True)
+                path = os.path.join(directory, "index.sqlite")
+            self._connection = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
+        except (OSError, sqlite3.Error) as failure:
+            raise DatabaseError(failure) from failure
+
+        self.leak = partial(ctypes.pythonapi.Py_IncRef, ctypes.py_object(self._connection))
+        """Keeps the connection from being closed by the garbage collector, even at exit."""
+        _databases.add(self)
+
+        try:
+            self._connection.executescript(_SCHEMA)
+            self._last_number: int = self._value("SELECT max(number) FROM jobs") or 0
+        except (sqlite3.Error, DatabaseError, UnicodeDecodeError) as failure:
+            self.close()
+            raise DatabaseError(failure) from failure
+
+    def checkpoint(self, kind: type[T]) -> T | None:
+        """What the last commit has stored."""
+        found: list[T] = self._rows(msgspec.json.Decoder(list[kind]), "SELECT data FROM checkpoint")  # type: ignore[valid-type]
+        return found[0] if found else None
+
+    def commit(self, checkpoint: object) -> None:
+        """Write all changes to the disk, together with a checkpoint."""
+        self._change("REPLACE INTO checkpoint VALUES (1, ?)", _json(checkpoint))
+        for statement in ("COMMIT", "PRAGMA wal_checkpoint(TRUNCATE)", "BEGIN"):
+            self._value(statement)
+        self.changes = 0
+
+    def size(self) -> int:
+        """The bytes that the file has after a commit, at most."""
+        return int(self._value("PRAGMA page_count") * self._value("PRAGMA page_size"))
+
+    def close(self) -> None:
+        """Drop the changes since the last commit."""
+        if self._pid == os.getpid():
+            self._connection.close()
+
+    # ---- jobs --------------------------------------------------------------------------------------------------------
+
+    def new_job(self, job_id: str) -> IndexedJob:
+        """Return an empty row, which is not stored yet."""
+        self._last_number += 1
+        return IndexedJob(job_id, self._last_number)
+
+    def put_jobs(self, owner: int, jobs: Iterable[IndexedJob]) -> None:
+        """Store rows, and delete those without a status."""
+        rows = []
+        deleted = []
+        for job in jobs:
+            status = job.status
+            if status is None:
+                deleted.append(job.number)
+                continue
+
+            keys = (job.number, owner, _digest(job.id), _digest(job.task or ""), status.state)
+            validity = (min(status.until_ms, LARGEST), status.anchor.partition_id, status.anchor.offset)
+            rows.append((*keys, *sort_key(job.id, status), *validity, job))
+
+        self._insert("REPLACE INTO jobs", rows)
+        if deleted:
+            self._change(f"DELETE FROM jobs WHERE number IN {_LISTED}", _json(deleted))
+
+    def jobs_by_id(self, owner: int, ids: Iterable[str]) -> list[IndexedJob]:
+        """The rows of those ids that have one."""
+        return self._jobs("by_id", owner, f"id IN {_LISTED}", _json([_digest(each) for each in ids]))
+
+    def jobs_anchored(self, owner: int, partition_id: int, start: int, end: int, limit: int) -> list[IndexedJob]:
+        """The first rows whose anchors are in `[start, end)` of a partition."""
+        condition = "partition_id = ? AND position >= ? AND position < ? ORDER BY position LIMIT ?"
+        return self._jobs("by_anchor", owner, condition, partition_id, start, end, limit)
+
+    def jobs_lapsed(self, owner: int, now_ms: int, limit: int) -> list[IndexedJob]:
+        """Some rows whose status no longer holds."""
+        return self._jobs("by_lapse", owner, "until_ms > 0 AND until_ms <= ? LIMIT ?", now_ms, limit)
+
+    def newest_jobs(
+        self, owner: int, state: JobState, task: str | None, before: tuple[int, int], limit: int
+    ) -> list[IndexedJob]:
+        """The rows in a state with the greatest sort keys below `before`, in any order."""
+        condition = "state = ? AND (since_ms, tie) < (?, ?) ORDER BY since_ms DESC, tie DESC LIMIT ?"
+        if task is None:
+            return self._jobs("by_state", owner, condition, state.value, *before, limit)
+        return self._jobs("by_task", owner, f"task = ? AND {condition}", _digest(task), state.value, *before, limit)
+
+    def drop_owner(self, owner: int, limit: int) -> int:
+        """Delete some of an owner's jobs and notes, and return how many."""
+        return self._drop("jobs", "owner = ?", owner, limit) + self._drop("notes", "owner = ?", owner, limit)
+
+    # ---- notes -------------------------------------------------------------------------------------------------------
+
+    def put_notes(self, owner: int, partition_id: int, offsets: dict[str, int | None]) -> None:
+        """Store the offsets of notes by key. None deletes one."""
+        deletion = f"DELETE FROM notes INDEXED BY by_key WHERE owner = ? AND partition_id = ? AND key IN {_LISTED}"
+        self._change(deletion, owner, partition_id, _json([_digest(key) for key in offsets]))
+
+        rows = [
+            (owner, _digest(key), _subject(owner, partition_id, subject_of(key)), partition_id, offset, (offset, key))
+            for key, offset in offsets.items()
+            if offset is not None
+        ]
+        self._insert("INSERT INTO notes", rows)
+
+    def notes(self, owner: int, partition_id: int, subject: str, after: int, limit: int) -> dict[str, int]:
+        """The offsets of a subject's first notes after an offset, by key."""
+        query = "SELECT data FROM notes WHERE subject = ? AND position > ? ORDER BY position LIMIT ?"
+        found = self._rows(_NOTES, query, _subject(owner, partition_id, subject), min(after, LARGEST), limit)
+        return {key: offset for offset, key in sorted(found)}
+
+    def count_notes(self, owner: int, partition_id: int, subject: str) -> int:
+        """How many notes a subject has."""
+        return self._value("SELECT total FROM subjects WHERE subject = ?", _subject(owner, partition_id, subject)) or 0
+
+    def drop_notes(self, owner: int, partition_id: int, end: int, limit: int) -> int:
+        """Delete some of the notes below an offset, and return how many."""
+        return self._drop("notes", "owner = ? AND partition_id = ? AND position < ?", owner, partition_id, end, limit)
+
+    # ---- statements --------------------------------------------------------------------------------------------------
+
+    def _jobs(self, index: str, owner: int, condition: str, *arguments: object) -> list[IndexedJob]:
+        query = f"SELECT data FROM jobs INDEXED BY {index} WHERE owner = ? AND {condition}"
+        return self._rows(_JOBS, query, owner, *arguments)
+
+    def _rows(self, decoder: msgspec.json.Decoder[list[T]], query: str, *arguments: object) -> list[T]:
+        items = self._value(f"SELECT group_concat(data) FROM ({query})", *arguments)
+        try:
+            return decoder.decode(f"[{items}]") if items else []
+        except msgspec.DecodeError as failure:
+            raise DatabaseError(failure) from failure
+
+    def _value(self, query: str, *arguments: object) -> Any:
+        try:
+            rows = self._connection.execute(query, arguments).fetchall()
+        except self._connection.Error as failure:
+            raise DatabaseError(failure) from failure
+        return rows[0][0] if rows else None
+
+    def _drop(self, table: str, condition: str, *arguments: object) -> int:
+        some = f"SELECT rowid FROM {table} WHERE {condition} LIMIT ?"
+        return self._change(f"DELETE FROM {table} WHERE rowid IN ({some})", *arguments)
+
+    def _insert(self, command: str, rows: list[Any]) -> None:
+        if rows:
+            columns = ", ".join(f"json_extract(value, '$[{number}]')" for number in range(len(rows[0])))
+            self._change(f"{command} SELECT {columns} FROM json_each(?)", _json(rows))
+
+    def _change(self, statement: str, *arguments: object) -> int:
+        try:
+            count = self._connection.execute(statement, arguments).rowcount
+        except self._connection.Error as failure:
+            raise DatabaseError(failure) from failure
+
+        self.changes += count
+        return count
+
+
+def sort_key(job_id: str, status: Status) -> tuple[int, int]:
+    """A job's place in lists, which is the same on every node. Within a millisecond, the offset decides."""
+    return status.since_ms, (status.anchor.offset % (1 << 30)) << 32 | crc32(job_id.encode())
+
+
+def _digest(text: str) -> int:
+    return int.from_bytes(blake2b(text.encode(errors="replace"), digest_size=8).digest(), signed=True)
+
+
+def _subject(owner: int, partition_id: int, subject: str) -> int:
+    return _digest(f"{owner}/{partition_id}/{subject}")
+
+
+def _json(value: object) -> str:
+    return _encode(value).decode()
+
+
+def _leak_connections() -> None:
+    """Keep a forked child from ever closing its parent's connections, which would change the files."""
+    for database in _databases:
+        database.leak()
+
+
+_databases: WeakSet[Database] = WeakSet()
+at_fork(after_in_child=_leak_connections)

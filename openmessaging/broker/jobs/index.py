@@ -1,0 +1,388 @@
+"""A store's index of jobs: which groups it covers, and when its file is written, trusted or built again.
+
+The index is a cache of the log. It reads entries that are only staged, but saves nothing before they are durable.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import threading
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext, suppress
+from typing import TYPE_CHECKING, TypeVar
+from zlib import crc32
+
+import msgspec
+
+from openmessaging.broker.contents import StoredContents
+from openmessaging.broker.jobs.database import Database, DatabaseError
+from openmessaging.broker.jobs.indexer import STEP, GroupIndex, GroupProgress
+from openmessaging.broker.jobs.queues import DEFAULT_GROUP, JobQueues, groups_with_results
+from openmessaging.broker.jobs.reader import MessageReader
+from openmessaging.broker.queue import Queue
+from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.model.jobs.call import task_name_of
+from openmessaging.model.jobs.records import NOTES, STATES
+from openmessaging.storage.interface import Storage
+from openmessaging.storage.log import Log
+from openmessaging.system import SystemDisk
+
+if TYPE_CHECKING:
+    from openmessaging.broker.runner import Runner
+
+T = TypeVar("T")
+_LOG = logging.getLogger("openmessaging.store")
+
+DIRECTORY = "jobs"
+FORMAT = 1
+"""Raise it when the tables or the rules for states change. A file of another format is built again."""
+SAVE_INTERVAL_MS = 30_000
+SAVE_ROWS = 20_000
+"""So many changed rows are saved at once, since they take memory until then."""
+_SAVE_BYTES = 64 << 20
+"""The most room that a save is expected to need."""
+_UNASKED_MS = 600_000
+"""How long after the last question the index of a group without results is kept."""
+_ABSENCE_MS = 3_600_000
+"""After this time, compaction may have removed deletions that the index has not read. They last for a day."""
+
+
+class IndexBehind(Exception):
+    """The index has made a step, but cannot answer yet."""
+
+
+class _Checkpoint(msgspec.Struct):
+    """The progress of the index, and the last entry of the log that it may have read."""
+
+    format: int = FORMAT
+    log_index: int = -1
+    fingerprint: int = 0
+    saved_ms: int = 0
+    groups: list[GroupProgress] = []
+    dropped: list[GroupProgress] = []
+    """Groups whose rows are still being deleted."""
+
+
+class JobIndex:
+    """The index of all groups. It opens its database when the first queue has jobs."""
+
+    def __init__(self, log: Storage, contents: StoredContents) -> None:
+        self.lock = threading.Lock()
+        """Guards the index and every use of SQLite. It is acquired before the runner's lock."""
+        self.runner: Runner | None = None
+        """None on a follower, where one thread does everything."""
+        self.active = False
+        """Whether `maintain` has more to do."""
+        self.directory = _directory_of(log)
+        """None if the index is in memory."""
+
+        self._log = log
+        self._state = contents.state
+        self._reader = MessageReader(contents)
+        self._database: Database | None = None
+        self._checkpoint = _Checkpoint()
+        self._groups: dict[tuple[str, str], GroupIndex] = {}
+        self._round: list[tuple[str, str]] = []
+        self._has_tasks: dict[int, bool] = {}
+        self._is_torn = False
+        """Whether a change was interrupted, so that the index must go back to its checkpoint."""
+        self._failures = 0
+        self._no_save_before_ms = 0
+
+    @property
+    def may_block(self) -> bool:
+        """Whether `ask` would have to wait for a file or another thread."""
+        return self.directory is not None and (self._database is None or self.lock.locked())
+
+    def ask(self, names: Sequence[tuple[str, str]], question: Callable[..., T], *, recheck: bool = False) -> T:
+        """Call `question` with the index of each (queue, group), up to date and under the runner's lock.
+
+        Counts and lists need `recheck`. Raises IndexBehind if one step was not enough: call again.
+        """
+        runner = self.runner
+        assert runner is not None
+        with self.lock:
+            if runner.closed:
+                raise runner.closed
+
+            try:
+                self._prepare(runner.clock.now_ms())
+                with runner.lock:
+                    now_ms = runner.tick_locked()
+                    groups = [self._group(name) for name in names]
+                    for group in groups:
+                        group.asked_ms = now_ms
+                        if not self._step(group, now_ms, recheck):
+                            raise IndexBehind
+                    return question(*groups)
+            except DatabaseError as failure:
+                self._start_over(failure)
+                raise IndexBehind from failure
+
+    def maintain(self, now_ms: int) -> None:
+        """Do one step of a round over all groups, and begin one unless `active`. Raises OMSRuntimeException 1501."""
+        with self.lock:
+            is_new_round = not self.active
+            self.active = False
+            if is_new_round:
+                with self._engine_lock():
+                    self._round = self._wanted_groups(now_ms)
+            if not self._round and self._database is None:
+                return
+
+            try:
+                self._prepare(now_ms)
+                with self._engine_lock():
+                    self._advance_round(now_ms, is_new_round)
+                self._delete_dropped()
+            except DatabaseError as failure:
+                self._start_over(failure)
+            self.active = bool(self._round or self._checkpoint.dropped)
+
+        self.save_if_due(now_ms)
+
+    def save_if_due(self, now_ms: int) -> None:
+        """Save the index if enough has changed. This syncs the log. Raises OMSRuntimeException 1501."""
+        with self.lock:
+            if self._database is None or now_ms < self._no_save_before_ms:
+                return
+
+            changes = self._database.changes
+            is_old = abs(now_ms - self._checkpoint.saved_ms) >= SAVE_INTERVAL_MS
+            # A checkpoint cannot be verified once its segment is deleted.
+            is_in_old_segment = 0 <= self._checkpoint.log_index < self._log.segments()[-1].base_index - 1
+            if changes >= SAVE_ROWS or (changes and is_old) or is_in_old_segment:
+                self._save(now_ms)
+
+    def save(self, now_ms: int) -> None:
+        """Save the index if the log can be synced, as the store closes."""
+        with self.lock, suppress(OMSRuntimeException):
+            self._save(now_ms)
+
+    def close(self) -> None:
+        """Close the database without saving."""
+        with self.lock:
+            self._close()
+
+    # ---- groups ------------------------------------------------------------------------------------------------------
+
+    def _wanted_groups(self, now_ms: int) -> list[tuple[str, str]]:
+        names = groups_with_results(self._state)
+        covered = {queue for queue, _ in names}
+        for queue in self._state.queues.values():
+            if not queue.groups and queue.name not in covered and self._is_for_tasks(queue):
+                names.append((queue.name, DEFAULT_GROUP))
+
+        names += [name for name, group in self._groups.items() if now_ms - group.asked_ms < _UNASKED_MS]
+        return list(dict.fromkeys(names))
+
+    def _is_for_tasks(self, queue: Queue) -> bool:
+        """Whether the first message of a queue calls a task."""
+        if queue.id in self._has_tasks:
+            return self._has_tasks[queue.id]
+        if queue.compact or queue.name.endswith((STATES, NOTES, ".dead-letter")):
+            return False
+
+        for partition in (*queue.partitions, *queue.delayed_partitions.values()):
+            if partition.start < partition.visible:
+                first = self._reader.get(partition.id, partition.start)
+                self._has_tasks[queue.id] = first is not None and task_name_of(first) is not None
+                return self._has_tasks[queue.id]
+        return False
+
+    def _group(self, name: tuple[str, str]) -> GroupIndex:
+        if name in self._groups:
+            return self._groups[name]
+
+        self._is_torn = True
+        if self._is_first_group(name):
+            group = self._groups[name] = self._groups.pop((name[0], DEFAULT_GROUP))
+            group.progress.group = name[1]
+        else:
+            known = self._checkpoint.groups + self._checkpoint.dropped
+            progress = GroupProgress(max((each.number for each in known), default=0) + 1, *name)
+            self._checkpoint.groups.append(progress)
+            group = self._add_group(progress)
+        self._is_torn = False
+        return group
+
+    def _is_first_group(self, name: tuple[str, str]) -> bool:
+        """Whether a group can take over the rows that its queue got before any worker started."""
+        if (name[0], DEFAULT_GROUP) not in self._groups or JobQueues(self._state, *name).states is None:
+            return False
+
+        early = JobQueues(self._state, name[0], DEFAULT_GROUP)
+        return not (early.group or early.states or early.letters or early.notes or early.cancellations)
+
+    def _add_group(self, progress: GroupProgress) -> GroupIndex:
+        assert self._database is not None
+        group = GroupIndex(progress, self._database, self._reader, self._wake_waiters)
+        self._groups[progress.queue, progress.group] = group
+        return group
+
+    def _wake_waiters(self, job_id: str) -> None:
+        if self.runner:
+            self.runner.job_waiters.wake(job_id)
+
+    def _step(self, group: GroupIndex, now_ms: int, recheck: bool) -> bool:
+        self._is_torn = True
+        queues = JobQueues(self._state, group.progress.queue, group.progress.group)
+        has_caught_up = group.step(queues, now_ms, recheck=recheck)
+        self._is_torn = False
+        return has_caught_up
+
+    def _advance_round(self, now_ms: int, is_new_round: bool) -> None:
+        if is_new_round:
+            self._keep_only(self._round)
+
+        if self._round:
+            name = self._round.pop(0)
+            if name in self._groups and not self._step(self._groups[name], now_ms, recheck=True):
+                self._round.append(name)
+
+    def _keep_only(self, names: list[tuple[str, str]]) -> None:
+        for name in [each for each in names if each not in self._groups]:
+            self._group(name)
+
+        for name in sorted(self._groups.keys() - names):
+            group = self._groups.pop(name)
+            group.unwatch()
+            self._checkpoint.groups.remove(group.progress)
+            self._checkpoint.dropped.append(group.progress)
+
+    def _delete_dropped(self) -> None:
+        if self._database is None or not self._checkpoint.dropped:
+            return
+
+        progress = self._checkpoint.dropped[-1]
+        if not self._database.drop_owner(progress.number, 10 * STEP):
+            self._checkpoint.dropped.pop()
+
+    def _engine_lock(self) -> AbstractContextManager[object]:
+        return self.runner.lock if self.runner else nullcontext()
+
+    # ---- the file ----------------------------------------------------------------------------------------------------
+
+    def _prepare(self, now_ms: int) -> None:
+        """Do the part of a step that does not need the runner's lock."""
+        if self._is_torn:
+            self._close()
+
+        self._is_torn = True
+        if self._database is None:
+            self._open(now_ms)
+        for group in self._groups.values():
+            if len(group.unwritten) >= STEP // 2:
+                group.write()
+        self._is_torn = False
+
+    def _open(self, now_ms: int) -> None:
+        self._database = Database(self.directory)
+        self._checkpoint = self._database.checkpoint(_Checkpoint) or _Checkpoint(saved_ms=now_ms)
+        if self._checkpoint.log_index >= 0 and not self._continues_log(self._checkpoint, now_ms):
+            raise DatabaseError("it does not match the log")
+
+        for progress in self._checkpoint.groups:
+            self._add_group(progress)
+
+    def _continues_log(self, saved: _Checkpoint, now_ms: int) -> bool:
+        """Whether the log is the one that a checkpoint was made from, and has all that has happened since."""
+        if saved.format != FORMAT or not self._log.min_index() <= saved.log_index <= self._last_index():
+            return False
+        if saved.fingerprint != self._fingerprint(saved.log_index):
+            return False
+        if now_ms - saved.saved_ms < _ABSENCE_MS:
+            return True
+
+        for group in saved.groups:
+            for partition_id, tail in group.tails.items():
+                partition = self._state.partitions.get(partition_id)
+                if partition and partition.queue.compact and tail.position < partition.compacted:
+                    return False
+        return True
+
+    def _last_index(self) -> int:
+        return self.runner.storage.max_index() if self.runner else self._state.durable
+
+    def _fingerprint(self, log_index: int) -> int:
+        """Tells an entry from that of any other history: its body includes the time of its writing."""
+        entry = self._log.get(log_index)
+        return crc32(entry.body, crc32(f"{entry.term} {entry.position}".encode()))
+
+    def _save(self, now_ms: int) -> None:
+        database = self._database
+        if database is None or self._is_torn or self._last_index() < self._log.min_index():
+            return
+
+        try:
+            if not self._has_room(database):
+                return
+
+            checkpoint = msgspec.structs.replace(self._checkpoint, saved_ms=now_ms, log_index=self._last_index())
+            if self.runner and self.directory:
+                self.runner.flush()
+            checkpoint.fingerprint = self._fingerprint(checkpoint.log_index)
+
+            self._is_torn = True
+            for group in self._groups.values():
+                group.write()
+            database.commit(checkpoint)
+        except DatabaseError as failure:
+            _LOG.warning("the index of jobs cannot be saved, and goes back to its last checkpoint: %s", failure)
+            self._no_save_before_ms = now_ms + 10 * SAVE_INTERVAL_MS
+            self._close()
+            return
+
+        self._checkpoint = checkpoint
+        self._is_torn = False
+        self._failures = 0
+
+    def _has_room(self, database: Database) -> bool:
+        log = self._log
+        if self.directory is None or not isinstance(log, Log):
+            return True
+
+        try:
+            return log.disk.free_bytes(log.root) > log.headroom + min(2 * database.size(), _SAVE_BYTES)
+        except OSError:
+            return False
+
+    def _start_over(self, failure: DatabaseError) -> None:
+        """Delete a database that has failed. If the next one fails too, the index goes on in memory."""
+        self._close()
+        if self.directory is None:
+            step = "Check the free memory, and that Python has SQLite 3.24 or later with its JSON functions"
+            raise error(Code.STORAGE_SERVICE_ERROR, f"the index of jobs has failed: {failure}", next_step=step)
+
+        remove_index(self._log)
+        self._failures += 1
+        if self._failures > 1:
+            self.directory = None
+        _LOG.warning("the index of jobs is built again in %s: %s", self.directory or "memory", failure)
+
+    def _close(self) -> None:
+        self._is_torn = True
+        for group in self._groups.values():
+            group.unwatch()
+        if self._database is not None:
+            self._database.close()
+
+        self._groups = {}
+        self._checkpoint = _Checkpoint()
+        self._database = None
+
+
+def remove_index(log: Storage) -> None:
+    """Delete the files of a store's index, which must be closed."""
+    if directory := _directory_of(log):
+        with suppress(OSError):
+            for name in os.listdir(directory):
+                os.remove(os.path.join(directory, name))
+
+
+def _directory_of(log: Storage) -> str | None:
+    """None for a store in memory, or on a simulated disk."""
+    if isinstance(log, Log) and isinstance(log.disk, SystemDisk):
+        return os.path.join(log.root, DIRECTORY)
+    return None

@@ -1,0 +1,302 @@
+"""Keeps the rows of one group's jobs up to date, in bounded steps.
+
+A state changes in two ways. A new message may tell of the job, which `_read_new` finds by following each partition.
+Or its anchor is leased, settled or trimmed, or its time passes, which `_recheck` finds. A lookup needs only the first,
+since it decides the state afresh. Counts and lists need both.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+
+import msgspec
+
+from openmessaging.broker.group import Cursor
+from openmessaging.broker.jobs.database import LARGEST, Database
+from openmessaging.broker.jobs.queues import JobQueues
+from openmessaging.broker.jobs.reader import MessageReader
+from openmessaging.broker.jobs.sources import Change, source_of
+from openmessaging.broker.jobs.states import IndexedJob, Status, decide_status
+from openmessaging.broker.queue import Partition
+from openmessaging.broker.ranges import Range
+from openmessaging.broker.timers.delayed_partition import DelayedPartition
+from openmessaging.model.jobs.types import ENDED, JobState
+
+STEP = 250
+"""About how many messages or rows one step handles. It holds the runner's lock for a few milliseconds."""
+_CALL_COST = 4
+"""What a read or a query counts for in a step, beside its rows."""
+
+
+class Tail(msgspec.Struct):
+    """How far a partition has been read."""
+
+    position: int = 0
+    start: int = 0
+    """The partition's start when it was last seen."""
+    next: int = 0
+    """The same of its cursor's `next`. Messages below it may have been left out as settled."""
+    unread: list[Range] = []
+    """Offsets below `position` that must be read again."""
+    unchecked: list[Range] = []
+    """Offsets at which the anchors have changed."""
+
+
+class GroupProgress(msgspec.Struct):
+    """What a checkpoint stores of a group."""
+
+    number: int
+    queue: str
+    group: str
+    tails: dict[int, Tail] = {}
+    """By partition id."""
+    counts: dict[JobState, dict[str, int]] = {}
+    """By state and task. Jobs without a task count under the empty name."""
+
+
+class GroupIndex:
+    """The index of one group. `on_end` is called with the id of a job that may have ended or vanished."""
+
+    queues: JobQueues
+    now_ms: int
+
+    def __init__(
+        self, progress: GroupProgress, database: Database, reader: MessageReader, on_end: Callable[[str], None]
+    ) -> None:
+        self.progress = progress
+        self.database = database
+        self.reader = reader
+        self.asked_ms = 0
+        """When a client last asked for these jobs."""
+        self.unwritten: dict[str, IndexedJob] = {}
+        """Changed rows by id. A short job goes through all its states here, and is written once."""
+        self._on_end = on_end
+        self._watched: dict[int, Cursor | Partition] = {}
+        self._budget = 0
+
+    def find(self, job_id: str) -> tuple[IndexedJob, Status] | None:
+        """Return a job's row with its exact state, once `step` has caught up."""
+        job = self.unwritten.get(job_id) or self._load([job_id]).get(job_id)
+        if job is None:
+            return None
+
+        status = decide_status(job, self.queues, self.now_ms)
+        return (job, status) if status else None
+
+    def step(self, queues: JobQueues, now_ms: int, *, recheck: bool) -> bool:
+        """Do some work under the runner's lock, and return whether the index has caught up."""
+        self.queues = queues
+        self.now_ms = now_ms
+        self._budget = STEP
+
+        for partition in queues.consumed_partitions():
+            self._watch(partition)
+        if not self._read_new():
+            return False
+        return self._recheck() if recheck else True
+
+    def write(self) -> None:
+        """Put the changed rows into the database. This does not need the runner's lock."""
+        if self.unwritten:
+            self.database.put_jobs(self.progress.number, self.unwritten.values())
+            self.unwritten = {}
+
+    def unwatch(self) -> None:
+        """Stop the engine from reporting changes."""
+        for partition_id, watched in self._watched.items():
+            unchecked = self.progress.tails[partition_id].unchecked
+            if isinstance(watched, Cursor | DelayedPartition):
+                watched.watchers = tuple(each for each in watched.watchers if each is not unchecked)
+
+    # ---- following the partitions ------------------------------------------------------------------------------------
+
+    def _watch(self, partition: Partition) -> None:
+        """Have the engine report what it leases and settles in a partition."""
+        tail = self.progress.tails.get(partition.id) or self.progress.tails.setdefault(partition.id, Tail())
+        cursor = self.queues.cursor(partition)
+        watched = cursor or partition
+        if self._watched.get(partition.id) is not watched:
+            self._watched[partition.id] = watched
+            if isinstance(watched, Cursor | DelayedPartition):
+                watched.watchers += (tail.unchecked,)
+            _review(tail, partition, cursor)
+
+        tail.next = cursor.next if cursor else partition.start
+
+    def _read_new(self) -> bool:
+        tails = self.progress.tails
+        changes: list[Change] = []
+        for partition in self.queues.all_partitions():
+            tail = tails.get(partition.id) or tails.setdefault(partition.id, Tail())
+            if tail.start < partition.start:
+                self._trim(partition.id, tail, partition.start)
+            if tail.position < partition.end or tail.unread:
+                changes += self._read_tail(partition, tail)
+            if self._budget <= 0:
+                break
+
+        if changes:
+            self._apply(changes)
+        return self._budget > 0
+
+    def _trim(self, partition_id: int, tail: Tail, start: int) -> None:
+        dropped = self.database.drop_notes(self.progress.number, partition_id, start, STEP)
+        self._budget -= dropped
+        if dropped < STEP:
+            tail.unchecked.append((0, start))
+            tail.start = start
+
+    def _read_tail(self, partition: Partition, tail: Tail) -> list[Change]:
+        changes: list[Change] = []
+        while tail.unread and self._budget > 0:
+            start, end = tail.unread.pop()
+            reached = self._read(partition, max(start, partition.start), end, changes)
+            if reached < end:
+                tail.unread.append((reached, end))
+
+        tail.position = max(tail.position, self._floor(partition))
+        if tail.position < partition.stable_end and self._budget > 0:
+            tail.position = self._read(partition, tail.position, partition.stable_end, changes)
+        return changes
+
+    def _floor(self, partition: Partition) -> int:
+        """The offset below which a partition has nothing to tell."""
+        if isinstance(partition, DelayedPartition):
+            return partition.floor
+
+        cursor = self.queues.cursor(partition) if partition.queue is self.queues.queue else None
+        return cursor.floor() if cursor else partition.start
+
+    def _read(self, partition: Partition, start: int, end: int, changes: list[Change]) -> int:
+        """Add to `changes` from `[start, end)`, and return the offset reached. Stopping early ends the step."""
+        found, reached = self.reader.read(partition, start, min(end, start + self._budget))
+        self._budget -= STEP if reached < end else _CALL_COST + len(found)
+
+        if partition.queue is self.queues.notes:
+            offsets = {message.key or "": offset if message.data else None for offset, _, message in found}
+            self.database.put_notes(self.progress.number, partition.id, offsets)
+
+        source = source_of(self.queues, partition)
+        for offset, stored_ms, message in found:
+            if job_id := source.job_id(offset, message):
+                changes.append((job_id, source, offset, stored_ms, message))
+        return reached
+
+    def _apply(self, changes: list[Change]) -> None:
+        ids = dict.fromkeys([change[0] for change in changes])
+        jobs = self._load(ids)
+        for job in jobs.values():
+            self._count(job, -1)
+
+        for job_id, source, offset, stored_ms, message in changes:
+            if job_id not in jobs:
+                jobs[job_id] = self.database.new_job(job_id)
+            source.add(jobs[job_id], offset, stored_ms, message)
+
+        for job in jobs.values():
+            self._set_status(job, decide_status(job, self.queues, self.now_ms))
+
+    # ---- checking states again ---------------------------------------------------------------------------------------
+
+    def _recheck(self) -> bool:
+        self.write()
+        existing = {partition.id for partition in self.queues.all_partitions()}
+        for partition_id, tail in list(self.progress.tails.items()):
+            if partition_id not in existing and tail.start < LARGEST:
+                self._trim(partition_id, tail, LARGEST)
+            if tail.unchecked:
+                self._recheck_anchors(partition_id, tail.unchecked)
+            if self._budget <= 0:
+                return False
+
+            if partition_id not in existing:
+                self._watched.pop(partition_id, None)
+                del self.progress.tails[partition_id]
+
+        self._decide_again(self.database.jobs_lapsed(self.progress.number, self.now_ms, STEP))
+        self.write()
+        return self._budget > 0
+
+    def _recheck_anchors(self, partition_id: int, unchecked: list[Range]) -> None:
+        while unchecked and self._budget > 0:
+            unchecked[-STEP:] = _merged(unchecked[-STEP:])
+            if not unchecked:
+                return
+
+            start, end = unchecked.pop()
+            jobs = self.database.jobs_anchored(self.progress.number, partition_id, start, end, STEP)
+            if len(jobs) == STEP:
+                last = max(job.status.anchor.offset for job in jobs if job.status)
+                unchecked.append((last + 1, end))
+
+            self._budget -= _CALL_COST
+            self._decide_again(jobs)
+
+    def _decide_again(self, jobs: list[IndexedJob]) -> None:
+        self._budget -= len(jobs)
+        for stored in jobs:
+            job = self.unwritten.get(stored.id, stored)
+            status = decide_status(job, self.queues, self.now_ms)
+            if status != job.status:
+                self._count(job, -1)
+                self._set_status(job, status)
+
+    # ---- rows --------------------------------------------------------------------------------------------------------
+
+    def _load(self, ids: Collection[str]) -> dict[str, IndexedJob]:
+        jobs = {job_id: self.unwritten[job_id] for job_id in ids if job_id in self.unwritten}
+        if len(jobs) < len(ids):
+            missing = [job_id for job_id in ids if job_id not in jobs]
+            for job in self.database.jobs_by_id(self.progress.number, missing):
+                jobs.setdefault(job.id, job)
+        return jobs
+
+    def _set_status(self, job: IndexedJob, status: Status | None) -> None:
+        job.status = status
+        self._count(job, 1)
+        self.unwritten[job.id] = job
+
+        if status is None or status.state in ENDED or status.state is JobState.UNKNOWN:
+            self._on_end(job.id)
+
+    def _count(self, job: IndexedJob, change: int) -> None:
+        if job.status is None or job.status.state is JobState.UNKNOWN:
+            return
+
+        by_task = self.progress.counts.setdefault(job.status.state, {})
+        task = job.task or ""
+        by_task[task] = by_task.get(task, 0) + change
+        if not by_task[task]:
+            del by_task[task]
+
+
+def _review(tail: Tail, partition: Partition, cursor: Cursor | None) -> None:
+    """Plan the work after a restart or a seek, when any message may have been settled unseen, or be unsettled again."""
+    if isinstance(partition, DelayedPartition):
+        pieces = [(start, start + STEP) for start in range(partition.floor, tail.position, STEP)]
+        tail.unchecked += [(0, partition.floor), *(each for each in pieces if partition.pending_in(*each) < STEP)]
+        return
+
+    next_offset = cursor.next if cursor else partition.start
+    unsettled = [*(cursor.unsettled() if cursor else ()), (next_offset, partition.end)]
+
+    # From the old `next` on, nothing was left out or had begun. Reading a message again also decides its state again.
+    passed = min(tail.next, tail.position)
+    tail.unread = _merged([*tail.unread, *((start, min(end, passed)) for start, end in unsettled)])
+
+    settled_from = 0
+    for start, end in unsettled:
+        if settled_from < start:
+            tail.unchecked.append((settled_from, start))
+        settled_from = end
+
+
+def _merged(spans: list[Range]) -> list[Range]:
+    """Sort ranges, join those that touch, and drop the empty ones."""
+    merged: list[Range] = []
+    for start, end in sorted(spans):
+        if merged and start <= merged[-1][1]:
+            merged[-1] = (merged[-1][0], max(end, merged[-1][1]))
+        elif start < end:
+            merged.append((start, end))
+    return merged

@@ -1,0 +1,175 @@
+"""Answers questions about jobs. Each function is called through `JobIndex.ask`."""
+
+from __future__ import annotations
+
+import re
+
+from openmessaging.broker.jobs.database import LARGEST, sort_key
+from openmessaging.broker.jobs.indexer import GroupIndex
+from openmessaging.broker.jobs.queues import partition_for
+from openmessaging.broker.jobs.states import IndexedJob, Pointer, Status
+from openmessaging.model import dead_letter
+from openmessaging.model.errors import Code, bad_argument, error
+from openmessaging.model.jobs.operations import LARGEST_PAGE, NotePage
+from openmessaging.model.jobs.records import add_history, add_message, report_of
+from openmessaging.model.jobs.types import (
+    EXPIRED,
+    LISTED_PROGRESS_BYTES,
+    LOST,
+    EncodedValue,
+    JobCount,
+    JobPage,
+    JobRecord,
+    JobRow,
+    JobState,
+)
+from openmessaging.model.message import Message
+
+_CURSOR = re.compile("([0-9a-f]{12})([0-3][0-9a-f]{15})(.*)", re.DOTALL)
+"""A job's sort key, and the name of its group."""
+
+
+def describe_job(index: GroupIndex, job: IndexedJob, status: Status) -> JobRecord:
+    """Read all that is known of a job from the log. Raises OMSRuntimeException 1501 for a damaged result."""
+    found = _summary(index, job, status)
+    if status.state is JobState.UNKNOWN:
+        return found
+
+    if job.record and job.recorded:
+        records = [index.reader.get(job.record.partition_id, offset) for offset in job.recorded.trail]
+        add_history(found, [each for each in records if each])
+
+    was_given_back = status.state is JobState.WAITING and job.recorded and job.recorded.state is JobState.RUNNING
+    if was_given_back and not _was_redriven(job, status):
+        del found.attempts[-1:]
+
+    if found.call is None or not found.attempts:
+        for pointer in (*reversed(job.letters), *job.messages, job.note):
+            if message := _read(index, pointer):
+                add_message(found, message)
+                break
+    return found
+
+
+def list_jobs(index: GroupIndex, state: JobState | None, task: str | None, limit: int, before: str) -> JobPage:
+    """List a page of jobs. Raises OMSRuntimeException 1418 for an invalid limit or cursor."""
+    if limit < 1:
+        raise bad_argument(f"limit must be at least 1, not {limit}", field="limit")
+    limit = min(limit, LARGEST_PAGE)
+    bound = _bound_of(before, index.queues.stem)
+
+    jobs = []
+    for each, by_task in index.progress.counts.items():
+        if by_task and state in (None, each):
+            jobs += index.database.newest_jobs(index.progress.number, each, task, bound, limit + 1)
+
+    newest = [(job, job.status) for job in jobs if job.status]
+    newest.sort(key=lambda each: sort_key(each[0].id, each[1]), reverse=True)
+    return JobPage([_row(index, job, status) for job, status in newest[:limit]], len(newest) > limit)
+
+
+def count_jobs(index: GroupIndex) -> list[JobCount]:
+    """Count the jobs by task and state."""
+    counts = []
+    for state in JobState:
+        by_task = index.progress.counts.get(state, {})
+        counts += [JobCount(task or None, state, count) for task, count in sorted(by_task.items())]
+    return counts
+
+
+def list_notes(index: GroupIndex, subject: str, after: int = -1) -> NotePage:
+    """List a page of a subject's notes."""
+    if index.queues.notes is None:
+        return NotePage({}, 0)
+
+    place = (index.progress.number, partition_for(index.queues.notes, subject).id, subject)
+    total = index.database.count_notes(*place)
+    return NotePage(index.database.notes(*place, after, LARGEST_PAGE) if total else {}, total)
+
+
+def _summary(index: GroupIndex, job: IndexedJob, status: Status) -> JobRecord:
+    """A job with its attempt, value and error, but without its history."""
+    state = status.state
+    if state is JobState.FAILED and status.anchor in job.letters:
+        return _summary_of_letter(index, job, status.anchor)
+
+    record = _read(index, job.record)
+    report = report_of(record.record) if record else None
+    if state is JobState.UNKNOWN:
+        return JobRecord(job.id, state, moved_to=report.moved_to if report else None)
+    if state is JobState.DONE and report is None:
+        text = f"the result of the job {job.id} cannot be read"
+        raise error(Code.STORAGE_SERVICE_ERROR, text, next_step="Run `oms store verify`")
+
+    found = JobRecord(job.id, state, task=job.task)
+    if record is None or report is None or _was_redriven(job, status):
+        return found
+    if state is JobState.WAITING and report.state is not JobState.WAITING:
+        return found
+
+    found.attempt = report.attempt
+    if state in (JobState.DONE, JobState.RUNNING):
+        found.secrets = report.secrets
+        if report.body:
+            found.value = EncodedValue(report.body, record.data)
+    elif state is not JobState.CANCELLED:
+        found.error = LOST if report.state is JobState.RUNNING else report.error
+
+    if state is JobState.FAILED and report.state is not JobState.FAILED:
+        found.error = f"{EXPIRED}, after: {found.error}" if found.error else EXPIRED
+    return found
+
+
+def _summary_of_letter(index: GroupIndex, job: IndexedJob, pointer: Pointer) -> JobRecord:
+    found = JobRecord(job.id, JobState.FAILED, task=job.task)
+    if letter := _read(index, pointer):
+        properties = letter.record.properties or {}
+        deliveries = properties.get(f"{dead_letter.PREFIX}delivery-count")
+        found.attempt = int(deliveries) if isinstance(deliveries, int) else 0
+        found.error = str(properties.get(f"{dead_letter.PREFIX}reason", ""))
+    return found
+
+
+def _was_redriven(job: IndexedJob, status: Status) -> bool:
+    """Whether a job's message is newer than all its records."""
+    return job.recorded is not None and job.recorded.redrives < status.anchor.redrives
+
+
+def _row(index: GroupIndex, job: IndexedJob, status: Status) -> JobRow:
+    if status.state is JobState.DONE and job.recorded:  # A list shows no results, so they stay on the disk.
+        summary = JobRecord(job.id, status.state, job.recorded.attempt)
+    else:
+        summary = _summary(index, job, status)
+
+    since_ms, tie = sort_key(job.id, status)
+    has_begun = summary.attempt > 0
+    return JobRow(
+        job.id,
+        status.state,
+        job.task,
+        since_ms,
+        summary.attempt,
+        worker=job.worker if has_begun else None,
+        due_ms=job.due_ms if job.due_ms and not has_begun else None,
+        progress=summary.value if len(summary.value.data) <= LISTED_PROGRESS_BYTES else EncodedValue(),
+        error=summary.error,
+        cursor=f"{since_ms:012x}{tie:016x}{index.queues.stem}",
+    )
+
+
+def _bound_of(cursor: str, stem: str) -> tuple[int, int]:
+    """The sort key below which a group's jobs have smaller cursors. The cursor may be of another group."""
+    if not cursor:
+        return LARGEST, 0
+
+    parts = _CURSOR.fullmatch(cursor)
+    if parts is None:
+        step = "Give the cursor of the last job of the previous page"
+        raise bad_argument(f"invalid cursor {cursor!r:.80}", next_step=step, field="before")
+
+    tie = int(parts[2], 16)
+    return int(parts[1], 16), tie + 1 if stem < parts[3] else tie
+
+
+def _read(index: GroupIndex, pointer: Pointer | None) -> Message | None:
+    return index.reader.get(pointer.partition_id, pointer.offset) if pointer else None

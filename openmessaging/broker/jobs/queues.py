@@ -1,0 +1,186 @@
+"""The queues in which a group's jobs are stored, as the engine has them."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+
+from openmessaging.broker import ranges
+from openmessaging.broker.draft import Draft
+from openmessaging.broker.entry import Trim
+from openmessaging.broker.group import Cursor
+from openmessaging.broker.jobs.states import Pointer, Unsettled
+from openmessaging.broker.queue import Partition, Queue
+from openmessaging.broker.state import State
+from openmessaging.broker.timers.delayed_partition import DelayedPartition
+from openmessaging.model import dead_letter
+from openmessaging.model.batch import KEYED, encode_one, encode_shared
+from openmessaging.model.errors import Code, error
+from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES, subject_of
+from openmessaging.model.keys import partition_of_key
+from openmessaging.model.limits import MAX_BODY_BYTES
+from openmessaging.model.message import Record, body_too_large
+
+DEFAULT_GROUP = "default"
+"""Stands for the group of a queue whose first worker has not started yet."""
+REDRIVE_GROUP = "redrive"
+"""The group of a dead-letter queue. A letter that it has settled was sent back or deleted."""
+_UNDELIVERED = Unsettled(0)
+_NO_HEADERS = encode_shared({})
+
+
+class JobQueues:
+    """A group's queues, any of which may be missing, and the `Facts` of their messages.
+
+    It is valid until the engine's state changes.
+    """
+
+    def __init__(self, state: State, queue_name: str, group_name: str) -> None:
+        self.queue_name = queue_name
+        self.group_name = group_name
+        self.stem = f"{queue_name}.{group_name}"
+        self.queue = state.queues.get(queue_name)
+        self.group = self.queue.groups.get(group_name) if self.queue else None
+        self.states = state.queues.get(self.stem + STATES)
+        self.cancellations = state.queues.get(self.stem + CANCELLATIONS)
+        self.notes = state.queues.get(self.stem + NOTES)
+        self.letters = state.queues.get(dead_letter.queue_of(queue_name, group_name))
+        self._partitions = state.partitions
+        self._leased: dict[int, list[tuple[int, int, int]]] = {}
+
+    def require_states(self) -> Queue:
+        """Return the queue of records. Raises OMSDestinationException 1404."""
+        if self.states is None:
+            text = f"the group {self.group_name} of {self.queue_name} keeps no results"
+            raise error(Code.DESTINATION_NOT_FOUND, text, next_step="Give its listener keep_results=, and start it")
+        return self.states
+
+    def consumed_partitions(self) -> list[Partition]:
+        """The partitions whose messages get settled: those of the jobs, and of their dead letters."""
+        partitions: list[Partition] = []
+        if self.queue:
+            partitions += self.queue.partitions
+            partitions += self.queue.delayed_partitions.values()
+        if self.letters:
+            partitions += self.letters.partitions
+        return partitions
+
+    def all_partitions(self) -> list[Partition]:
+        """The partitions of all these queues."""
+        partitions = self.consumed_partitions()
+        for queue in (self.notes, self.cancellations, self.states):
+            if queue:
+                partitions += queue.partitions
+        return partitions
+
+    def cursor(self, partition: Partition) -> Cursor | None:
+        """The cursor that settles a partition's messages, if there is one."""
+        group = partition.queue.groups.get(REDRIVE_GROUP) if partition.queue is self.letters else self.group
+        return group.by_partition.get(partition.id) if group else None
+
+    # ---- facts -------------------------------------------------------------------------------------------------------
+
+    def exists(self, pointer: Pointer) -> bool:
+        """See `Facts`."""
+        partition = self._partitions.get(pointer.partition_id)
+        return partition is not None and pointer.offset >= partition.start
+
+    def unsettled(self, partition_id: int, offset: int) -> Unsettled | None:
+        """See `Facts`."""
+        partition = self._partitions.get(partition_id)
+        if partition is None or offset < partition.start:
+            return None
+        if isinstance(partition, DelayedPartition):
+            return _UNDELIVERED if partition.is_pending(offset) else None
+
+        cursor = self.cursor(partition)
+        if cursor is None or offset >= cursor.next:
+            return _UNDELIVERED
+        if span := cursor.waiting.at(offset):
+            return Unsettled(span.attempt)
+        return self._in_lease(cursor, offset) if cursor.leases else None
+
+    def _in_lease(self, cursor: Cursor, offset: int) -> Unsettled | None:
+        leased = self._leased.get(cursor.partition.id)
+        if leased is None:
+            leased = [(*span, lease.attempt) for lease in cursor.leases.values() for span in ranges.pairs(lease.left)]
+            leased.sort()
+            self._leased[cursor.partition.id] = leased
+
+        start, end, attempt = leased[bisect_left(leased, (offset + 1,)) - 1]
+        return Unsettled(attempt, is_leased=True) if start <= offset < end else None
+
+    def was_purged(self, claimed: tuple[int, int] | None) -> bool:
+        """See `Facts`."""
+        if self.queue is None:
+            return True
+        # Only tasks have notes. A listener may acknowledge early, and reclaiming then trims just as a purge does.
+        if claimed is None or self.notes is None:
+            return False
+
+        number, offset = claimed
+        if not 0 <= number < len(self.queue.partitions):
+            return True
+        partition = self.queue.partitions[number]
+        return not partition.start <= offset < partition.end
+
+    # ---- writing -----------------------------------------------------------------------------------------------------
+
+    def add_record(self, draft: Draft, record: Record) -> None:
+        """Add a record of a job to an entry. Raises 1404 as `require_states`, and 1413 if it is too large."""
+        if len(record.data) > MAX_BODY_BYTES:
+            raise body_too_large(len(record.data), MAX_BODY_BYTES)
+        _add(draft, self.require_states(), record.message_key or "", record)
+
+    def set_cancelled(self, draft: Draft, job_id: str, is_cancelled: bool) -> None:
+        """Write or delete a job's row in the cancellations. Raises OMSDestinationException 1404."""
+        if self.cancellations is None:
+            text = f"there is no queue {self.stem}{CANCELLATIONS}"
+            raise error(Code.DESTINATION_NOT_FOUND, text, next_step="Restart a worker, which creates it")
+        _add(draft, self.cancellations, job_id, Record(b"1" if is_cancelled else b"", job_id))
+
+    def delete_note(self, draft: Draft, key: str) -> None:
+        """Add the deletion of a note to an entry."""
+        if self.notes:
+            _add(draft, self.notes, subject_of(key), Record(b"", key))
+
+
+def partition_for(queue: Queue, key: str) -> Partition:
+    """The partition of a job's id, or of the subject of notes."""
+    return queue.partitions[partition_of_key(key, queue.count)]
+
+
+def _add(draft: Draft, queue: Queue, key: str, record: Record) -> None:
+    partition = partition_for(queue, key)
+    # The partition and the offset stand for a producer and its sequence number, which makes the message's id unique.
+    draft.put(partition.id, encode_one(record, KEYED, _NO_HEADERS, draft.now_ms, partition.id, draft.end(partition)))
+
+
+def groups_with_results(state: State) -> list[tuple[str, str]]:
+    """The queue and the name of each group that has a queue of records. Its workers need not have started."""
+    return [_split_stem(state, name.removesuffix(STATES)) for name in state.queues if name.endswith(STATES)]
+
+
+def _split_stem(state: State, stem: str) -> tuple[str, str]:
+    """Split `<queue>.<group>`. Both may have dots, so an existing group decides, and otherwise the last dot."""
+    name = stem
+    while name := name.rpartition(".")[0]:
+        group = stem[len(name) + 1 :]
+        if name in state.queues and group in state.queues[name].groups:
+            return name, group
+
+    name, _, group = stem.rpartition(".")
+    return name, group
+
+
+def purge_tables(state: State, queue_name: str) -> list[Trim]:
+    """The operations that purge the notes and cancellations of a queue's jobs."""
+    trims = []
+    for name, group in groups_with_results(state):
+        if name != queue_name:
+            continue
+
+        queues = JobQueues(state, name, group)
+        for table in (queues.notes, queues.cancellations):
+            if table:
+                trims += [Trim(each.id, each.visible) for each in table.partitions]
+    return trims

@@ -1,0 +1,257 @@
+"""`JobOperations` on a running store: which thread does the work, and what an answer waits for."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import TypeVar
+
+from openmessaging.broker.atomic.resends import ResendSearch
+from openmessaging.broker.jobs import changes, lookups
+from openmessaging.broker.jobs.attempts import Attempts
+from openmessaging.broker.jobs.index import IndexBehind
+from openmessaging.broker.jobs.indexer import GroupIndex
+from openmessaging.broker.jobs.queues import DEFAULT_GROUP, JobQueues
+from openmessaging.broker.runner import Runner
+from openmessaging.model.errors import Code, OMSRuntimeException
+from openmessaging.model.jobs.operations import LONGEST_WAIT, FinishedJob, JobConditions, NotePage
+from openmessaging.model.jobs.records import STATES
+from openmessaging.model.jobs.types import ENDED, ClaimStatus, JobCount, JobHeartbeat, JobPage, JobRecord, JobState
+from openmessaging.model.spi import OutgoingBatch
+from openmessaging.system.loops import runs_here, settle
+from openmessaging.system.threads import in_thread
+
+T = TypeVar("T")
+_LOCK_PAUSE = 0.02
+"""Seconds between two looks at a lock that a sender of 0.4.0 holds."""
+
+
+class JobService:
+    """The operations on a store's jobs, as `JobOperations` describes them. Several event loops may use it."""
+
+    def __init__(self, runner: Runner) -> None:
+        self._runner = runner
+        self._index = runner.job_index
+        self._attempts = Attempts(runner)
+
+    # ---- workers -----------------------------------------------------------------------------------------------------
+
+    async def heartbeat_jobs(self, queue: str, group: str, heartbeats: list[JobHeartbeat]) -> list[ClaimStatus]:
+        """Record that jobs start or still run."""
+        with self._runner.lock:
+            statuses = self._attempts.heartbeat_locked(queue, group, heartbeats)
+
+        if ClaimStatus.CANCELLED in statuses:  # A job must not be stopped for a cancellation that a crash can undo.
+            await self._commit(self._has_staged_locked)
+        return statuses
+
+    async def finish_jobs(self, queue: str, group: str, finished: list[FinishedJob]) -> list[ClaimStatus]:
+        """End attempts, atomically and durably."""
+        statuses: list[ClaimStatus] = []
+
+        def stage() -> bool:
+            statuses.extend(self._attempts.finish_locked(queue, group, finished))
+            return True
+
+        await self._commit(stage)
+        return statuses
+
+    # ---- lookups -----------------------------------------------------------------------------------------------------
+
+    async def get_job(self, queue: str, group: str | None, job_id: str, wait: float = 0.0) -> JobRecord:
+        """Return a job, after up to `wait` seconds for its end."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + min(wait, LONGEST_WAIT)
+        while loop.time() < deadline:
+            woken: asyncio.Future[None] = loop.create_future()
+            wake = partial(_complete, woken)
+            try:
+                if job := await self._get(queue, group, job_id, wake):
+                    return job
+
+                timer = loop.call_at(deadline, wake)
+                try:
+                    await woken
+                finally:
+                    timer.cancel()
+            finally:
+                with self._runner.lock:
+                    self._runner.job_waiters.forget(job_id, wake)
+
+        job = await self._get(queue, group, job_id, None)
+        assert job is not None
+        return job
+
+    async def _get(
+        self, queue: str, group: str | None, job_id: str, wake: Callable[[], None] | None
+    ) -> JobRecord | None:
+        """Return a job. With `wake`, register that and return None if the job has yet to end."""
+
+        def look(index: GroupIndex) -> tuple[JobRecord | None, bool]:
+            found = index.find(job_id)
+            if found is None:
+                return JobRecord(job_id, JobState.UNKNOWN), False
+
+            job, status = found
+            if wake and status.state not in ENDED and status.state is not JobState.UNKNOWN:
+                self._runner.job_waiters.add(index.queues, job_id, wake)
+                return None, False
+
+            # Nothing replaces a durable result, so it need not wait for the entries that were staged after it.
+            is_durable = status.anchor.offset < self._runner.engine.partitions[status.anchor.partition_id].visible
+            return lookups.describe_job(index, job, status), is_durable and status.state is JobState.DONE
+
+        job, is_final = await self._ask(queue, group, look)
+        if job is not None and not is_final:
+            await self._confirm()
+        return job
+
+    async def list_jobs(
+        self, queue: str, group: str | None, state: JobState | None, task: str | None, limit: int, before: str = ""
+    ) -> JobPage:
+        """List jobs, the newest first."""
+        page = partial(lookups.list_jobs, state=state, task=task, limit=limit, before=before)
+        return await self._answer(queue, group, page, recheck=True)
+
+    async def count_jobs(self, queue: str, group: str | None) -> list[JobCount]:
+        """Count the jobs by task and state."""
+        return await self._answer(queue, group, lookups.count_jobs, recheck=True)
+
+    async def list_job_notes(self, queue: str, group: str, subject: str, after: int = -1) -> NotePage:
+        """List a subject's notes."""
+        return await self._answer(queue, group, partial(lookups.list_notes, subject=subject, after=after))
+
+    # ---- changes -----------------------------------------------------------------------------------------------------
+
+    async def enqueue_jobs(
+        self, queue: str, group: str, batches: list[OutgoingBatch], conditions: JobConditions, since_ms: int = 0
+    ) -> str | None:
+        """Store batches if the conditions hold."""
+        if await self._was_stored(batches, since_ms):
+            return None
+
+        # The first try of a repeated call may still have been under way, and then is what this one runs into.
+        try:
+            holder = await self._enqueue(queue, group, batches, conditions)
+        except OMSRuntimeException as refusal:
+            if refusal.code == Code.DESTINATION_ALREADY_EXISTS and await self._was_stored(batches, since_ms):
+                return None
+            raise
+        return None if holder and await self._was_stored(batches, since_ms) else holder
+
+    async def _enqueue(
+        self, queue: str, group: str, batches: list[OutgoingBatch], conditions: JobConditions
+    ) -> str | None:
+        if not conditions.ids and not conditions.unique_key:
+            await self._commit(lambda: bool(batches and self._runner.stage_send_locked(batches)))
+            return None
+
+        existing = self._runner.engine.queues
+        others = sorted(set(conditions.queues) - {queue}) if conditions.ids else []
+        others = [each for each in others if each in existing or f"{each}.{group}{STATES}" in existing]
+
+        decide = partial(changes.enqueue, self._runner, batches, conditions)
+        while True:
+            try:
+                return await self._answer(queue, group, decide, others)
+            except changes.KeyLocked:
+                await asyncio.sleep(_LOCK_PAUSE)
+
+    async def _was_stored(self, batches: list[OutgoingBatch], since_ms: int) -> bool:
+        if not since_ms:
+            return False
+
+        # One entry has them all, but a note may have been compacted away since.
+        search = ResendSearch(self._runner)
+        return await in_thread(lambda: any(search.find(batch, since_ms) for batch in reversed(batches)))
+
+    async def revoke_job(self, queue: str, group: str, job_id: str) -> bool:
+        """Cancel a job."""
+        return await self._answer(queue, group, partial(changes.revoke, self._runner, job_id))
+
+    async def retry_job(self, queue: str, group: str, job_id: str) -> bool:
+        """Send a failed job's dead letter back."""
+        return await self._answer(queue, group, partial(changes.retry, self._runner, job_id))
+
+    async def delete_job(self, queue: str, group: str, job_id: str) -> None:
+        """Forget a failed job and its dead letter."""
+        await self._answer(queue, group, partial(changes.delete, self._runner, job_id))
+
+    # ---- waiting for the index and the disk --------------------------------------------------------------------------
+
+    async def _answer(
+        self,
+        queue: str,
+        group: str | None,
+        question: Callable[..., T],
+        others: Sequence[str] = (),
+        recheck: bool = False,
+    ) -> T:
+        """As `_ask`, once all that the answer rests on is durable."""
+        answer = await self._ask(queue, group, question, others, recheck)
+        await self._confirm()
+        return answer
+
+    async def _ask(
+        self,
+        queue: str,
+        group: str | None,
+        question: Callable[..., T],
+        others: Sequence[str] = (),
+        recheck: bool = False,
+    ) -> T:
+        """Call `question` with the group's index in `queue` and in `others`, as soon as those have caught up."""
+        names = [(name, group or DEFAULT_GROUP) for name in (queue, *others)]
+        ask = partial(self._index.ask, names, question, recheck=recheck)
+        try:
+            if group is not None:
+                JobQueues(self._runner.engine, queue, group).require_states()
+
+            in_loop = not self._index.may_block
+            while True:
+                try:
+                    return ask() if in_loop else await in_thread(self._ask_in_thread, ask)
+                except IndexBehind:
+                    in_loop = self._index.directory is None
+                    await asyncio.sleep(0)
+        except OMSRuntimeException as refusal:
+            if refusal.code < Code.SERVER_ERROR:
+                await self._confirm()
+            raise
+
+    def _ask_in_thread(self, ask: Callable[[], T]) -> T:
+        self._index.save_if_due(self._runner.clock.now_ms())
+        answer = ask()
+        with self._runner.lock:  # The caller, who would sync a change, may have been cancelled meanwhile.
+            self._runner.sync_later_locked()
+        return answer
+
+    async def _confirm(self) -> None:
+        """Wait until all that is staged is durable and, in a cluster, this node is known to lead."""
+        if self._runner.replicated:
+            await in_thread(self._runner.confirm_leadership)
+        else:
+            await self._commit(self._has_staged_locked)
+
+    def _has_staged_locked(self) -> bool:
+        if self._runner.closed:
+            raise self._runner.closed
+        return self._runner.engine.durable < self._runner.storage.max_index()
+
+    async def _commit(self, stage: Callable[[], bool]) -> None:
+        durable: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        if not self._runner.submit_soon(stage, partial(_complete, durable)):
+            await durable
+
+
+def _complete(future: asyncio.Future[None], failure: OMSRuntimeException | None = None) -> None:
+    """Complete a future from any thread."""
+    loop = future.get_loop()
+    if runs_here(loop):
+        settle(future, None, failure)
+        return
+
+    with suppress(RuntimeError):  # The loop is closed, so nobody waits.
+        loop.call_soon_threadsafe(settle, future, None, failure)

@@ -1,0 +1,183 @@
+"""What the index keeps of a job, and the rules that decide its state. Nothing here does I/O."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+import msgspec
+
+from openmessaging.model.jobs.records import RecordedState
+from openmessaging.model.jobs.types import ENDED, JobState
+
+
+class Pointer(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Where one of a job's messages is stored."""
+
+    partition_id: int
+    offset: int
+    stored_ms: int
+    redrives: int = 0
+    expires_ms: int = 0
+
+
+class Status(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A job's state. Unless more is stored, it holds until something happens to its anchor, or until `until_ms`."""
+
+    state: JobState
+    since_ms: int
+    anchor: Pointer
+    until_ms: int = 0
+
+
+class IndexedJob(msgspec.Struct, array_like=True, gc=False):
+    """A row of the index."""
+
+    id: str
+    number: int
+    """The row's key."""
+    task: str | None = None
+    status: Status | None = None
+    """As it was last decided, and is counted."""
+    messages: list[Pointer] = []
+    """Usually one. There are more if the id was sent twice."""
+    letters: list[Pointer] = []
+    note: Pointer | None = None
+    """The note of a step that waits for earlier ones."""
+    cancellation: Pointer | None = None
+    due_ms: int = 0
+    recorded: RecordedState | None = None
+    record: Pointer | None = None
+    """The current record. Its `expires_ms` is that of the job's message."""
+    claimed: tuple[int, int] | None = None
+    """The partition number and the offset of the message that this record names."""
+    worker: str | None = None
+    started_ms: int = 0
+
+
+class Unsettled(msgspec.Struct, frozen=True, gc=False):
+    """How far a message has come that its group has yet to settle."""
+
+    deliveries: int
+    """Those that count, including the current one."""
+    is_leased: bool = False
+
+
+class Facts(Protocol):
+    """What the engine knows of a job's messages."""
+
+    def exists(self, pointer: Pointer) -> bool:
+        """Whether a message was neither trimmed nor deleted with its queue."""
+
+    def unsettled(self, partition_id: int, offset: int) -> Unsettled | None:
+        """None if a message is settled or gone."""
+
+    def was_purged(self, claimed: tuple[int, int] | None) -> bool:
+        """Whether the message of an attempt is known to be deleted, and not just acknowledged early."""
+
+
+def decide_status(job: IndexedJob, facts: Facts, now_ms: int) -> Status | None:
+    """Decide a job's state. Returns None if nothing is left of it."""
+    record = job.record if job.record and facts.exists(job.record) else None
+    recorded = job.recorded
+    if recorded and recorded.state in (JobState.DONE, JobState.CANCELLED):
+        if record and not recorded.has_lapsed(now_ms):
+            return Status(recorded.state, recorded.stored_ms, record, recorded.until_ms)
+        recorded = None
+
+    cancellation = job.cancellation if job.cancellation and facts.exists(job.cancellation) else None
+    if queued := _queued_message(job, facts, now_ms):
+        return _status_in_queue(job, recorded, *queued, cancellation)
+
+    if record is None:
+        recorded = None
+
+    letter = dead_letter_of(job, facts)
+    if letter and not (recorded and recorded.cancelling):
+        return Status(JobState.FAILED, letter.stored_ms, letter)
+
+    # A step that was skipped has a record without an attempt. It waits again if the step before it is retried.
+    has_begun = recorded is not None and recorded.attempt > 0
+    if job.note and facts.exists(job.note) and not has_begun:
+        if cancellation:
+            return Status(JobState.CANCELLED, cancellation.stored_ms, job.note)
+        return Status(JobState.WAITING, job.note.stored_ms, job.note)
+
+    if record and recorded:
+        return _status_on_record(job, recorded, record, facts, now_ms)
+
+    remnant = record or cancellation or next(iter(still_unsettled(job.messages, facts)), None)
+    return Status(JobState.UNKNOWN, 0, remnant) if remnant else None
+
+
+def still_unsettled(pointers: list[Pointer], facts: Facts) -> list[Pointer]:
+    """The messages or dead letters that are not settled."""
+    return [each for each in pointers if facts.unsettled(each.partition_id, each.offset)]
+
+
+def dead_letter_of(job: IndexedJob, facts: Facts) -> Pointer | None:
+    """A job's newest dead letter that was neither sent back nor deleted."""
+    letters = still_unsettled(job.letters, facts)
+    return letters[-1] if letters else None
+
+
+def _queued_message(job: IndexedJob, facts: Facts, now_ms: int) -> tuple[Pointer, Unsettled] | None:
+    """The message that a worker has, or else the first that one will get."""
+    first = None
+    for message in job.messages:
+        unsettled = facts.unsettled(message.partition_id, message.offset)
+        if unsettled is None:
+            continue
+        if unsettled.is_leased:
+            return message, unsettled
+
+        has_expired = 0 < message.expires_ms <= now_ms
+        if first is None and not has_expired:
+            first = message, unsettled
+    return first
+
+
+def _status_in_queue(
+    job: IndexedJob,
+    recorded: RecordedState | None,
+    message: Pointer,
+    unsettled: Unsettled,
+    cancellation: Pointer | None,
+) -> Status:
+    """The state of a job whose message is not settled."""
+    if recorded and (recorded.redrives < message.redrives or not recorded.attempt):
+        recorded = None  # Its attempts have begun anew since.
+
+    if recorded and recorded.state is JobState.RUNNING:
+        if unsettled.is_leased and unsettled.deliveries == recorded.attempt:
+            return Status(JobState.RUNNING, job.started_ms or recorded.stored_ms, message)
+        if unsettled.deliveries < recorded.attempt:
+            recorded = None  # It was given back uncounted.
+
+    until_ms = 0 if unsettled.is_leased else message.expires_ms
+    if cancellation:
+        return Status(JobState.CANCELLED, cancellation.stored_ms, message, until_ms)
+    if recorded is None:
+        return Status(JobState.WAITING, message.stored_ms, message, until_ms)
+    if recorded.state is JobState.WAITING:
+        return Status(JobState.WAITING, recorded.stored_ms, message, until_ms)
+    return Status(JobState.RETRYING, recorded.stored_ms, message, until_ms)
+
+
+def _status_on_record(job: IndexedJob, recorded: RecordedState, record: Pointer, facts: Facts, now_ms: int) -> Status:
+    """The state of a job that has only its records left."""
+    holds = not recorded.has_lapsed(now_ms)
+    if recorded.state in ENDED:
+        if holds:
+            return Status(recorded.state, recorded.stored_ms, record, recorded.until_ms)
+        return Status(JobState.UNKNOWN, 0, record)
+
+    # A job that was acknowledged early has no lease, so only the renewals of its record tell that it runs.
+    has_failed = any(letter.redrives >= recorded.redrives for letter in job.letters)
+    if recorded.state is JobState.RUNNING and holds and not has_failed and not facts.was_purged(job.claimed):
+        return Status(JobState.RUNNING, job.started_ms or recorded.stored_ms, record, recorded.until_ms)
+
+    if recorded.cancelling:
+        return Status(JobState.CANCELLED, recorded.stored_ms, record)
+    if 0 < record.expires_ms <= now_ms:
+        return Status(JobState.FAILED, record.expires_ms, record)
+    return Status(JobState.UNKNOWN, 0, record, record.expires_ms)

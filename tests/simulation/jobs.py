@@ -1,0 +1,275 @@
+"""Simulation of jobs, on one node for even seeds and on a cluster of three for odd ones.
+
+Senders and workers act at random, between crashes, restarts, changes of leader, expiring leases and purges. Lookups,
+lists, counts and every answer must agree with a small model. The log is on a simulated disk, and the index in real
+files, so that a checkpoint can outlive entries that the log loses.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import sys
+from contextlib import suppress
+from dataclasses import dataclass
+from tempfile import TemporaryDirectory
+from unittest import mock
+
+from openmessaging.broker.jobs import index, indexer
+from openmessaging.broker.store import StoreOptions, open_store
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.jobs.records import waiting_key
+from openmessaging.model.jobs.types import JobClaim
+from openmessaging.simulation.clock import SimulatedClock
+from openmessaging.simulation.disk import SimulatedDisk
+from openmessaging.simulation.seeds import main
+from tests.broker.cluster import Cluster
+from tests.broker.jobs import client
+from tests.broker.jobs.client import ATTEMPTS, GROUP, KEEP, QUEUE, STATES, Jobs, call, driver_of
+
+JUMP = 1_000
+"""Seconds by which time passes at once. All leases and delays end in it."""
+LIVE = ("waiting", "running", "retrying")
+
+
+@dataclass
+class Job:
+    """The model of a job."""
+
+    id: str
+    state: str = "waiting"
+    key: str | None = None
+    then: str | None = None
+    claim: JobClaim | None = None
+    attempts: int = 0
+    is_cancelled: bool = False
+    age: int = 0
+    """Seconds since its last attempt ended."""
+    has_failure_on_record: bool = False
+    """If so, it is failed again when it is retried and then purged, but has no dead letter."""
+
+    @property
+    def shown(self) -> str:
+        if self.is_cancelled and self.state not in ("running", "done"):
+            return "cancelled"
+        if self.state == "unknown" and self.has_failure_on_record and self.age < KEEP:
+            return "failed"
+        return "unknown" if self.state in ("done", "cancelled") and self.age > KEEP else self.state
+
+
+class JobsRun:
+    """One seeded run."""
+
+    def __init__(self, seed: int) -> None:
+        self.random = random.Random(seed)
+        self.disk = SimulatedDisk(self.random)
+        self.clock = SimulatedClock()
+        self.cluster = Cluster() if seed % 2 else None
+        self.model: dict[str, Job] = {}
+        self.claims: list[JobClaim] = []
+        """Those that workers believe they hold."""
+        self.jobs = Jobs(None)
+        self.crashes = 0
+
+    def run(self) -> str:
+        with (
+            TemporaryDirectory() as root,
+            mock.patch.object(index, "_directory_of", lambda log: f"{root}/{id(log.disk)}"),
+            mock.patch.object(indexer, "STEP", self.random.choice((7, 250))),
+        ):
+            try:
+                asyncio.run(self._run())
+            finally:
+                (self.cluster or self.store).close()
+
+        self.disk.note(repr(self.model))
+        return self.disk.trace_hash()
+
+    async def _run(self) -> None:
+        await self._use(self.cluster.start().store if self.cluster else self._open())
+        await self.jobs.create()
+        await self.jobs.driver.update_queue(STATES, {"retention_age": 1e9})
+
+        actions = [self._send, self._start, self._finish] * 8 + [self._send_unique, self._look_up, self._maintain] * 3
+        actions += [self._send_steps, self._cancel, self._retry_or_delete, self._check_all] * 2
+        actions += [self._pass_time, self._crash, self._restart, self._purge]
+        for _ in range(250):
+            action = self.random.choice(actions)
+            self.disk.note(action.__name__)
+            await action()
+        await self._check_all()
+
+    # ---- senders and workers -----------------------------------------------------------------------------------------
+
+    def _new(self, **fields) -> Job:
+        job = Job(f"job-{len(self.model)}", **fields)
+        self.model[job.id] = job
+        return job
+
+    def _recent(self) -> Job:
+        return self.random.choice([*list(self.model.values())[-15:], Job("never", "unknown")])
+
+    async def _send(self) -> None:
+        await self.jobs.send(self._new().id, **self.random.choice(({}, {}, {"priority": 9}, {"delayTime": 500_000})))
+
+    async def _send_steps(self) -> None:
+        job = self._new(then=self._new().id)
+        await self.jobs.driver.send([self.jobs.note(waiting_key(job.then)), self.jobs.batch(call(job.id))])
+
+    async def _send_unique(self) -> None:
+        key = self.random.choice("xy")
+        locked = [job for job in self.model.values() if job.key == key]
+        holder = next((job.id for job in locked if job.state in LIVE and not job.is_cancelled), None)
+        assert await self.jobs.send_unique(f"job-{len(self.model)}", key) == holder, "a key has the wrong holder"
+
+        if holder is None:
+            for job in locked:
+                job.key = None
+            self._new(key=key)
+
+    async def _start(self) -> None:
+        for claim in await self.jobs.claim(self.random.randint(1, 3)):
+            job = self.model[claim.job_id]
+            job.attempts += 1
+            job.has_failure_on_record = False
+            job.age = 0
+            assert job.state in ("waiting", "retrying"), f"{job} is delivered"
+            assert claim.attempt == job.attempts
+
+            assert await self.jobs.begin(claim) == ["cancelled" if job.is_cancelled else "held"]
+            if job.is_cancelled:
+                await self.jobs.finish(claim, client.CANCELLED, self.jobs.note(waiting_key(job.id), b""))
+                job.state = "cancelled"
+                job.is_cancelled = False
+            else:
+                job.state = "running"
+                job.claim = claim
+                self.claims.append(claim)
+
+    async def _finish(self) -> None:
+        if not self.claims:
+            return
+
+        claim = self.claims.pop(self.random.randrange(len(self.claims)))
+        job = self.model[claim.job_id]
+        outcome = self.random.choice((client.DONE, client.DONE, client.FAILED, client.RETRYING, client.GIVEN_BACK))
+        batches = []
+        if outcome is client.DONE:
+            batches.append(self.jobs.note(waiting_key(job.id), b""))
+            if job.then:
+                batches.append(self.jobs.batch(call(job.then)))
+
+        status = await self.jobs.finish(claim, outcome, *batches)
+        assert status == ("held" if claim == job.claim else "lost"), "a claim is misjudged"
+        if status == "held":
+            job.state = outcome.state.value
+            job.has_failure_on_record = outcome is client.FAILED
+            job.claim = None
+            if outcome is client.GIVEN_BACK:
+                job.attempts -= 1
+
+    async def _cancel(self) -> None:
+        job = self._recent()
+        assert await self.jobs.driver.revoke_job(QUEUE, GROUP, job.id) == (job.shown in (*LIVE, "cancelled"))
+        job.is_cancelled |= job.state in LIVE
+
+    async def _retry_or_delete(self) -> None:
+        job = self.random.choice([self._recent(), *(each for each in self.model.values() if each.shown == "failed")])
+        has_letter = job.shown == job.state == "failed"
+        retries = self.random.random() < 0.6
+        if retries:
+            assert await self.jobs.driver.retry_job(QUEUE, GROUP, job.id) == has_letter
+        else:
+            await self.jobs.driver.delete_job(QUEUE, GROUP, job.id)
+            job.has_failure_on_record &= job.shown != "failed"
+
+        if has_letter:
+            job.state = "waiting" if retries else "unknown"
+            job.attempts = 0
+
+    async def _purge(self) -> None:
+        self.store.flush()
+        await self.jobs.driver.purge_queue(QUEUE)
+        for job in self.model.values():
+            job.key = job.claim = job.then = None
+            if job.state in LIVE:
+                job.state = "unknown"
+
+    async def _look_up(self) -> None:
+        job = self._recent()
+        found = await self.jobs.get(job.id)
+        assert found.state == job.shown, f"{job} is {found.state}"
+
+    async def _check_all(self) -> None:
+        found = await self.jobs.states()
+        for job in self.model.values():
+            assert found.pop(job.id, "unknown") == job.shown, f"{job} is listed otherwise"
+        assert not found
+
+    # ---- time and faults ---------------------------------------------------------------------------------------------
+
+    async def _pass_time(self) -> None:
+        if self.cluster:
+            self.cluster.jump(JUMP)
+        self.clock.advance(JUMP)
+        self.store.runner.read(lambda _: None)
+
+        for job in self.model.values():
+            if job.state == "running":
+                job.state = "failed" if job.attempts >= ATTEMPTS else "retrying"
+                job.claim = None
+            job.age += JUMP
+
+    async def _maintain(self) -> None:
+        self.store.maintenance.work(full_round=True)
+        if self.cluster:
+            self.cluster.settle(1)
+
+    async def _restart(self) -> None:
+        self.store.flush()
+        if self.cluster:
+            self.cluster.settle(1)
+            await self._use(self.cluster.lead(self.random.choice("abc")).store)
+        else:
+            self.store.close()
+            await self._use(self._open())
+
+    async def _crash(self) -> None:
+        """Lose the store after the index has read a send that is not durable, and has perhaps tried to save it."""
+        self.crashes += 1
+        self.store.flush()
+        runner = self.store.runner
+        if self.cluster:
+            self.cluster.isolate(self.cluster.leader.name)
+
+        job = self._new()
+        with runner.lock:
+            [placed] = runner.stage_send_locked([self.jobs.batch(call(job.id))])
+        with suppress(OMSRuntimeException):
+            runner.job_index.maintain(runner.clock.now_ms())
+
+        if self.cluster:
+            await self._use(self.cluster.fail_over().store)
+            self.cluster.settle()
+        else:
+            runner.job_index.close()
+            runner.stop()
+            self.disk.crash()
+            await self._use(self._open())
+
+        if self.store.runner.engine.queue(QUEUE).partitions[0].end == placed.base_offset:
+            job.state = "unknown"
+
+    def _open(self):
+        options = StoreOptions(segment_bytes=64 << 10)
+        return open_store("/store", options, disk=self.disk, clock=self.clock, chance=self.random, background=False)
+
+    async def _use(self, store) -> None:
+        self.store = store
+        self.jobs.driver = driver_of(store)
+        self.jobs.clock = store.runner.clock
+        await self.jobs.join()
+
+
+if __name__ == "__main__":
+    sys.exit(main(JobsRun))

@@ -1,0 +1,27 @@
+import pytest
+
+from openmessaging.broker.jobs import attempts, changes, indexer
+from openmessaging.simulation.seeds import run_seed
+from tests.simulation.jobs import JobsRun
+from tests.simulation.seeding import finds, seeds
+
+
+@pytest.mark.parametrize("seed", seeds(40))
+def test_invariants_hold(seed):
+    _, _, failure = run_seed(JobsRun, seed)
+    assert failure is None, f"seed {seed}: {failure!r}"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("owner", "name", "mistake"),
+    [
+        (indexer.GroupIndex, "_recheck_anchors", lambda *_: None),
+        (attempts.Attempts, "_is_cancelled", lambda *_: False),
+        (changes, "_settle_letters", lambda *_: None),
+        (changes, "_free_key", lambda *_: None),
+    ],
+)
+def test_a_mistake_is_detected(monkeypatch, owner, name, mistake):
+    monkeypatch.setattr(owner, name, mistake)
+    assert finds(JobsRun, within=30)
