@@ -206,7 +206,7 @@ class Cursor:
             self.deliver(max(start, self.next), end)
 
     def report(self, start: int, end: int) -> None:
-        """Tell the watchers that messages are leased or settled."""
+        """Tell the watchers that messages are leased, returned or settled."""
         for changed in self.watchers:
             changed.append((start, end))
 
@@ -232,9 +232,6 @@ class HeldLease:
     def take(self, wanted: list[tuple[int, int]] | None) -> list[tuple[int, int]]:
         """Remove ranges (None: all) from the lease; return those it actually held."""
         left = self.left
-        for changed in self.cursor.watchers:
-            changed += wanted or ranges.pairs(left)
-
         if wanted is None:
             taken = ranges.pairs(left)
             left.clear()

@@ -360,6 +360,8 @@ class State:
         if lease is None:
             return
         taken = lease.take(operation.ranges)
+        for changed in lease.cursor.watchers:
+            changed += taken
         keys = lease.cursor.keys
         if keys is not None and self._seen_later is None:
             self._unblock_keys(lease, keys, taken)
@@ -384,6 +386,7 @@ class State:
     ) -> None:
         cursor = lease.cursor
         for start, end in lease.take(wanted):
+            cursor.report(start, end)
             cursor.waiting.add(start, end, deliveries, visible_ms)
             if cursor.keys is not None and cursor.keys.returned(start, end, visible_ms):
                 self.woken.add(lease.group.id)  # the key may continue at another priority

@@ -236,10 +236,13 @@ class JobIndex:
         if is_new_round:
             self._keep_only(self._round)
 
-        if self._round:
+        work_done = 0
+        while self._round and work_done < STEP:
             name = self._round.pop(0)
-            if name in self._groups and not self._step(self._groups[name], now_ms, recheck=True):
-                self._round.append(name)
+            if group := self._groups.get(name):
+                if not self._step(group, now_ms, recheck=True):
+                    self._round.append(name)
+                work_done += group.work_done
 
     def _keep_only(self, names: list[tuple[str, str]]) -> None:
         for name in [each for each in names if each not in self._groups]:

@@ -74,6 +74,11 @@ class GroupIndex:
         self._watched: dict[int, Cursor | Partition] = {}
         self._budget = 0
 
+    @property
+    def work_done(self) -> int:
+        """What the last step has cost, in the unit of `STEP`."""
+        return STEP - self._budget + _CALL_COST
+
     def find(self, job_id: str) -> tuple[IndexedJob, Status] | None:
         """Return a job's row with its exact state, once `step` has caught up."""
         job = self.unwritten.get(job_id) or self._load([job_id]).get(job_id)

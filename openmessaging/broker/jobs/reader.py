@@ -47,7 +47,7 @@ class MessageReader:
 
     def read(self, partition: Partition, start: int, end: int) -> tuple[list[tuple[int, int, Message]], int]:
         """Return the offset, store time and message of some in `[start, end)`, and the offset at which to go on."""
-        found = []
+        found: list[tuple[int, int, Message]] = []
         size = 0
         while start < end and size < _READ_BYTES:
             entry = self._contents.entry(partition.id, start)
