@@ -17,13 +17,12 @@ from openmessaging.app.declare.callee import Middleware, Rule, Rules, Watch
 from openmessaging.app.declare.declared import Declared, Lifespan, StartedInChild
 from openmessaging.app.declare.decorators import Declarations
 from openmessaging.app.declare.selection import Names, Selection, select
-from openmessaging.app.describe import checking
 from openmessaging.app.module import Module
 from openmessaging.app.outbox.relay import Outbox, Relay
 from openmessaging.app.run.handler import unwatched
+from openmessaging.app.run.health import Health
 from openmessaging.app.run.limits import Limits
 from openmessaging.app.run.providing import create_queues, provide
-from openmessaging.app.run.runner import AppResources, Health, check
 from openmessaging.app.sender import Connection, StandaloneConnection
 from openmessaging.model.access_point import PathLike, resolve
 from openmessaging.model.arguments.conversion import convert
@@ -41,6 +40,7 @@ from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.options import Options, TaskOptions, checked
 
 if TYPE_CHECKING:
+    from openmessaging.app.run.runner import AppResources
     from openmessaging.schemas import Registry
 
 logger = logging.getLogger("openmessaging.app")
@@ -213,6 +213,8 @@ class App(Declared, Declarations):
         What could not be looked at is listed too, with a reason that begins with `not checked:`. Raises the errors of
         connecting.
         """
+        from openmessaging.app.describe import checking
+
         chosen, url = select(self), self.url
         point = resolve(url)
         if point.driver == "embedded" and _can_be_created(point.path or ""):  # which opening it would do
@@ -241,6 +243,8 @@ class App(Declared, Declarations):
         if self._running is not None and self._running.chosen is None and chosen is not None:
             raise bad_argument("the app is open for sending only", next_step="Start it outside of `app.sending()`")
         if self._running is None:
+            from openmessaging.app.run.runner import AppResources  # A process that only enqueues needs no worker.
+
             self._running = AppResources(self, access_point, watch, chosen, is_test=self._borrowed)
             self._started_in = os.getpid()
             try:
@@ -340,6 +344,8 @@ class App(Declared, Declarations):
 
     def health(self) -> Health:
         """Return liveness and readiness; cheap enough for every probe."""
+        from openmessaging.app.run.runner import check
+
         return check(self._running)
 
     def asgi(self) -> ASGIApp:

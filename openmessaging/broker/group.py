@@ -44,6 +44,11 @@ class Span:
     attempt: int
     visible_ms: int
 
+    @property
+    def is_retry(self) -> bool:
+        """Whether its messages have failed, or were put off without counting the delivery."""
+        return bool(self.attempt or self.visible_ms)
+
 
 class Waiting:
     """A cursor's retries and the messages that key order skipped, indexed by offset and by due time.
@@ -345,7 +350,7 @@ class Group:
 
     def retrying(self) -> int:
         """Messages that were delivered before and wait for their next attempt."""
-        return sum(span.end - span.start for cursor in self.cursors for span in cursor.waiting if span.attempt)
+        return sum(span.end - span.start for cursor in self.cursors for span in cursor.waiting if span.is_retry)
 
     def lag(self) -> int:
         """Messages not settled yet, those in flight included; not durable ones do not count."""

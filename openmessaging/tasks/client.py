@@ -35,6 +35,8 @@ class JobClient:
 
     def __init__(self, access_point: AccessPoint, producer: Producer) -> None:
         self.access_point = access_point
+        self.capabilities: frozenset[Capability] = frozenset()
+        """Those of the system, once the store is open. Any thread may read them."""
         self._producer = producer
         self._store: JobStore | None = None
 
@@ -42,6 +44,7 @@ class JobClient:
         """Return the system's job store: the broker's own if it has one, and otherwise the emulation."""
         if self._store is None:
             driver = await self.access_point.get_driver()
+            self.capabilities = driver.capabilities
             self._store = self._store or open_store(self.access_point, driver, self._producer)
         return self._store
 
@@ -100,9 +103,9 @@ class JobClient:
                     self._require_features(member)
             elif isinstance(step, TaskStep):
                 if step.delay or (step.call.due_ms and step.call.due_ms > now_ms()):
-                    require(self.access_point.capabilities, Capability.DELAY)
+                    require(self.capabilities, Capability.DELAY)
                 if step.priority not in (None, DEFAULT_PRIORITY):
-                    require(self.access_point.capabilities, Capability.PRIORITY)
+                    require(self.capabilities, Capability.PRIORITY)
 
     def _conditions(self, tasks: TaskRegistry, request: EnqueueRequest) -> JobConditions:
         if not request.chosen_ids:

@@ -95,7 +95,7 @@ class Workflow:
 
     def _enqueue(self, step: TaskStep, previous: StepOutcome, then: Steps) -> None:
         queue = self._full_name(step.queue)
-        call = replace(step.call, then=then)
+        call = replace(step.call, then=then) if then else step.call
         if step.takes_result:
             call = _with_outcome(call, previous)
         if step.delay:

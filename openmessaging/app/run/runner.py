@@ -11,8 +11,6 @@ from functools import partial
 from types import NoneType
 from typing import TYPE_CHECKING, Any
 
-import msgspec
-
 from openmessaging.app.declare.callee import Handler, Watch
 from openmessaging.app.declare.declared import Declared, runs_in_child
 from openmessaging.app.declare.listener import Listener, job_queue
@@ -21,6 +19,7 @@ from openmessaging.app.declare.service import Service
 from openmessaging.app.describe import checking
 from openmessaging.app.run.cron import Serve, skipping
 from openmessaging.app.run.handler import handler, with_rules
+from openmessaging.app.run.health import Health as Health
 from openmessaging.app.run.limits import OTHER_TASKS, Limits
 from openmessaging.app.run.providing import create_queues, provide
 from openmessaging.app.run.results import replies_of
@@ -379,18 +378,6 @@ def _group_settings(listener: Listener) -> dict[str, Any]:
         "update": True,
         "filter": listener.filter,
     }
-
-
-class Health(msgspec.Struct, frozen=True):
-    """The result of liveness and readiness checks."""
-
-    live: bool
-    """False if a restart may help: a listener, service or route has stopped receiving, or a call cannot be ended.
-    It stays true while only the broker is away."""
-    ready: bool
-    """Whether all listeners, services and routes are receiving, and can store their results and dead letters."""
-    reasons: list[str]
-    """The current problems; empty when healthy."""
 
 
 def check(running: AppResources | None) -> Health:

@@ -130,7 +130,7 @@ class Attempts:
         outcome = job.outcome
         offsets = [(job.claim.offset, job.claim.offset + 1)]
         if outcome.state not in ENDED:
-            due_ms = draft.now_ms + int(outcome.delay * 1000)
+            due_ms = draft.now_ms + int(outcome.delay * 1000) if outcome.delay else 0
             draft.operations.append(Retry(lease.id, offsets, due_ms, counted=outcome.state is JobState.RETRYING))
             return
 

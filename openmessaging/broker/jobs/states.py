@@ -147,6 +147,9 @@ def _status_in_queue(
     if recorded and (recorded.redrives < message.redrives or not recorded.attempt):
         recorded = None  # Its attempts have begun anew since.
 
+    if recorded and recorded.cancelling:
+        cancellation = cancellation or job.record
+
     if recorded and recorded.state is JobState.RUNNING:
         if unsettled.is_leased and unsettled.deliveries == recorded.attempt:
             return Status(JobState.RUNNING, job.started_ms or recorded.stored_ms, message)

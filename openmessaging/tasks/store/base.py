@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import time
+import asyncio
 from abc import ABC, abstractmethod
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -58,6 +58,7 @@ class QueueJobStore(ABC):
         self._access_point = access_point
         self._driver = driver
         self._producer = producer
+        self._now = asyncio.get_running_loop().time
         self._prepared: set[JobQueue] = set()
         self._note_partitions: dict[str, tuple[int, float]] = {}
         """For each queue of notes, its number of partitions and when that was looked up."""
@@ -102,7 +103,7 @@ class QueueJobStore(ABC):
         unchecked = []
         for other in map(queue.beside, sorted(names)):
             known = self._note_partitions.get(stem_of(other) + NOTES)
-            if known is None or time.monotonic() > known[1] + _RECHECK_NOTES:
+            if known is None or self._now() > known[1] + _RECHECK_NOTES:
                 unchecked.append(other)
         return unchecked
 
@@ -115,7 +116,7 @@ class QueueJobStore(ABC):
             await create_queues(self._access_point, self._driver, queue, update=False)
             info = await outline(self._driver, notes)
 
-        self._note_partitions[notes] = info.partitions, time.monotonic()
+        self._note_partitions[notes] = info.partitions, self._now()
 
     def _messages(self, queue: JobQueue, changes: Changes) -> list[Message]:
         """Return the messages of changes, in an order that loses nothing if a crash comes after any of them."""
@@ -163,7 +164,7 @@ class QueueJobStore(ABC):
         return state_message(self._producer, stem_of(queue), record)
 
     def _forget_cancellation(self, queue: JobQueue, job_id: str) -> list[Message]:
-        if Capability.TABLE not in self._access_point.capabilities:  # Then it expires.
+        if Capability.TABLE not in self._driver.capabilities:  # Then it expires.
             return []
         return [self._producer.create_message(stem_of(queue) + CANCELLATIONS, b"", key=job_id)]
 

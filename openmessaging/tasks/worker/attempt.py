@@ -150,7 +150,7 @@ class JobAttempt:
     async def _run_task(self, job: ClaimedJob, task: TaskDefinition, attributes: dict[str, Any]) -> None:
         services = self._services
         # Pulsar also counts deliveries that were only prefetched, so there a job always gets a last attempt.
-        if job.attempt > job.retry.max_delivery and Capability.COUNT in services.client.access_point.capabilities:
+        if job.attempt > job.retry.max_delivery and Capability.COUNT in services.client.capabilities:
             raise Refusal(LOST)
 
         execution = Execution(job, attributes, policy.time_limit(job, task))

@@ -90,7 +90,9 @@ async def test_a_last_attempt_that_has_lost_its_lease_does_not_fail_the_steps_af
 
 
 @pytest.mark.parametrize("code", [Code.REQUEST_TIMEOUT, Code.FLUSH_TO_DISK_TIMED_OUT, Code.SERVICE_NOT_AVAILABLE])
-async def test_a_unique_job_that_was_stored_without_an_answer_keeps_its_key(app, monkeypatch, code):
+async def test_a_unique_job_that_was_stored_without_an_answer_keeps_its_key(emulated_jobs, monkeypatch, code):
+    app = oms.App("memory://never-opened")
+
     @app.task(unique=True, delay=60)
     async def invoice(customer): ...
 

@@ -6,6 +6,8 @@ import openmessaging as oms
 from openmessaging.model.errors import error
 from openmessaging.tasks.store.base import QueueJobStore
 from openmessaging.testing import TestApp
+from tests.servers import memory
+from tests.waiting import PATIENCE, until_async
 
 
 def raising(app, failure, **options):
@@ -41,12 +43,12 @@ async def test_no_dead_letter_is_claimed_before_there_is_one(app, caplog, monkey
         raise error(1502, "the store is full")
 
     pay = raising(app, oms.Reject)
-    async with TestApp(app) as test:
+    app.url = memory()
+    async with app:
         with monkeypatch.context() as patch:
             patch.setattr(QueueJobStore, "finish", refuse)
-            await pay.aenqueue()
-            await test.settle()
-        assert "trying again: the store is full" in caplog.text
+            handle = await pay.aenqueue()
+            await until_async(lambda: "trying again: the store is full" in caplog.text)
         assert "dead-letter" not in caplog.text
-        await test.advance(20)
+        await app.job(handle.id, wait=PATIENCE)
     assert "because the task pay rejected it" in caplog.text

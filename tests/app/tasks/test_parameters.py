@@ -215,7 +215,10 @@ Patches = pydantic.RootModel[list[Annotated[Patch | Aliased, pydantic.Field(disc
 @pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
 def test_a_model_keeps_its_values_and_which_were_set(value):
     parameters, dump = taking(type(value)), pydantic.TypeAdapter(type(value)).dump_python
-    for arrived in (passed(parameters, value).args[0], parameters.result(values.read(parameters.write_result(value)))):
+    for arrived in (
+        passed(parameters, value).args[0],
+        parameters.result(values.read(parameters.write_result(value).data)),
+    ):
         assert repr(arrived) == repr(value)
         assert dump(arrived, exclude_unset=True) == dump(value, exclude_unset=True)
 
@@ -241,4 +244,4 @@ def test_a_model_that_would_change_is_refused(value, why):
 def test_a_model_is_read_from_plain_json_and_is_a_whole_dict_without_its_class():
     [patch] = taking(Patch).read(read_call(b'{"args": [{"fullName": "a", "size": "1.10"}]}')).args
     assert patch.model_dump(exclude_unset=True) == {"name": "a", "size": Decimal("1.10")}
-    assert values.read(taking(Any).write_result(Admin(born=date.min))) == {"born": date.min, "level": 1}
+    assert values.read(taking(Any).write_result(Admin(born=date.min)).data) == {"born": date.min, "level": 1}

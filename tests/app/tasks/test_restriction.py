@@ -65,9 +65,9 @@ async def test_a_forged_plan_fails_its_group():
     office = Office(restrict_tasks=True)
     app = office.app
     async with TestApp(app) as test:
-        notes = Notes(await app.access_point.get_driver(), "default://tasks.default")
+        notes = Notes(await app.access_point.get_driver(), app.producer, "default://tasks.default")
         plan = json.dumps({"members": 1, "then": [PAY]}).encode()
-        await app.producer.send(await notes.message(app.producer, "group:g/plan", plan))
+        await notes.write("group:g/plan", plan)
 
         join = {"step": "join", "id": "g", "queue": "tasks", "index": 0}
         await app.send("tasks", {"then": [join]}, properties={"task.name": "greet"})

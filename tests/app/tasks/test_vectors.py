@@ -120,7 +120,7 @@ async def test_unique_keys(app, vector):
         assert (claim.key, claim.data) == (f"unique:{vector['digest']}/{job.id}", b"{}")
 
 
-async def test_steps_and_notes(app):
+async def test_steps_and_notes(each_job_store, app):
     @app.task(name="double")
     async def double(n):
         return 2 * n
@@ -150,7 +150,8 @@ async def test_steps_and_notes(app):
         ]
         assert all(each.partition == partition_of_key(each.key.split("/")[0], 16) for each in test.messages(NOTES))
     assert [each for each in masked(json.dumps(stored)) if each not in VECTORS["steps"]] == []
-    assert len(stored) == len(VECTORS["steps"])
+    spared_locks = 1 if each_job_store == "broker" else 0  # It checks a chosen id without a note.
+    assert len(stored) == len(VECTORS["steps"]) - spared_locks
 
 
 async def test_records(app):

@@ -1,0 +1,17 @@
+"""What `App.health` returns."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class Health(msgspec.Struct, frozen=True):
+    """The result of liveness and readiness checks."""
+
+    live: bool
+    """False if a restart may help: a listener, service or route has stopped receiving, or a call cannot be ended.
+    It stays true while only the broker is away."""
+    ready: bool
+    """Whether all listeners, services and routes are receiving, and can store their results and dead letters."""
+    reasons: list[str]
+    """The current problems; empty when healthy."""
