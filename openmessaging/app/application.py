@@ -13,13 +13,12 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from openmessaging.app.compat.call_site import runs_if_discarded
-from openmessaging.app.declare.callee import Middleware, Rule, Rules, Watch
+from openmessaging.app.declare.callee import Middleware, Rule, Rules, Watch, unwatched
 from openmessaging.app.declare.declared import Declared, Lifespan, StartedInChild
 from openmessaging.app.declare.decorators import Declarations
 from openmessaging.app.declare.selection import Names, Selection, select
 from openmessaging.app.module import Module
 from openmessaging.app.outbox.relay import Outbox, Relay
-from openmessaging.app.run.handler import unwatched
 from openmessaging.app.run.health import Health
 from openmessaging.app.run.limits import Limits
 from openmessaging.app.run.providing import create_queues, provide

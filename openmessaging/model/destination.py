@@ -94,3 +94,8 @@ def _invalid(kind: str, text: object, why: str) -> OMSRuntimeException:
     return bad_argument(
         f"{kind} {shown(text)} is no valid name: {why}", next_step="A right one is `orders`", field=kind
     )
+
+
+def is_pattern(queue: str) -> bool:
+    """Whether a name contains `*`, which matches any characters."""
+    return "*" in queue

@@ -12,7 +12,6 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from openmessaging.filters import compile_condition
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.model.message import Message, partition_of_key
 from openmessaging.model.spi import Delivery, QueueInfo
@@ -119,6 +118,8 @@ def choice(where: Where) -> Callable[[Message], bool]:
     if where is None:
         return lambda _: True
     if isinstance(where, str):
+        from openmessaging.filters import compile_condition  # Most programs have no filter.
+
         condition = compile_condition(where)
         return lambda message: condition.matches(message.properties, message.get_header)
     if callable(where):

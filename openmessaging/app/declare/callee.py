@@ -82,6 +82,11 @@ class Callee(msgspec.Struct, frozen=True, eq=False):
         return Refusal(why)
 
 
+def unwatched(_: Callee | TaskDefinition, call: Call) -> Call:
+    """The `Watch` outside of tests."""
+    return call
+
+
 def decoder_of(of: Callee) -> Decode:
     """The function's body decoder. Raises OMSRuntimeException 1418 for an unsupported type or a generator."""
     if yields(of.function) and not of.may_yield:

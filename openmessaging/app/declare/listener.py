@@ -11,11 +11,10 @@ from msgspec.structs import replace
 from openmessaging.app.declare.callee import Callee, decoder_of
 from openmessaging.app.declare.signature import Depends, Signature, bad, signature, without_none
 from openmessaging.app.state import state_of, value_type
-from openmessaging.filters import compile_condition
+from openmessaging.model.destination import is_pattern
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.formats.codec import Codec, decoder
 from openmessaging.model.spi import Backoff
-from openmessaging.runtime.aio.consuming.consumer import is_pattern
 from openmessaging.runtime.listener import function_of
 from openmessaging.tasks.context import JobContext, job_context
 from openmessaging.tasks.definition import GROUP_RETRY, TaskRegistry
@@ -133,6 +132,8 @@ def listener(function: Callable[..., Any], names: Mapping[str, Any] | None, **se
                 f"{field} does not go with a `*` in a queue's name", next_step="List the queues", field=field
             )
     if made.filter:
+        from openmessaging.filters import compile_condition  # Most apps have no filter.
+
         compile_condition(made.filter)
     bodies = made.bodies
     if made.batch is not None:

@@ -13,10 +13,10 @@ from openmessaging.app.declare.listener import Listener, job_queue
 from openmessaging.app.describe.feature_calls import STEPS, feature_calls
 from openmessaging.app.outbox.relay import checkpoint_settings
 from openmessaging.app.run.results import has_messages
-from openmessaging.app.state import lack_of_support
+from openmessaging.app.run.state import lack_of_support
 from openmessaging.drivers.checking import not_checked
 from openmessaging.model.arguments.keywords import settings_for
-from openmessaging.model.destination import split_name
+from openmessaging.model.destination import is_pattern, split_name
 from openmessaging.model.driver.checking import NotChecked, Problem, Unanswered, Use
 from openmessaging.model.errors import (
     Code,
@@ -28,7 +28,7 @@ from openmessaging.model.errors import (
 from openmessaging.model.formats.window_checkpoint import has_exact_windows
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.spi import Capability, GroupConfig, capabilities_of, next_step_for
-from openmessaging.runtime.aio.consuming.consumer import is_pattern, matches
+from openmessaging.runtime.aio.consuming.consumer import matches
 from openmessaging.runtime.aio.requesting import mailboxes
 from openmessaging.tasks.store import queues as job_queues
 

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 from openmessaging.model.dead_letter import REDRIVES
 from openmessaging.model.spi import Driver
-from openmessaging.runtime.aio.consuming.message import ReceivedMessage
 from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.listener import ListenerContext
 
 if TYPE_CHECKING:
+    from openmessaging.runtime.aio.consuming.message import ReceivedMessage
     from openmessaging.runtime.aio.producing.producer import Producer
 
 logger = logging.getLogger("openmessaging.app")

@@ -58,11 +58,6 @@ def handler(of: Callee, app: Declared, overrides: Overrides, watch: Watch) -> Ha
     return in_middleware(handle, [*app.middlewares, *of.middleware])
 
 
-def unwatched(_: Callee | TaskDefinition, call: Call) -> Call:
-    """The `Watch` outside of tests."""
-    return call
-
-
 def in_middleware(made: Handler, middlewares: Sequence[Middleware]) -> Handler:
     """Wrap a handler in middleware, the first outermost."""
     for middleware in reversed(middlewares):

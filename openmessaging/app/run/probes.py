@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import msgspec
 
 from openmessaging.app.asgi import JSON, SCRAPE_SECONDS, Answer
-from openmessaging.app.run.runner import Health
+from openmessaging.app.run.health import Health
 from openmessaging.app.run.supervised import Supervised
 
 PROBE_SECONDS = 2.0

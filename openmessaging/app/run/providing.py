@@ -14,7 +14,6 @@ from openmessaging.app.run import cron
 from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.errors import OMSDestinationException, OMSSecurityException, unless_exists
 from openmessaging.model.spi import Capability
-from openmessaging.tasks.directory import publish_queues
 
 if TYPE_CHECKING:
     from openmessaging.app.declare.declared import Declared
@@ -30,6 +29,8 @@ async def provide(app: Declared, access_point: AccessPoint) -> None:
     await create_queues(app, access_point)
     await _provide_schedules(app, access_point)
     if not access_point._is_test_kit:
+        from openmessaging.tasks.directory import publish_queues  # Only workers need it.
+
         await publish_queues(app.title, app.tasks, access_point)
     for route in app.routes:
         await route.provide(access_point)
@@ -37,6 +38,9 @@ async def provide(app: Declared, access_point: AccessPoint) -> None:
 
 async def create_queues(app: Declared, access_point: AccessPoint) -> None:
     """Create the declared queues, or update their settings."""
+    if not app.queues:  # A process that only enqueues is spared the import of the manager.
+        return
+
     manager = access_point.resource_manager()
     for queue, (partitions, settings) in app.queues.items():
         with unless_exists():

@@ -25,11 +25,11 @@ from openmessaging.app.run.providing import create_queues, provide
 from openmessaging.app.run.results import replies_of
 from openmessaging.app.run.routes import routing
 from openmessaging.app.run.services import answering
+from openmessaging.app.run.state import StateKeeper, provide_state
 from openmessaging.app.run.tasks import task_handler
 from openmessaging.app.run.tracker import Tracker
 from openmessaging.app.run.windows import have_caught_up, open_job
 from openmessaging.app.sender import Connection
-from openmessaging.app.state import StateKeeper, provide_state
 from openmessaging.model.arguments.rate import rate_text
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Message

@@ -8,11 +8,12 @@ from contextlib import suppress
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.pipeline import Pipeline
 from openmessaging.connectors.worker.dead_letters import STAGES, queue_of
+from openmessaging.model.destination import is_pattern
 from openmessaging.model.driver.settings import Backoff
 from openmessaging.model.errors import OMSDestinationException, OMSSecurityException, OMSUnsupportException
 from openmessaging.model.spi import Capability, GroupInfo
 from openmessaging.runtime.aio.access_point import AccessPoint
-from openmessaging.runtime.aio.consuming.consumer import is_pattern, matches
+from openmessaging.runtime.aio.consuming.consumer import matches
 from openmessaging.runtime.aio.consuming.pull import PullConsumer
 
 SOURCE = "source"

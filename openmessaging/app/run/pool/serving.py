@@ -25,11 +25,11 @@ from typing import Any
 
 import msgspec
 
-from openmessaging.app.declare.callee import Handler
+from openmessaging.app.declare.callee import Handler, unwatched
 from openmessaging.app.declare.declared import Declared
 from openmessaging.app.declare.listener import Listener
 from openmessaging.app.run import orm
-from openmessaging.app.run.handler import apply_rules, handler, unwatched, with_rules
+from openmessaging.app.run.handler import apply_rules, handler, with_rules
 from openmessaging.app.run.injection import own_thread
 from openmessaging.app.run.pool import importing, logs, windows
 from openmessaging.app.run.pool.calls import ChildContext, ChildMessage, Link, returned

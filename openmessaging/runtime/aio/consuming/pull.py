@@ -17,12 +17,13 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Self, cast
 
 from openmessaging.model.arguments.conversion import Limit, converting, shown
+from openmessaging.model.destination import is_pattern
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, bad_receipt
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Delivery
 from openmessaging.model.timing import FOREVER, Seconds, wait_seconds
 from openmessaging.model.timing import seconds as length
-from openmessaging.runtime.aio.consuming.consumer import Consumer, PatternBinder, is_pattern
+from openmessaging.runtime.aio.consuming.consumer import Consumer, PatternBinder
 from openmessaging.runtime.aio.consuming.message import (
     ReceivedMessage,
     begin,

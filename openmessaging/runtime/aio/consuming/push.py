@@ -14,10 +14,11 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from openmessaging.model.arguments.conversion import converting
+from openmessaging.model.destination import is_pattern
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import Backoff, GroupInfo
 from openmessaging.model.timing import Seconds, wait_seconds
-from openmessaging.runtime.aio.consuming.consumer import Consumer, PatternBinder, is_pattern
+from openmessaging.runtime.aio.consuming.consumer import Consumer, PatternBinder
 from openmessaging.runtime.aio.consuming.dispatcher import Dispatcher
 from openmessaging.runtime.aio.consuming.failure_handler import FailureHandler
 from openmessaging.runtime.aio.consuming.reception import Reception

@@ -97,11 +97,6 @@ class Consumer(Service):
             logger.warning(text, self.group, queue, "; ".join(others))
 
 
-def is_pattern(queue: str) -> bool:
-    """Whether a name contains `*`, which matches any characters."""
-    return "*" in queue
-
-
 def matches(pattern: str, queue: str) -> bool:
     """Whether a pattern matches a queue; both are full names."""
     if OF_SERVICE in queue or OF_REQUESTER in queue:

@@ -18,6 +18,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Self, cast
 
 from openmessaging.model.arguments.conversion import Limit, converting, shown
+from openmessaging.model.destination import is_pattern
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, bad_receipt
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Delivery
@@ -31,7 +32,7 @@ from openmessaging.runtime.lease import DeliveryOrigin, Lease, MessageReceipt, S
 from openmessaging.runtime.membership import Membership
 from openmessaging.runtime.positions import messages_of
 from openmessaging.runtime.state import ServiceState
-from openmessaging.runtime.threads.consuming.consumer import Consumer, PatternBinder, is_pattern
+from openmessaging.runtime.threads.consuming.consumer import Consumer, PatternBinder
 from openmessaging.runtime.threads.consuming.message import (
     ReceivedMessage,
     begin,

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from openmessaging.model.arguments.conversion import converting
+from openmessaging.model.destination import is_pattern
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import Backoff, GroupInfo
 from openmessaging.model.timing import Seconds, wait_seconds
@@ -22,7 +23,7 @@ from openmessaging.runtime.interceptor import ConsumerInterceptor
 from openmessaging.runtime.intervals import INTERVALS, Intervals
 from openmessaging.runtime.listener import check_listener
 from openmessaging.runtime.membership import Membership
-from openmessaging.runtime.threads.consuming.consumer import Consumer, PatternBinder, is_pattern
+from openmessaging.runtime.threads.consuming.consumer import Consumer, PatternBinder
 from openmessaging.runtime.threads.consuming.dispatcher import Dispatcher
 from openmessaging.runtime.threads.consuming.failure_handler import FailureHandler
 from openmessaging.runtime.threads.consuming.reception import Reception
