@@ -18,7 +18,6 @@ from openmessaging.app.declare.declared import Declared, Lifespan, StartedInChil
 from openmessaging.app.declare.decorators import Declarations
 from openmessaging.app.declare.selection import Names, Selection, select
 from openmessaging.app.module import Module
-from openmessaging.app.outbox.relay import Outbox, Relay
 from openmessaging.app.run.health import Health
 from openmessaging.app.run.limits import Limits
 from openmessaging.app.run.providing import create_queues, provide
@@ -39,6 +38,7 @@ from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.options import Options, TaskOptions, checked
 
 if TYPE_CHECKING:
+    from openmessaging.app.outbox.relay import Outbox, Relay
     from openmessaging.app.run.runner import AppResources
     from openmessaging.schemas import Registry
 
@@ -166,6 +166,8 @@ class App(Declared, Declarations):
             interval: seconds between database polls; `relay.wake()` after a commit polls at once.
             batch: maximum rows per transaction.
         """
+        from openmessaging.app.outbox.relay import Relay
+
         made = Relay(self, outbox, name, interval, batch)
         self.relays.append(made)
         return made

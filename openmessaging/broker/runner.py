@@ -677,6 +677,19 @@ class Runner:
             self.commit_at = due
         return due > self.clock.monotonic()
 
+    def drop_needless_commit(self) -> bool:
+        """Return whether no commit is pending, after calling off one whose entries a caller's sync has covered."""
+        if self.commit_at == inf:
+            return True
+
+        with self.lock:
+            if self._acks or self.engine.durable < self.storage.max_index():
+                return False
+            self.commit_at = inf
+            self._dirty = False
+            self._acks_buffered = False
+        return True
+
     def commit_dirty(self) -> None:
         """Flush entries that no caller waits for. Called by maintenance at `commit_at`."""
         self._committer.commit_soon(self._stage_dirty_locked, do_nothing)

@@ -147,8 +147,8 @@ def _work(
     from openmessaging.app.run.channel import Refused, printable
     from openmessaging.app.run.line import open_line
     from openmessaging.app.run.pool import entry
-    from openmessaging.app.run.worker import attach
-    from openmessaging.drivers.embedded.ownership import leave_to
+    from openmessaging.app.run.worker import attach, runs_users_code
+    from openmessaging.drivers.embedded.ownership import leave_to, serve_in_this_loop
     from openmessaging.runtime.drivers import resolve
 
     line = open_line(descriptor)
@@ -180,6 +180,9 @@ def _work(
         entry.register(app, target.partition(":")[0])
 
     async def main() -> None:
+        if not has_sent_on_import and not runs_users_code(app, chosen):
+            serve_in_this_loop(app.url)
+
         try:
             async with line.serving(app):
                 await app.run(once=once, only=choice.only, exclude=choice.exclude)

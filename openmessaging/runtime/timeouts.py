@@ -37,6 +37,8 @@ MARGIN = 0.25
 GRACE = 0.5
 """Extra seconds that a fetch waits for messages already in transit."""
 TIMED_BY_CALLER = frozenset({"send", "commit", "prepare"})
+UNTIMED = frozenset({"heartbeat_jobs", "finish_jobs"})
+"""A worker waits for these for as long as the store takes. Giving up would only make it ask again."""
 
 
 async def open_bounded(factory: DriverFactory, access_point: AccessPoint, attributes: dict[str, Any]) -> Driver:
@@ -137,7 +139,7 @@ class BoundedDriver:
             return found
         if name == "get_job":  # not a method, since only some drivers have it
             found = partial(self._get_job, found)
-        elif name not in TIMED_BY_CALLER and iscoroutinefunction(found):
+        elif name not in TIMED_BY_CALLER | UNTIMED and iscoroutinefunction(found):
             found = partial(self._limit.call, found)
         setattr(self, name, found)
         return found

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -35,6 +36,7 @@ class JobClient:
 
     def __init__(self, access_point: AccessPoint, producer: Producer) -> None:
         self.access_point = access_point
+        self.full_name = lru_cache(256)(access_point.full)
         self.capabilities: frozenset[Capability] = frozenset()
         """Those of the system, once the store is open. Any thread may read them."""
         self._producer = producer
@@ -50,11 +52,11 @@ class JobClient:
 
     def queue(self, tasks: TaskRegistry, name: str) -> JobQueue:
         """Return one of an app's queues of tasks."""
-        return JobQueue(self.access_point.full(name), tasks.group, tasks.retention)
+        return JobQueue(self.full_name(name), tasks.group, tasks.retention)
 
     def workflow(self, tasks: TaskRegistry) -> Workflow:
         """Return an empty workflow."""
-        return Workflow(tasks, self.access_point.full, now_ms())
+        return Workflow(tasks, self.full_name, now_ms())
 
     # ---- enqueuing ---------------------------------------------------------------------------------------------------
 
@@ -113,7 +115,7 @@ class JobClient:
 
         jobs = [job for job in jobs_in(request.steps) if job.id in request.chosen_ids]
         names = {*tasks.queues, *(job.queue for job in jobs)}
-        queues = sorted({self.access_point.full(name) for name in names})
+        queues = sorted({self.full_name(name) for name in names})
         return JobConditions(request.unique, [job.id for job in jobs], queues)
 
     # ---- asking ------------------------------------------------------------------------------------------------------

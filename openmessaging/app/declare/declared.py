@@ -12,7 +12,6 @@ from openmessaging.app.declare.callee import Middleware, Rule
 from openmessaging.app.declare.listener import Listener
 from openmessaging.app.declare.route import AppRoute
 from openmessaging.app.declare.service import Service
-from openmessaging.app.outbox.relay import Relay
 from openmessaging.app.sender import Connection, Publisher
 from openmessaging.model.formats.codec import Codec
 from openmessaging.runtime.drivers import split_password
@@ -20,6 +19,7 @@ from openmessaging.runtime.listener import function_of
 from openmessaging.tasks.definition import TaskDefinition, TaskRegistry
 
 if TYPE_CHECKING:
+    from openmessaging.app.outbox.relay import Relay
     from openmessaging.streaming.windows.definition import Definition as Window
 
 Lifespan = Callable[[Any], AbstractAsyncContextManager[Any]]

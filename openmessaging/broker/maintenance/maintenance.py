@@ -170,20 +170,18 @@ class Maintenance:
             if self._stopping:
                 return
             now = clock.monotonic()
-            due = min(next_round, self._runner.commit_at, now + self._until_deadline())
-            if self._runner.polled:
-                due = min(due, now + COMMIT_DELAY)
+            due = min(next_round, now + self._until_deadline())
             if self.active:
                 due = now
             elif (again := self.router.next_try()) is not None:
                 due = min(due, again)
             if self._flush_interval is not None:
                 due = min(due, next_sync)
-            due = max(due, not_before)
-            if self._wake.wait(max(due - now, 0.0005)) and clock.monotonic() < due:
+
+            if not self._sleep(due, not_before):
                 continue  # woken: the next deadline may be earlier
+
             now = clock.monotonic()
-            self._runner.polled = self._runner.commit_at != _NEVER  # before the check above, or one is missed
             sync = self._flush_interval is not None and now >= next_sync
             if not self._try(full_round=now >= next_round, sync=sync):
                 not_before = now + self.retry_pause
@@ -191,6 +189,24 @@ class Maintenance:
                 next_sync = now + self._flush_interval
             if now >= next_round:
                 next_round = now + self.round_interval
+
+    def _sleep(self, work_at: float, not_before: float) -> bool:
+        """Sleep until there is work or a commit to do. Returns False to have the next deadline looked up again."""
+        runner = self._runner
+        now = runner.clock.monotonic()
+        due = min(work_at, runner.commit_at)
+        if runner.polled:
+            due = min(due, now + COMMIT_DELAY)
+        due = max(due, not_before)
+
+        was_woken = self._wake.wait(max(due - now, 0.0005))
+        now = runner.clock.monotonic()
+        if was_woken and now < due:
+            return False
+
+        runner.polled = runner.commit_at != _NEVER  # before `commit_at` is read again, or a commit is missed
+        has_grown = runner.storage.max_position() - runner.rewritten_bytes - self._sent > _SENT_PER_STEP // 16
+        return now >= work_at or has_grown or not runner.drop_needless_commit()
 
     def _try(self, *, full_round: bool, sync: bool) -> bool:
         """Run one iteration, catching errors to keep the thread alive; return whether it succeeded."""

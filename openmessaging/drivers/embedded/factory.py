@@ -22,7 +22,7 @@ import msgspec
 
 from openmessaging.broker.options import StoreOptions
 from openmessaging.drivers.embedded.endpoint import open_endpoint, read_endpoint
-from openmessaging.drivers.embedded.ownership import Keeper, keeper_of, may_own
+from openmessaging.drivers.embedded.ownership import Keeper, keeper_of, may_own, serving_loop
 from openmessaging.model.access_point import AccessPoint, operation_timeout
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, closed_error, error
 from openmessaging.model.spi import Driver, FactoryDefaults
@@ -84,7 +84,8 @@ class SharedStore:
                 raise
             return False
         try:
-            self.server = SharingServer(store, open_endpoint(self.key, msgspec.to_builtins(self.options)))
+            endpoint = open_endpoint(self.key, msgspec.to_builtins(self.options))
+            self.server = SharingServer(store, endpoint, serving_loop(self.key))
         except OSError as cause:
             logger.warning("other processes cannot use %s while this one does: %s", self.key, cause)
         self.store = store

@@ -1,4 +1,4 @@
-"""The record of the store directories that this process may use only as a client.
+"""The record of the store directories that this process may use only as a client, or serves in its own loop.
 
 Whatever stalls or kills a store's owner stops every process that uses the store. So a process that runs users' code
 for another one, which has the store open, stays a client.
@@ -6,6 +6,7 @@ for another one, which has the store open, stays a client.
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Iterable
 from typing import Any, Protocol
@@ -30,6 +31,8 @@ class Keeper(Protocol):
 _left: set[str] = set()
 _keepers: dict[int, tuple[Keeper, set[str | None] | None]] = {}
 """A process's keeper and the directories left to it, by process id: a fork has none."""
+_loops: dict[tuple[int, str | None], asyncio.AbstractEventLoop] = {}
+"""By process id and directory."""
 
 
 def leave_to(keeper: Keeper, urls: Iterable[str] | None = None) -> None:
@@ -62,6 +65,20 @@ def never_own(url: str) -> None:
 def may_own(directory: str) -> bool:
     """Whether this process may become the owner of a directory, given by its real path."""
     return directory not in _left
+
+
+def serve_in_this_loop(url: str) -> None:
+    """If this process comes to own the store of `url`, serve its clients in the running event loop, not in a thread.
+
+    That spares each request two changes of thread. Nothing may block the loop, so it must not run users' code.
+    """
+    _loops[os.getpid(), directory_of(url)] = asyncio.get_running_loop()
+
+
+def serving_loop(directory: str) -> asyncio.AbstractEventLoop | None:
+    """The event loop that is to serve a directory, given by its real path; None for a thread of its own."""
+    loop = _loops.get((os.getpid(), directory))
+    return loop if loop is not None and loop.is_running() else None
 
 
 def directory_of(url: str) -> str | None:

@@ -1,4 +1,4 @@
-"""Serves a store to other processes from a background thread with its own event loop.
+"""Serves a store to other processes, by default from a background thread with its own event loop.
 
 The server code is imported when the first client connects, so an unshared store costs only a sleeping thread.
 """
@@ -36,16 +36,19 @@ HANDSHAKE_TIMEOUT = 5.0
 
 
 class SharingServer:
-    """Serves a store on an endpoint until closed."""
+    """Serves a store on an endpoint until closed. With a `loop`, which runs in another thread, it needs none."""
 
-    def __init__(self, store: Store, endpoint: Endpoint) -> None:
+    def __init__(self, store: Store, endpoint: Endpoint, loop: asyncio.AbstractEventLoop | None = None) -> None:
         self._store = store
         self._endpoint = endpoint
         self._server: Server | None = None
-        self._loop = loop_for_thread()
-        self._accepting = self._loop.create_task(self._accept())
         self._admitting: set[asyncio.Task[None]] = set()
-        threading.Thread(target=self._run, name="openmessaging-sharing", daemon=True).start()
+        self._has_own_loop = loop is None
+        self._loop = loop or loop_for_thread()
+
+        self._loop.call_soon_threadsafe(self._start)
+        if self._has_own_loop:
+            threading.Thread(target=self._run, name="openmessaging-sharing", daemon=True).start()
 
     @property
     def clients(self) -> int:
@@ -54,8 +57,16 @@ class SharingServer:
 
     def close(self) -> None:
         """Close the endpoint, finish pending writes and disconnect. Clients then look for the next owner."""
+        if not self._has_own_loop and not self._loop.is_running():  # The process is ending.
+            self._endpoint.close()
+            return
+
         asyncio.run_coroutine_threadsafe(self._end(), self._loop).result()
-        self._loop.call_soon_threadsafe(self._loop.stop)
+        if self._has_own_loop:
+            self._loop.call_soon_threadsafe(self._loop.stop)
+
+    def _start(self) -> None:
+        self._accepting = self._loop.create_task(self._accept())
 
     def _run(self) -> None:
         run_forever(self._loop)

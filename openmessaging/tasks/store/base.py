@@ -179,7 +179,7 @@ class QueueJobStore(ABC):
 
         if not queue.retention:
             return ClaimStatus.HELD
-        return await self._heartbeat(queue, heartbeat)
+        return await self._heartbeat(queue, message, heartbeat)
 
     async def finish(
         self, queue: JobQueue, message: ReceivedMessage, claim: JobClaim, outcome: JobOutcome, changes: Changes
@@ -213,7 +213,7 @@ class QueueJobStore(ABC):
         return await self._finish(queue, message, replace(claim, keep=None), JobOutcome(JobState.DONE), [copy])
 
     @abstractmethod
-    async def _heartbeat(self, queue: JobQueue, heartbeat: JobHeartbeat) -> ClaimStatus:
+    async def _heartbeat(self, queue: JobQueue, message: ReceivedMessage, heartbeat: JobHeartbeat) -> ClaimStatus:
         """Store a heartbeat in a queue that keeps the state of its jobs."""
 
     @abstractmethod

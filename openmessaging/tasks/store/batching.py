@@ -26,21 +26,39 @@ class Batcher(Generic[T, R]):
     def __init__(self, call: Callable[[list[T]], Awaitable[list[R]]]) -> None:
         self._call = call
         self._queued: deque[tuple[T, int, asyncio.Future[R]]] = deque()
+        self._is_busy = False
         self._sender: asyncio.Task[None] | None = None
 
-    def submit(self, item: T, size: int) -> Awaitable[R]:
-        """Queue an item of about `size` bytes, and return its future result."""
-        loop = asyncio.get_running_loop()
-        future = loop.create_future()
-        self._queued.append((item, size, future))
+    async def submit(self, item: T, size: int, *, gather: bool = False) -> R:
+        """Return the result for an item of about `size` bytes.
 
-        if self._sender is None or self._sender.done():
-            self._sender = loop.create_task(self._send_all())
-        return future
+        A lone item is sent by its own caller. With `gather`, it waits for the others of this event-loop iteration.
+        """
+        if self._is_busy or gather:
+            future: asyncio.Future[R] = asyncio.get_running_loop().create_future()
+            self._queued.append((item, size, future))
+            self._send_queued()
+            return await future
+
+        self._is_busy = True
+        try:
+            [result] = await self._call([item])
+        finally:
+            self._is_busy = False
+            self._send_queued()
+        return result
+
+    def _send_queued(self) -> None:
+        if self._queued and not self._is_busy:
+            self._is_busy = True
+            self._sender = asyncio.create_task(self._send_all())
 
     async def _send_all(self) -> None:
-        while self._queued:
-            await self._send(self._next_batch())
+        try:
+            while self._queued:
+                await self._send(self._next_batch())
+        finally:
+            self._is_busy = False
 
     def _next_batch(self) -> dict[asyncio.Future[R], T]:
         batch: dict[asyncio.Future[R], T] = {}

@@ -139,9 +139,9 @@ class BrokerJobStore(QueueJobStore):
     # ---- working -----------------------------------------------------------------------------------------------------
 
     @_emulated_on_old_brokers
-    async def _heartbeat(self, queue: JobQueue, heartbeat: JobHeartbeat) -> ClaimStatus:
+    async def _heartbeat(self, queue: JobQueue, message: ReceivedMessage, heartbeat: JobHeartbeat) -> ClaimStatus:
         size = len(heartbeat.call) + len(heartbeat.progress.data)
-        return await self._heartbeats(queue).submit(heartbeat, size)
+        return await self._heartbeats(queue).submit(heartbeat, size, gather=_came_with_others(message))
 
     @_emulated_on_old_brokers
     async def _finish(
@@ -159,7 +159,7 @@ class BrokerJobStore(QueueJobStore):
         if following:
             status = await self._finish_with(queue, finished, size, following)
         else:
-            status = await self._outcomes(queue).submit(finished, size)
+            status = await self._outcomes(queue).submit(finished, size, gather=_came_with_others(message))
 
         message.lease.settled((message.leased_offset,))
         return status
@@ -300,3 +300,8 @@ class BrokerJobStore(QueueJobStore):
     async def delete(self, queue: JobQueue, job_id: str) -> None:
         """See `JobStore.delete`."""
         await self._broker.delete_job(queue.name, queue.group_name, job_id)
+
+
+def _came_with_others(message: ReceivedMessage) -> bool:
+    """Whether a job was claimed together with others that have not ended. They are likely to start and end together."""
+    return len(message.lease.pending) > 1

@@ -120,7 +120,7 @@ class JobAttempt:
     def _read_job(self) -> ClaimedJob:
         # This is not done earlier, because an interceptor may change the message.
         if self._job is None:
-            self._job = read_job(self.message, self._services.tasks, self._services.client.access_point.full)
+            self._job = read_job(self.message, self._services.tasks, self._services.client.full_name)
         return self._job
 
     async def _work(self, job: ClaimedJob, attributes: dict[str, Any]) -> None:
@@ -327,7 +327,7 @@ class JobAttempt:
             await self._end_group(job, group)
             return
 
-        full_name = self._services.client.access_point.full
+        full_name = self._services.client.full_name
         if reason := forbidden_step(self._services.tasks, group.plan.then, self._queue.name, full_name):
             await self._end_group(job, replace(group, plan=replace(group.plan, then=[])), reason)
             return

@@ -106,7 +106,7 @@ class EmulatedJobStore(QueueJobStore):
 
     # ---- working -----------------------------------------------------------------------------------------------------
 
-    async def _heartbeat(self, queue: JobQueue, heartbeat: JobHeartbeat) -> ClaimStatus:
+    async def _heartbeat(self, queue: JobQueue, _message: ReceivedMessage, heartbeat: JobHeartbeat) -> ClaimStatus:
         lookup = await self._lookup(queue)
 
         # In this order, either the one who cancels sees that the job runs, or the worker sees that it is cancelled.
