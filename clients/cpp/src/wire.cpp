@@ -468,7 +468,7 @@ void get(Reader& in, ClusterView& value) {
 }
 
 void put(Writer& out, const Welcome& value) {
-    out.array(8);
+    out.array(9);
     put(out, value.version);
     put(out, value.software);
     put(out, value.capabilities);
@@ -477,6 +477,7 @@ void put(Writer& out, const Welcome& value) {
     put(out, value.heartbeat_ms);
     put(out, value.now_ms);
     put(out, value.cluster);
+    put(out, value.pooling);
 }
 
 void get(Reader& in, Welcome& value) {
@@ -491,6 +492,7 @@ void get(Reader& in, Welcome& value) {
             case 5: get(in, value.heartbeat_ms); break;
             case 6: get(in, value.now_ms); break;
             case 7: get(in, value.cluster); break;
+            case 8: get(in, value.pooling); break;
             default: in.skip();
         }
     }
@@ -1224,17 +1226,18 @@ void get(Reader& in, ScheduleSpec& value) {
 }
 
 void put(Writer& out, const SubscriptionSpec& value) {
-    out.map(6);
+    out.map(7);
     out.text("destination"); put(out, value.destination);
     out.text("group"); put(out, value.group);
     out.text("config"); put(out, value.config);
     out.text("broadcast"); put(out, value.broadcast);
     out.text("update"); put(out, value.update);
     out.text("outside"); put(out, value.outside);
+    out.text("holder"); put(out, value.holder);
 }
 
 void get(Reader& in, SubscriptionSpec& value) {
-    static constexpr std::string_view names[] = {"destination", "group", "config", "broadcast", "update", "outside"};
+    static constexpr std::string_view names[] = {"destination", "group", "config", "broadcast", "update", "outside", "holder"};
     MapFields fields(in, names, 0b111);
     while (fields.next()) {
         switch (fields.place()) {
@@ -1244,6 +1247,7 @@ void get(Reader& in, SubscriptionSpec& value) {
             case 3: get(in, value.broadcast); break;
             case 4: get(in, value.update); break;
             case 5: get(in, value.outside); break;
+            case 6: get(in, value.holder); break;
             default: in.skip();
         }
     }
@@ -1850,6 +1854,18 @@ Bytes op::Subscribe::arguments() const {
 }
 
 op::Subscribe::Result op::Subscribe::read(const Blob& value) { return decode<Result>(value); }
+
+Bytes op::ResumeLeases::arguments() const {
+    Writer out;
+    out.array(4);
+    put(out, subscription);
+    put(out, lease_ids);
+    put(out, keep_up_to);
+    put(out, started);
+    return out.take();
+}
+
+op::ResumeLeases::Result op::ResumeLeases::read(const Blob& value) { return decode<Result>(value); }
 
 Bytes op::Unsubscribe::arguments() const {
     Writer out;

@@ -94,6 +94,8 @@ struct Welcome {
     std::int64_t heartbeat_ms{};
     std::int64_t now_ms{};
     std::optional<ClusterView> cluster{};
+    /// Whether the client may open further connections just for speed. They would use up a quota of connections.
+    bool pooling{};
 };
 
 /// The delay and expiry of a batch's messages.
@@ -433,6 +435,9 @@ struct SubscriptionSpec {
     bool update{};
     /// Set by a server: the consumer runs in another process, so its leases survive the store's process.
     bool outside{};
+    /// Set by a client of the native protocol that calls `resume_leases`: a random number that names the subscription
+    /// across reconnects.
+    std::int64_t holder{};
 };
 
 /// A dead letter that was not redriven, with the reason.
@@ -998,6 +1003,19 @@ struct Subscribe {
     SubscriptionSpec spec{};
     using Result = std::int64_t;
     static constexpr Declared declared{"subscribe", true, 0, ""};
+    [[nodiscard]] Bytes arguments() const;
+    static Result read(const Blob& value);
+};
+
+/// After a reconnect, keep the holder's leases that are named or have ids up to `keep_up_to`, and release its
+/// others uncounted. `started` repeats what STARTED has said. Returns the named leases that have ended.
+struct ResumeLeases {
+    std::int64_t subscription{};
+    std::vector<std::int64_t> lease_ids{};
+    std::int64_t keep_up_to{};
+    std::optional<std::vector<std::tuple<std::int64_t, std::int64_t, std::int64_t>>> started{};
+    using Result = std::vector<std::int64_t>;
+    static constexpr Declared declared{"resume_leases", true, 0, ""};
     [[nodiscard]] Bytes arguments() const;
     static Result read(const Blob& value);
 };

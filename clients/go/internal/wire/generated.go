@@ -2267,11 +2267,12 @@ type SubscriptionSpec struct {
 	Broadcast   bool
 	Update      bool
 	Outside     bool
+	Holder      int64
 }
 
 // Encode writes v.
 func (v SubscriptionSpec) Encode(w *Writer) {
-	w.Map(6)
+	w.Map(7)
 	w.Text("destination")
 	w.Text(v.Destination)
 	w.Text("group")
@@ -2284,6 +2285,8 @@ func (v SubscriptionSpec) Encode(w *Writer) {
 	w.Bool(v.Update)
 	w.Text("outside")
 	w.Bool(v.Outside)
+	w.Text("holder")
+	w.Int(v.Holder)
 }
 
 // Decode reads v.
@@ -2307,6 +2310,8 @@ func (v *SubscriptionSpec) Decode(r *Reader) {
 			v.Update = r.Bool()
 		case "outside":
 			v.Outside = r.Bool()
+		case "holder":
+			v.Holder = r.Int()
 		default:
 			r.Skip(1)
 		}
@@ -2519,11 +2524,12 @@ type Welcome struct {
 	HeartbeatMS   int64
 	NowMS         int64
 	Cluster       *ClusterView
+	Pooling       bool
 }
 
 // Encode writes v.
 func (v Welcome) Encode(w *Writer) {
-	w.Array(8)
+	w.Array(9)
 	w.Int(v.Version)
 	w.Text(v.Software)
 	writeList((*Writer).Text)(w, v.Capabilities)
@@ -2532,6 +2538,7 @@ func (v Welcome) Encode(w *Writer) {
 	w.Int(v.HeartbeatMS)
 	w.Int(v.NowMS)
 	writePointer(writeStruct[ClusterView])(w, v.Cluster)
+	w.Bool(v.Pooling)
 }
 
 // Decode reads v.
@@ -2555,6 +2562,8 @@ func (v *Welcome) Decode(r *Reader) {
 			v.NowMS = r.Int()
 		case 7:
 			v.Cluster = readPointer(readStruct[ClusterView])(r)
+		case 8:
+			v.Pooling = r.Bool()
 		default:
 			r.Skip(1)
 		}
