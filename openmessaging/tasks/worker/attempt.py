@@ -317,8 +317,8 @@ class JobAttempt:
             return False
 
         source = self._services.client.queue(self._services.tasks, DEFAULT_QUEUE)
-        found = await self._store.get([source], job.id)
-        return source in found and found[source].state is JobState.CANCELLED
+        question = JobHeartbeat(replace(job.claim(), lease_id=0, keep=None))
+        return await self._store.heartbeat(source, job.message, question) is ClaimStatus.CANCELLED
 
     async def _join(self, job: ClaimedJob) -> None:
         """End a group of steps, if the member that this message stands for has completed it."""

@@ -29,6 +29,7 @@ from openmessaging.tasks.store.interface import LEASE_SECONDS
 from openmessaging.tasks.worker.attempt import JobAttempt, WorkerServices
 from openmessaging.tasks.worker.execution import Executions, TaskHandler
 from openmessaging.tasks.worker.heartbeats import Heartbeats
+from openmessaging.tasks.worker.linger import Linger
 from openmessaging.tasks.worker.log import FailureLog
 from openmessaging.tasks.worker.outages import Outages
 
@@ -82,6 +83,7 @@ class Worker(Consumer):
         self._claimed_at = 0.0
         self._attempts: dict[JobAttempt, asyncio.Task[None]] = {}
         self._slots_taken = 0
+        self._linger = Linger()
         self._changed = asyncio.Event()
         self._is_suspended = False
         self._is_stopping = False
@@ -122,6 +124,11 @@ class Worker(Consumer):
             self._claimed.extend(messages)
             self._claimed_at = self._loop.time()
             self._share.has_fetched()
+            self._start_claimed()
+
+        pause = self._linger.pause_after(len(messages), room, self._loop.time())
+        if pause and not self._access_point._is_test_kit:  # Its clock stands still.
+            await asyncio.sleep(pause)
 
     def _start_claimed(self) -> None:
         if self._claimed and not self._may_start():
