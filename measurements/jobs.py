@@ -1,5 +1,6 @@
 """The cost of asking a server about jobs, when it has few and when it has very many."""
 
+import random
 import statistics
 import time
 from collections.abc import Awaitable, Callable
@@ -107,13 +108,14 @@ async def compare(few: OmsServer, many: OmsServer, waiting: int, finished: int) 
     few_ids, few_mb = await fill(few, 800, 200)
     many_ids, many_mb = await fill(many, waiting, finished)
 
+    chance = random.Random(0)
     rows: list[tuple[Any, ...]] = []
     for question in QUESTIONS:
         few_ms = []
         many_ms = []
-        for number in range(REPEATS):
-            few_ms.append(await first_call_ms(few.url, question, few_ids[number * len(few_ids) // REPEATS]))
-            many_ms.append(await first_call_ms(many.url, question, many_ids[number * len(many_ids) // REPEATS]))
+        for _ in range(REPEATS):
+            few_ms.append(await first_call_ms(few.url, question, chance.choice(few_ids)))
+            many_ms.append(await first_call_ms(many.url, question, chance.choice(many_ids)))
         rows.append((question, statistics.median(few_ms), statistics.median(many_ms)))
 
     few_mb = max(few_mb, resident_mb(few.process.pid))

@@ -44,6 +44,7 @@ Found = tuple[Lease, int, list[IndexEntry]]
 _CACHED_BATCHES = 64
 _CACHED_BYTES = 16 << 20
 """The size of the cache of converted Kafka batches. One may hold many more messages than a receive asks for."""
+_RECENT_BYTES = 1 << 20
 _HIDDEN_BATCHES = 200
 """The maximum of markers and aborted batches that one scan passes over, since it holds the lock."""
 _ATTRIBUTES = 9
@@ -225,12 +226,18 @@ class StoredContents:
                 )
         return found
 
-    def read(self, partition_id: int, entry: IndexEntry, *, convert: bool = True) -> bytes:
-        """Read and verify a batch; empty if it is damaged. With `convert`, one of Kafka's is returned in format 1."""
+    def read(self, partition_id: int, entry: IndexEntry, *, convert: bool = True, alone: bool = False) -> bytes:
+        """Read and verify a batch; empty if it is damaged. With `convert`, one of Kafka's is returned in format 1.
+
+        `alone` says that its neighbours will not be read, so an old batch is not worth a block of the cache.
+        """
         if self._converted and convert and (known := self._converted.get(entry.position)):
             return known
         try:
-            data = self._storage.read(entry.position, entry.size)
+            if alone and entry.position + _RECENT_BYTES < self._storage.max_position():
+                data = self._storage.slice(entry.position, entry.size)
+            else:
+                data = self._storage.read(entry.position, entry.size)
             if is_whole(data):
                 return (
                     self._convert(partition_id, entry, data) if data[VERSION_AT] == KAFKA_FORMAT and convert else data

@@ -1,7 +1,7 @@
 """The tables of the index of jobs, in SQLite.
 
-Python's `sqlite3` releases the GIL for each row, and may then wait milliseconds for it. So rows go in and out as one
-JSON array per statement. Ids, tasks and keys are indexed by their digests, which keeps the B-trees small.
+Python's `sqlite3` releases the GIL for each row, and may then wait milliseconds for it. So a statement takes many
+rows, and returns them as one text. Ids, tasks and keys are indexed by their digests, for small B-trees.
 """
 
 # ruff: noqa: S608 - statements are put together from constants, and every value is bound
@@ -12,6 +12,7 @@ import os
 from collections.abc import Iterable
 from functools import partial
 from hashlib import blake2b
+from itertools import chain
 from typing import Any, TypeVar
 from weakref import WeakSet
 from zlib import crc32
@@ -63,6 +64,8 @@ CREATE TRIGGER IF NOT EXISTS note_deleted AFTER DELETE ON notes BEGIN
     DELETE FROM subjects WHERE subject = old.subject AND total = 0;
 END;
 """
+_ROWS_PER_INSERT = (64, 32, 16, 8, 4, 2, 1)
+"""Few sizes, so that the statements stay prepared. SQLite before 3.32 binds at most 999 values."""
 _LISTED = "(SELECT value FROM json_each(?))"
 
 _encode = msgspec.json.Encoder().encode
@@ -145,9 +148,9 @@ class Database:
                 deleted.append(job.number)
                 continue
 
-            keys = (job.number, owner, _digest(job.id), _digest(job.task or ""), status.state)
+            keys = (job.number, owner, _digest(job.id), _digest(job.task or ""), status.state.value)
             validity = (min(status.until_ms, LARGEST), status.anchor.partition_id, status.anchor.offset)
-            rows.append((*keys, *sort_key(job.id, status), *validity, job))
+            rows.append((*keys, *sort_key(job.id, status), *validity, _json(job)))
 
         self._insert("REPLACE INTO jobs", rows)
         if deleted:
@@ -186,11 +189,11 @@ class Database:
         deletion = f"DELETE FROM notes INDEXED BY by_key WHERE owner = ? AND partition_id = ? AND key IN {_LISTED}"
         self._change(deletion, owner, partition_id, _json([_digest(key) for key in offsets]))
 
-        rows = [
-            (owner, _digest(key), _subject(owner, partition_id, subject_of(key)), partition_id, offset, (offset, key))
-            for key, offset in offsets.items()
-            if offset is not None
-        ]
+        rows = []
+        for key, offset in offsets.items():
+            if offset is not None:
+                subject = _subject(owner, partition_id, subject_of(key))
+                rows.append((owner, _digest(key), subject, partition_id, offset, _json((offset, key))))
         self._insert("INSERT INTO notes", rows)
 
     def notes(self, owner: int, partition_id: int, subject: str, after: int, limit: int) -> dict[str, int]:
@@ -232,9 +235,13 @@ class Database:
         return self._change(f"DELETE FROM {table} WHERE rowid IN ({some})", *arguments)
 
     def _insert(self, command: str, rows: list[Any]) -> None:
-        if rows:
-            columns = ", ".join(f"json_extract(value, '$[{number}]')" for number in range(len(rows[0])))
-            self._change(f"{command} SELECT {columns} FROM json_each(?)", _json(rows))
+        at = 0
+        for count in _ROWS_PER_INSERT:
+            while len(rows) - at >= count:
+                marks = f"({','.join('?' * len(rows[0]))})"
+                values = chain.from_iterable(rows[at : at + count])
+                self._change(f"{command} VALUES {','.join([marks] * count)}", *values)
+                at += count
 
     def _change(self, statement: str, *arguments: object) -> int:
         try:

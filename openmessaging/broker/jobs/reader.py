@@ -49,6 +49,7 @@ class MessageReader:
         """Return the offset, store time and message of some in `[start, end)`, and the offset at which to go on."""
         found: list[tuple[int, int, Message]] = []
         size = 0
+        alone = end - start == 1
         while start < end and size < _READ_BYTES:
             entry = self._contents.entry(partition.id, start)
             base = entry.base_offset
@@ -56,7 +57,7 @@ class MessageReader:
                 return found, base
 
             stop = min(end, base + entry.count)
-            if batch := self._decode(partition, entry):
+            if batch := self._decode(partition, entry, alone):
                 for offset in range(max(start, base), stop):
                     record = batch.records[offset - base]
                     if record is not HOLE:
@@ -75,11 +76,11 @@ class MessageReader:
         found, _ = self.read(partition, offset, offset + 1)
         return found[0][2] if found else None
 
-    def _decode(self, partition: Partition, entry: IndexEntry) -> _StoredBatch | None:
+    def _decode(self, partition: Partition, entry: IndexEntry, alone: bool) -> _StoredBatch | None:
         if self._last is not None and self._last.entry == entry:
             return self._last
 
-        data = self._contents.read(partition.id, entry)
+        data = self._contents.read(partition.id, entry, alone=alone)
         try:
             self._last = _StoredBatch(entry, *(decode_one(data) or decode(data, check=False)))
         except OMSRuntimeException:

@@ -30,7 +30,7 @@ async def main():
         for each in ids:
             await app.job(each, wait=60)
         ids += [(await add.using(delay=3600).aenqueue()).id for _ in range(2)]
-        await app.cancel(ids[-1])
+        await app.cancel_job(ids[-1])
         jobs = [await app.job(each) for each in ["finished", *ids]]
         print(json.dumps({job.id: [job.state, job.attempt, job.error] for job in jobs}))
 
