@@ -17,7 +17,7 @@ _QUICK = "--suite core --suite quick"
 PORTABLE = {
     "store": f"{_QUICK} tests/storage tests/broker",
     "runtime": f"{_QUICK} tests/runtime tests/system/test_desktops.py",
-    "app": f"{_QUICK} tests/app",
+    "app": f"{_QUICK} tests/app tests/tasks",
     "cli": f"{_QUICK} tests/cli tests/test_docs.py tests/testing/servers/test_server.py "
     "tests/server/kafka/test_clients.py",
     "programs": "--suite apps tests/app/run tests/cli/test_demo.py tests/cli/test_run.py",

@@ -2,7 +2,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from openmessaging.tasks.store.emulated.store import EmulatedJobStore
 from tests.app.measuring.fixture import measured_processes as measured_processes
 
 
@@ -26,17 +25,3 @@ def django_project(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
             call_command("migrate", database=name, verbosity=0)
     yield
     connections.close_all()
-
-
-@pytest.fixture
-def emulated_jobs(monkeypatch):
-    """Use the job store of other systems on our own."""
-    monkeypatch.setattr("openmessaging.tasks.client.open_store", EmulatedJobStore)
-
-
-@pytest.fixture(params=["broker", "emulated"])
-def each_job_store(request):
-    """Run a test with the broker's job store, and again with the emulation."""
-    if request.param == "emulated":
-        request.getfixturevalue("emulated_jobs")
-    return request.param

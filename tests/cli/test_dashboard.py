@@ -3,13 +3,13 @@ import json
 import pytest
 
 from openmessaging import blocking as oms
-from tests.app.jobs.shop import Shop
 from tests.platforms import (
     TERMINATE,
     send_signal,
 )
 from tests.server.http.api.test_jobs import operate
 from tests.server.http.clients import CLIENT
+from tests.tasks.shop import Shop
 from tests.waiting import PATIENCE
 
 

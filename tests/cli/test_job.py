@@ -1,8 +1,8 @@
 import asyncio
 
 import openmessaging as oms
-from tests.app.jobs.shop import Shop
 from tests.cli.conftest import invoke
+from tests.tasks.shop import Shop
 
 
 def test_show_and_cancel(oms_cli, tmp_path):

@@ -8,13 +8,13 @@ import pytest
 from pydantic import SecretStr
 
 import openmessaging as oms
-from tests.app.jobs.shop import ORDER, Shop
 from tests.cli.conftest import oms_cli  # noqa: F401 - a fixture
 from tests.cli.test_dashboard import started, stop
 from tests.dashboard.conftest import PICTURES
 from tests.dashboard.test_access import PHONE, settle, sign_in, violations
 from tests.dashboard.test_pages import EVIL, expect
 from tests.servers import memory, serving
+from tests.tasks.shop import ORDER, Shop
 
 pytestmark = pytest.mark.system("chromium")
 

@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager
 import pytest
 
 import openmessaging as oms
-from tests.app.jobs.shop import Shop
 from tests.endpoint.security.helpers import add_user
 from tests.servers import memory, serving
+from tests.tasks.shop import Shop
 from tests.waiting import ENDLESS
 
 TASKS, REPORTS = "default://tasks", "default://slow.reports"

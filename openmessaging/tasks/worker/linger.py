@@ -1,4 +1,4 @@
-"""Tells a worker that keeps up with a quick stream of jobs to pause between claims, as a producer lingers between sends.
+"""Has a worker that keeps up with a quick stream of jobs pause between claims, as a producer lingers between sends.
 
 Otherwise each job has a claim and a sync of its own. A backlog or a lone job does not wait. Nothing here does I/O.
 """
@@ -9,28 +9,40 @@ import math
 
 LINGER = 0.01
 """The length of the pause, in seconds."""
-_STREAK = 16
-"""How many claims in a row must have come quickly."""
+_QUICK = LINGER / 2
+"""The longest mean time between two jobs at which a pause gathers several."""
+_SHORTEST_SAMPLE = 16
+_LONGEST_SAMPLE = 256
 
 
 class Linger:
     """Watches the claims of one worker."""
 
     def __init__(self) -> None:
-        self._last_claim = -math.inf
         self._jobs = 0
-        self._streak = 0
+        self._since = -math.inf
+        self._sample = _SHORTEST_SAMPLE
+        """How many jobs must have come quickly before the first pause."""
+        self._pauses = 0
+        """How many there have been in a row."""
 
     def pause_after(self, claimed: int, asked: int, now: float) -> float:
         """Return the seconds to wait after a claim for `asked` jobs that has brought `claimed`."""
         self._jobs += claimed
-        has_caught_up = claimed < asked
-        if not has_caught_up:
+        may_have_backlog = claimed >= asked
+        is_sampling = not self._pauses and self._jobs < self._sample and now < self._since + self._sample * _QUICK
+        if may_have_backlog or is_sampling:
             return 0.0
 
-        # A pause pays if it gathers at least two jobs. It gathers none where each job waits for the one before it.
-        is_quick = now - self._last_claim < self._jobs * LINGER / 2
-        self._streak = self._streak + 1 if is_quick else 0
-        self._last_claim = now
+        is_quick = now - self._since < self._jobs * _QUICK
         self._jobs = 0
-        return LINGER if self._streak >= _STREAK else 0.0
+        self._since = now
+        if is_quick:
+            self._pauses += 1
+            return LINGER
+
+        # A single pause has gathered nothing, as when each job waits for the one before it. So the next comes later.
+        was_in_vain = self._pauses == 1
+        self._sample = min(4 * self._sample, _LONGEST_SAMPLE) if was_in_vain else _SHORTEST_SAMPLE
+        self._pauses = 0
+        return 0.0

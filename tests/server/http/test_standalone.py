@@ -6,12 +6,12 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.server.standalone import dashboard
-from tests.app.jobs.shop import Shop
-from tests.app.jobs.test_listing import check_a_long_history
 from tests.drivers.redis.conftest import redis_server  # noqa: F401 - a fixture
 from tests.server.http.api.test_jobs import operate
 from tests.server.http.clients import CLIENT
 from tests.servers import memory
+from tests.tasks.shop import Shop
+from tests.tasks.test_listing import check_a_long_history
 
 
 async def beside_an_app(url, **options):

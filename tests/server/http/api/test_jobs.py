@@ -6,11 +6,11 @@ import msgspec
 import pytest
 
 import openmessaging as oms
-from tests.app.jobs.shop import ORDER, Shop
 from tests.endpoint.security.helpers import add_user
 from tests.server.cluster.nodes import Nodes
 from tests.server.http.clients import CLIENT
 from tests.servers import memory, serving
+from tests.tasks.shop import ORDER, Shop
 from tests.waiting import PATIENCE, until
 
 

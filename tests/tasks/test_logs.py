@@ -39,8 +39,12 @@ async def test_a_task_is_not_called_a_listener(app, caplog):
 
 
 async def test_no_dead_letter_is_claimed_before_there_is_one(app, caplog, monkeypatch):
-    async def refuse(*_):
-        raise error(1502, "the store is full")
+    finish = QueueJobStore.finish
+
+    async def refuse(*arguments):
+        if QueueJobStore.finish is refuse:
+            raise error(1502, "the store is full")
+        return await finish(*arguments)
 
     pay = raising(app, oms.Reject)
     app.url = memory()

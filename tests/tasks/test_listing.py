@@ -12,8 +12,8 @@ from openmessaging.tasks.store.emulated import failed
 from openmessaging.tasks.store.emulated.lookup import JobLookup
 from openmessaging.tasks.store.emulated.tail import Tail
 from openmessaging.tasks.store.interface import JobFilter
-from tests.app.jobs.shop import Shop
 from tests.servers import memory
+from tests.tasks.shop import Shop
 from tests.waiting import PATIENCE, until_async
 
 

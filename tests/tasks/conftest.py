@@ -1,0 +1,24 @@
+import pytest
+
+import openmessaging as oms
+from openmessaging.tasks.store.emulated.store import EmulatedJobStore
+from tests.app.conftest import django_project as django_project
+
+
+@pytest.fixture
+def app(each_job_store):
+    return oms.App("memory://never-opened", tasks={"retry": oms.Backoff(10, 1, jitter=0, max_delivery=2)})
+
+
+@pytest.fixture
+def emulated_jobs(monkeypatch):
+    """Use the job store of other systems on our own."""
+    monkeypatch.setattr("openmessaging.tasks.client.open_store", EmulatedJobStore)
+
+
+@pytest.fixture(params=["broker", "emulated"])
+def each_job_store(request):
+    """Run a test with the broker's job store, and again with the emulation."""
+    if request.param == "emulated":
+        request.getfixturevalue("emulated_jobs")
+    return request.param

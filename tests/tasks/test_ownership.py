@@ -1,0 +1,246 @@
+"""A job has one owner, and only an attempt that has started counts."""
+
+import asyncio
+
+import pytest
+
+import openmessaging as oms
+from openmessaging.jobs import current_job
+from openmessaging.model.errors import Code, ErrorKind, error
+from openmessaging.tasks.store.base import QueueJobStore
+from openmessaging.testing import TestApp
+from openmessaging.testing.servers import OmsServer
+from tests.servers import memory
+from tests.waiting import PATIENCE, until_async
+
+ONCE = oms.Backoff(max_delivery=1)
+
+
+class Kitchen:
+    """An app whose task `cook` runs until `ready` is set."""
+
+    def __init__(self, url, **settings):
+        self.app = oms.App(url, **settings)
+        self.ready = asyncio.Event()
+        self.events = []
+
+        @self.app.task(name="cook", retry=ONCE)
+        async def cook(dish):
+            self.events.append(f"start {dish}")
+            try:
+                await self.ready.wait()
+            except asyncio.CancelledError:
+                self.events.append(f"stop {dish}")
+                raise
+
+            if dish == "burnt":
+                raise ValueError("burnt")
+            return dish
+
+        @self.app.task(name="apologize")
+        async def apologize(job_id, error): ...
+
+        self.cook = cook
+        self.apologize = apologize
+
+    async def end_leases(self):
+        """Take the running jobs from the worker without telling it."""
+        await self.app.access_point.resource_manager().seek_group("tasks", "default", "earliest")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("end", ["stop", "kill"])
+async def test_a_running_job_stays_with_its_worker_through_a_restart_of_the_server(tmp_path, end):
+    with OmsServer(tmp_path) as server:
+        first = Kitchen(server.url)
+        second = Kitchen(server.url)
+        async with first.app, second.app:
+            handle = await first.cook.using(unique=True).aenqueue("soup")
+            await until_async(handle.ajob, lambda job: job.state == "running")
+
+            await asyncio.to_thread(getattr(server, end))
+            await asyncio.to_thread(server.start)
+            for kitchen in (first, second):  # A second delivery would come before these jobs.
+                await (await kitchen.apologize.aenqueue("", "")).aresult(PATIENCE)
+            assert (await second.cook.using(unique=True).aenqueue("soup")).id == handle.id
+
+            first.ready.set()
+            second.ready.set()
+            job = await handle.ajob(PATIENCE)
+
+    assert (job.state, job.attempt) == ("done", 1)
+    assert first.events + second.events == ["start soup"]
+
+
+async def test_a_run_is_stopped_before_its_worker_starts_the_same_job_again(each_job_store):
+    kitchen = Kitchen(memory())
+    async with kitchen.app:
+        handle = await kitchen.cook.aenqueue("soup")
+        await until_async(lambda: kitchen.events)
+        await kitchen.end_leases()
+        await until_async(lambda: kitchen.events.count("start soup") == 2)
+
+        kitchen.ready.set()
+        assert await handle.aresult(PATIENCE) == "soup"
+
+    assert kitchen.events == ["start soup", "stop soup", "start soup"]
+
+
+async def test_a_heartbeat_stops_a_run_that_has_lost_its_lease():
+    kitchen = Kitchen(memory())
+
+    @kitchen.app.task
+    async def stir():
+        kitchen.events.append("start")
+        try:
+            await asyncio.sleep(3600)  # The test kit's clock decides.
+        finally:
+            kitchen.events.append(current_job().cancelled)
+
+    async with TestApp(kitchen.app) as test:
+        handle = await stir.aenqueue()
+        await test.settle()
+        await kitchen.app.access_point.resource_manager().purge_queue("tasks")
+        await test.advance(16)
+
+        assert kitchen.events == ["start", True]
+        assert (await handle.ajob()).state == "unknown"
+
+
+@pytest.mark.parametrize("dish", ["soup", "burnt"])
+async def test_the_outcome_of_a_run_that_has_lost_its_lease_is_not_recorded(dish, caplog):
+    kitchen = Kitchen(memory())
+    async with kitchen.app:
+        manager = kitchen.app.access_point.resource_manager()
+        handle = await kitchen.cook.step(dish).on_failure(kitchen.apologize).aenqueue()
+        await until_async(lambda: kitchen.events)
+        await manager.pause_group("tasks", "default")
+        await kitchen.end_leases()
+
+        kitchen.ready.set()
+        await until_async(lambda: "has lost its lease" in caplog.text)
+
+        assert (await handle.ajob()).state == "waiting"
+        assert (await manager.describe_queue("tasks")).messages == 1
+
+
+async def test_a_busy_worker_keeps_no_job_from_an_idle_one(each_job_store):
+    url = memory()
+    busy = Kitchen(url, concurrency=2)
+    idle = Kitchen(url)
+    idle.ready.set()
+    async with busy.app:
+        for _ in range(50):  # Quick jobs must not make it claim ahead.
+            await (await busy.apologize.aenqueue("", "")).aresult(PATIENCE)
+        handles = [await busy.cook.aenqueue(str(number)) for number in range(6)]
+        await until_async(lambda: len(busy.events) == 2)
+
+        group = await busy.app.access_point.resource_manager().describe_group("tasks", "default")
+        assert group.in_flight == 2
+        async with idle.app:
+            assert [await handle.aresult(PATIENCE) for handle in handles[2:]] == ["2", "3", "4", "5"]
+        busy.ready.set()
+
+
+@pytest.mark.parametrize("queue_of_other", ["tasks", "other"])
+async def test_a_healthy_job_gets_its_turn_among_retries(queue_of_other):
+    app = oms.App(memory(), concurrency=1)
+    calls = []
+
+    @app.task(retry=oms.Backoff(0, max_delivery=50))
+    async def failing():
+        calls.append("failing")
+        raise oms.Retry
+
+    @app.task(queue=queue_of_other)
+    async def healthy():
+        calls.append("healthy")
+
+    async with oms.connect(app.url):  # It keeps the store open.
+        async with app.sending():
+            for _ in range(10):
+                await failing.aenqueue()
+            handle = await healthy.aenqueue()
+        async with app:
+            await handle.aresult(PATIENCE)
+
+    assert calls.index("healthy") <= 21
+
+
+async def test_a_worker_with_an_older_signature_spends_no_attempt(each_job_store):
+    url = memory()
+    old = oms.App(url, on_error={Exception: oms.Reject}, tasks={"retry": ONCE, "run_in": "thread"})
+    new = oms.App(url, on_error={Exception: oms.Reject}, tasks={"retry": ONCE, "run_in": "thread"})
+    old.task(name="mail")(lambda to: "old")
+    mail = new.task(name="mail")(lambda to, language="en": (language, current_job().attempt))
+
+    async with oms.connect(url):  # It keeps the store open.
+        async with new.sending():
+            handle = await mail.aenqueue("ann", language="de")
+            await old.run(once=True)
+
+            job = await handle.ajob()
+            assert (job.state, job.attempt) == ("waiting", 0)
+            assert "unexpected keyword argument 'language'" in job.error
+
+        async with new:
+            assert await handle.aresult(PATIENCE) == ("de", 1)
+
+
+@pytest.mark.parametrize("operation", ["heartbeat", "finish"])
+async def test_a_full_disk_costs_no_attempt_and_no_second_run(operation, each_job_store, monkeypatch):
+    kitchen = Kitchen(memory())
+    kitchen.ready.set()
+    real = getattr(QueueJobStore, operation)
+    is_full = True
+
+    async def refuse_while_full(*arguments):
+        if is_full:
+            raise error(Code.STORAGE_SERVICE_ERROR, "the disk is full", kind=ErrorKind.DISK_FULL)
+        return await real(*arguments)
+
+    monkeypatch.setattr(QueueJobStore, operation, refuse_while_full)
+    async with kitchen.app:
+        handle = await kitchen.cook.aenqueue("soup")
+        health = await until_async(kitchen.app.health, lambda health: not health.ready)
+        assert health.live
+        assert "the disk is full" in health.reasons[0]
+
+        is_full = False
+        assert await handle.aresult(PATIENCE) == "soup"
+
+    assert kitchen.events == ["start soup"]
+
+
+async def test_a_failed_job_outlives_its_results():
+    kitchen = Kitchen(memory(), tasks={"keep_results": 60})
+    kitchen.ready.set()
+    async with TestApp(kitchen.app) as test:
+        done = await kitchen.cook.aenqueue("soup")
+        failed = await kitchen.cook.aenqueue("burnt")
+        await test.settle()
+        await kitchen.app.access_point.resource_manager().purge_queue("tasks.default.job-states")
+
+        job = await failed.ajob()
+        assert (await done.ajob()).state == "unknown"
+        assert (job.state, job.task, job.args, job.error) == ("failed", "cook", ("burnt",), "ValueError: burnt")
+        assert "raise ValueError" in job.attempts[-1].traceback
+
+
+@pytest.mark.parametrize(("dish", "state"), [("soup", "done"), ("burnt", "failed")])
+async def test_middleware_can_acknowledge_before_the_call(dish, state, each_job_store):
+    def acknowledge_first(handle):
+        async def call(message, context):
+            await message.ack()
+            return await handle(message, context)
+
+        return call
+
+    kitchen = Kitchen(memory(), middleware=[acknowledge_first])
+    async with kitchen.app:
+        handle = await kitchen.cook.using(retry=oms.Backoff()).aenqueue(dish)
+        await until_async(lambda: kitchen.events)
+        assert (await handle.ajob()).state == "running"
+
+        kitchen.ready.set()
+        assert (await handle.ajob(PATIENCE)).state == state
