@@ -1,119 +1,206 @@
-"""The CPU time of a job that does nothing, beside Celery, Dramatiq, Huey and Taskiq.
+"""The CPU time of a job that does nothing, and the time to its result, beside Huey, Dramatiq and Celery.
 
-`PEERS_PYTHON` names a Python that has this package and `celery[redis] dramatiq[redis] huey taskiq taskiq-redis`.
-Without it, only this package is measured.
+`PEERS_PYTHON` names a Python of the same version that has `huey dramatiq[redis] celery[redis] hiredis`. Without it,
+only this package is measured.
 """
 
-import json
 import os
-import statistics
 import subprocess
-import sys
 import time
-from contextlib import ExitStack, suppress
-from pathlib import Path
+from collections import defaultdict
+from collections.abc import Callable
+from contextlib import ExitStack
+from statistics import median
 
-import psutil
+from measurements.common import MIN_SECONDS, Table, cell, log_row, main, scaled
+from measurements.task_deployment import PYTHON, SLOTS, Contender, Deployment
 
-from measurements.common import MIN_SECONDS, Table, cpu_seconds, folder, log_row, main, scaled
-from openmessaging.testing.servers.redis import Redis
-
-PYTHON = os.environ.get("PEERS_PYTHON", sys.executable)
-APP = "measurements.task_peers"
-WORKERS = {
-    "openmessaging": f"openmessaging run {APP}:app --concurrency 8 --quiet",
-    "celery": f"celery -A {APP}:app worker -c 8 -l WARNING --without-mingle --without-gossip --without-heartbeat",
-    "dramatiq": f"dramatiq {APP}:app -p 1 -t 8 --skip-logging",
-    "huey": f"huey.bin.huey_consumer {APP}.app -w 8 -q -n",
-    "taskiq": f"taskiq worker {APP}:app --workers 1 --max-async-tasks 8 --max-threadpool-threads 8 --log-level WARNING",
-}
-ROWS = (
-    ("openmessaging", "a directory", "process"),
-    ("openmessaging", "Redis", "process"),
-    ("celery", "Redis", "process"),
-    ("openmessaging", "a directory", "thread"),
-    ("openmessaging", "Redis", "thread"),
-    ("dramatiq", "Redis", "thread"),
-    ("huey", "SQLite", "thread"),
-    ("taskiq", "Redis", "thread"),
+HUEY = Contender("huey", "SQLite", "thread")
+CONTENDERS = (
+    Contender("openmessaging", "a directory", "process"),
+    Contender("openmessaging", "`oms serve`", "process"),
+    HUEY,
+    Contender("huey", "Redis", "thread"),
+    Contender("dramatiq", "Redis", "thread"),
+    Contender("celery", "Redis", "process"),
 )
+VARIANTS = (Contender("openmessaging", "a directory", "thread"), Contender("openmessaging", "Redis", "process"))
+"""These are only measured back to back."""
+
 ROUNDS = 3
+WARM_UP = 0.2
+"""The size of a workload's uncounted first round, as a share of a counted one."""
+BACKLOG = 500
+STEADY_RATE = 40
+STEADY_JOBS = 80
+AWAITED_JOBS = 15
+SHORT_WAIT = 0.05
+"""Seconds in which a worker stores its last results, or a resumed process runs its overdue timers."""
+INDEX_WAIT = 1.1
+"""Seconds in which our store indexes new jobs and results, which it does once a second."""
+
+BACK_TO_BACK = "CPU back to back, µs"
+DRAINING = "CPU draining, µs"
+STEADY = f"CPU at {STEADY_RATE} a second, µs"
+LATENCY = "enqueue to result, ms"
+THROUGHPUT = "jobs a second, back to back"
+COLUMNS = (BACK_TO_BACK, DRAINING, STEADY, LATENCY, THROUGHPUT)
+
+Figures = dict[str, float]
+Workload = Callable[[Deployment, float], Figures]
+"""One turn of a suspended deployment, at a scale."""
 
 
-def cpu_of_children() -> float:
-    """The CPU seconds of the sender, the worker with its processes, and Redis."""
-    total = 0.0
-    for each in psutil.Process().children(recursive=True):
-        with suppress(psutil.NoSuchProcess):  # its time has passed to its parent
-            total += cpu_seconds(each.pid)
-    return total
+def back_to_back(deployment: Deployment, scale: float) -> Figures:
+    """Enqueue each job as soon as the one before it is stored."""
+    cpu_before = deployment.cpu_seconds()
+    deployment.resume()
+
+    began = time.monotonic()
+    jobs = deployment.send("send_for", MIN_SECONDS / ROUNDS * scale)
+    deployment.wait_for_jobs()
+    elapsed = time.monotonic() - began
+
+    time.sleep(SHORT_WAIT)
+    cpu = deployment.cpu_seconds() - cpu_before
+    return {BACK_TO_BACK: cpu / jobs * 1e6, THROUGHPUT: jobs / elapsed}
 
 
-def kill(process: subprocess.Popen[bytes]) -> None:
-    """End a process with all that it has started."""
-    with suppress(psutil.NoSuchProcess):
-        for each in [process, *psutil.Process(process.pid).children(recursive=True)]:
-            with suppress(psutil.NoSuchProcess):
-                each.kill()
+def draining(deployment: Deployment, scale: float) -> Figures:
+    """Run a backlog. All of the turn counts, except for building that backlog."""
+    index_wait = INDEX_WAIT * min(scale, 1)
+    cpu_before = deployment.cpu_seconds()
+    deployment.resume()
+    time.sleep(SHORT_WAIT)
+
+    cpu_before_filling = deployment.cpu_seconds()
+    with deployment.occupied():
+        jobs = deployment.send("send", scaled(BACKLOG, scale))
+        time.sleep(index_wait)
+        cpu_of_filling = deployment.cpu_seconds() - cpu_before_filling
+
+    deployment.wait_for_jobs()
+    time.sleep(max(index_wait, SHORT_WAIT))
+    cpu = deployment.cpu_seconds() - cpu_before - cpu_of_filling
+    return {DRAINING: cpu / jobs * 1e6}
 
 
-def row(library: str, store: str, run_in: str, results: bool, jobs: int, seconds: float) -> tuple[float, float]:
-    """The median microseconds of CPU for a job, and jobs a second, of rounds that together take at least some time."""
-    with ExitStack() as stack:
-        here = stack.enter_context(folder())
-        (count := here / "count").touch()
-        url = f"redis://127.0.0.1:{stack.enter_context(Redis()).port}" if store == "Redis" else "./store"
-        settings = json.dumps({"library": library, "url": url, "results": results, "run_in": run_in})
-        environment = {**os.environ, "TASKS_ROW": settings, "PYTHONPATH": str(Path(__file__).parent.parent)}
-        log = stack.enter_context((here / "log").open("w"))
+def steady(deployment: Deployment, scale: float) -> Figures:
+    """Enqueue jobs at a rate that leaves the worker idle between them."""
+    cpu_before = deployment.cpu_seconds()
+    deployment.resume()
 
-        def start(*arguments: str) -> subprocess.Popen[bytes]:
-            streams = {"stdin": subprocess.PIPE, "stdout": log, "stderr": log, "bufsize": 0}
-            process = stack.enter_context(subprocess.Popen([PYTHON, *arguments], cwd=here, env=environment, **streams))
-            stack.callback(kill, process)
-            return process
+    jobs = deployment.send("send_at", STEADY_RATE, scaled(STEADY_JOBS, scale))
+    deployment.wait_for_jobs()
 
-        worker = start("-m", *WORKERS[library].split())
-        while store == "a directory" and not (here / "store").exists() and worker.poll() is None:
-            time.sleep(0.05)  # so that the sender does not own it
-        sender, rounds = start("-c", f"from {APP} import send; send()"), []
-        while len(rounds) <= ROUNDS or sum(jobs / rate for _, rate in rounds[1:]) < seconds:
-            size = jobs if rounds else 300  # the first warms up
-            began, cpu, goal = time.monotonic(), cpu_of_children(), count.stat().st_size + size
-            sender.stdin.write(b"%d\n" % size)
-            while count.stat().st_size < goal:
-                if worker.poll() is not None or sender.poll() is not None or time.monotonic() > began + 60 + size / 20:
-                    raise SystemExit(f"{library} on {store} has failed: {(here / 'log').read_text()[-2000:]}")
-                time.sleep(0.02)
-            rounds.append(((cpu_of_children() - cpu) / size * 1e6, size / (time.monotonic() - began)))
-    return tuple(map(statistics.median, zip(*rounds[1:], strict=True)))
+    time.sleep(SHORT_WAIT)
+    cpu = deployment.cpu_seconds() - cpu_before
+    return {STEADY: cpu / jobs * 1e6}
+
+
+def awaiting(deployment: Deployment, scale: float) -> Figures:
+    """Wait for the result of each job."""
+    deployment.resume()
+    times = deployment.time_results(scaled(AWAITED_JOBS, scale), 1 / STEADY_RATE)
+
+    time.sleep(SHORT_WAIT)
+    return {LATENCY: median(times)}
+
+
+def deploy(contender: Contender, stack: ExitStack) -> Deployment:
+    """Start a contender with all of its worker's children, and suspend it."""
+    deployment = Deployment(contender, stack)
+    with deployment.occupied():
+        deployment.send("send", SLOTS)
+    deployment.wait_for_jobs()
+
+    time.sleep(SHORT_WAIT)
+    deployment.suspend()
+    return deployment
+
+
+def compare(workload: Workload, deployments: dict[Contender, Deployment], scale: float) -> dict[Contender, Figures]:
+    """The medians of a workload's rounds, in each of which every deployment has a turn.
+
+    A deployment is suspended between its turns, so work that it defers is counted in its next one. To wait for that
+    work instead would charge the contenders that poll for being idle.
+    """
+    for deployment in deployments.values():
+        workload(deployment, scale * WARM_UP)
+        deployment.suspend()
+
+    rounds: dict[Contender, list[Figures]] = defaultdict(list)
+    for _ in range(ROUNDS):
+        for contender, deployment in deployments.items():
+            figures = workload(deployment, scale)
+            deployment.suspend()
+            rounds[contender].append(figures)
+            log_row((workload.__name__, *contender, *figures.values()))
+
+    return {contender: medians(turns) for contender, turns in rounds.items()}
+
+
+def medians(turns: list[Figures]) -> Figures:
+    """The median of each figure."""
+    return {column: median(turn[column] for turn in turns) for column in turns[0]}
+
+
+def with_ratio(figure: float | None, baseline: float | None) -> str:
+    """A table's cell with a figure and its ratio to a baseline, as far as they were measured."""
+    if figure is None:
+        return ""
+    if baseline is None:
+        return cell(figure)
+    return f"{cell(figure)} ({figure / baseline:.2f})"
 
 
 def version(library: str) -> str:
-    """The installed version of a peer, after its name."""
+    """The name of a library, and for a peer its installed version."""
+    if library == "openmessaging":
+        return "OpenMessaging"
+
     program = f"from importlib.metadata import version; print(version({library!r}))"
     found = subprocess.check_output([PYTHON, "-c", program], text=True).strip()
-    return "OpenMessaging" if library == "openmessaging" else f"{library.title()} {found}"
+    return f"{library.title()} {found}"
+
+
+def caption(scale: float) -> str:
+    """What was measured, and how the contenders differ."""
+    return (
+        f"One sender enqueues calls of an empty `def` one by one, and one worker runs {SLOTS} at a time. Jobs and "
+        "results are synced: Redis has `appendfsync always`, and SQLite `fsync=True`. All acknowledge after the job "
+        "but Huey, which loses the job of a killed worker. Huey looks for a result every millisecond on SQLite, and "
+        "has `notify_result` on Redis.\n\n"
+        "CPU time is for one job, in the sender, the worker, its children and the broker together. Draining leaves out "
+        f"the enqueueing of its {scaled(BACKLOG, scale):,} jobs. The figures are medians of {ROUNDS} alternating "
+        "rounds, with the ratio to Huey on SQLite in brackets. Each contender is suspended between its turns, so that "
+        "its background work, such as indexing jobs and saving that index, falls into them."
+    )
 
 
 def measure(scale: float) -> list[Table]:
-    jobs, seconds = scaled(1000, scale), MIN_SECONDS * scale
-    chosen = [each for each in ROWS if each[0] == "openmessaging" or "PEERS_PYTHON" in os.environ]
-    names, rows = {library: version(library) for library, *_ in chosen}, []  # a missing peer fails before any run
-    for library, *how in chosen:
-        plain, with_results = (row(library, *how, results, jobs, seconds) for results in (False, True))
-        rows.append((names[library], *how, *plain, *with_results))
-        log_row(rows[-1])
-    caption = (
-        f"One sender enqueues {jobs:,} calls of an empty `def` one by one, while one worker runs 8 at a time. Every "
-        f"send is synced. CPU time is that of sender, worker and Redis together; "
-        f"medians of rounds for at least {seconds:g} s. All "
-        "acknowledge after the job but Huey, which loses the job of a killed worker. A directory does not wait for the "
-        "sync of a plain acknowledgement, and Redis does. With results, only OpenMessaging also stores the start of a "
-        "job and looks for its cancellation."
-    )
-    columns = "library", "on", "a job runs in a", "CPU, µs", "jobs a second", "with results: CPU, µs", "jobs a second"
-    return [Table(caption, columns, rows)]
+    has_peers = "PEERS_PYTHON" in os.environ
+    chosen = [each for each in (*CONTENDERS, *VARIANTS) if has_peers or each.library == "openmessaging"]
+    # A missing peer fails here, before any run.
+    names = {each.library: version(each.library) for each in chosen}
+
+    results: dict[Contender, Figures] = defaultdict(dict)
+    with ExitStack() as stack:
+        everyone = {each: deploy(each, stack) for each in chosen}
+        without_variants = {each: everyone[each] for each in chosen if each not in VARIANTS}
+
+        # The light workloads come first, so that they do not pay for what the heavy ones have deferred.
+        for workload in (steady, awaiting, draining, back_to_back):
+            deployments = everyone if workload is back_to_back else without_variants
+            for contender, figures in compare(workload, deployments, scale).items():
+                results[contender] |= figures
+
+    rows = []
+    for each in chosen:
+        cells = [with_ratio(results[each].get(column), results[HUEY].get(column)) for column in COLUMNS]
+        rows.append((names[each.library], each.store, each.run_in, *cells))
+
+    return [Table(caption(scale), ("library", "on", "a job runs in a", *COLUMNS), rows)]
 
 
 if __name__ == "__main__":
