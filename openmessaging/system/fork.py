@@ -11,7 +11,7 @@ import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Protocol
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet
 
 
 class Described(Protocol):
@@ -23,6 +23,7 @@ class Described(Protocol):
 
 
 _private: WeakSet[Described] = WeakSet()
+_never_freed: WeakKeyDictionary[object, Callable[[object], object]] = WeakKeyDictionary()
 
 
 def at_fork(**hooks: Callable[[], object]) -> None:
@@ -34,6 +35,18 @@ def at_fork(**hooks: Callable[[], object]) -> None:
 def keep_private(thing: Described) -> None:
     """Have an object's descriptor closed in forked children, for the object's lifetime."""
     _private.add(thing)
+
+
+def never_free_in_child(thing: object) -> None:
+    """Keep forked children from finalizing an object or anything that it holds, even when they exit."""
+    import ctypes
+
+    _never_freed[thing] = lambda each: ctypes.pythonapi.Py_IncRef(ctypes.py_object(each))
+
+
+def _leak_in_child() -> None:
+    for thing, leak in _never_freed.items():
+        leak(thing)
 
 
 def private_descriptors() -> set[int]:
@@ -73,3 +86,4 @@ def _close_in_child() -> None:
 
 
 at_fork(after_in_child=_close_in_child)
+at_fork(after_in_child=_leak_in_child)

@@ -39,6 +39,9 @@ SHELLS = {
     "broker/maintenance/gil_yield.py",  # its pauses
     "broker/maintenance/disk_log.py",  # the thread that looks whether the disk is well
     "broker/maintenance/writeback.py",  # the thread that brings to the disk what nobody waits for
+    "broker/jobs/database.py",  # SQLite, which opens its own file
+    "broker/jobs/index.py",  # the lock around it
+    "broker/jobs/service.py",  # the waiting on an event loop
     "broker/store.py",  # puts the parts together
     "broker/replicated.py",  # likewise, for a node of a cluster
     "storage/lock.py",  # processes and their ids

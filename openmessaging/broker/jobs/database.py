@@ -10,11 +10,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
-from functools import partial
 from hashlib import blake2b
 from itertools import chain
 from typing import Any, TypeVar
-from weakref import WeakSet
 from zlib import crc32
 
 import msgspec
@@ -22,7 +20,7 @@ import msgspec
 from openmessaging.broker.jobs.states import IndexedJob, Status
 from openmessaging.model.jobs.records import subject_of
 from openmessaging.model.jobs.types import JobState
-from openmessaging.system.fork import at_fork
+from openmessaging.system.fork import never_free_in_child
 
 T = TypeVar("T")
 LARGEST = (1 << 63) - 1
@@ -84,7 +82,6 @@ class Database:
     """
 
     def __init__(self, directory: str | None) -> None:
-        import ctypes
         import sqlite3
 
         self.changes = 0
@@ -99,10 +96,7 @@ class Database:
         except (OSError, sqlite3.Error) as failure:
             raise DatabaseError(failure) from failure
 
-        self.leak = partial(ctypes.pythonapi.Py_IncRef, ctypes.py_object(self._connection))
-        """Keeps the connection from being closed by the garbage collector, even at exit."""
-        _databases.add(self)
-
+        never_free_in_child(self)  # Closing the connection there would change its parent's files.
         try:
             self._connection.executescript(_SCHEMA)
             self._last_number: int = self._value("SELECT max(number) FROM jobs") or 0
@@ -268,13 +262,3 @@ def _subject(owner: int, partition_id: int, subject: str) -> int:
 
 def _json(value: object) -> str:
     return _encode(value).decode()
-
-
-def _leak_connections() -> None:
-    """Keep a forked child from ever closing its parent's connections, which would change the files."""
-    for database in _databases:
-        database.leak()
-
-
-_databases: WeakSet[Database] = WeakSet()
-at_fork(after_in_child=_leak_connections)
