@@ -9,13 +9,14 @@ from typing import Any
 import openmessaging as oms
 from measurements.common import Table, cpu_seconds, main, resident_mb, run, scaled
 from openmessaging.model.batch import encode, encode_shared
-from openmessaging.model.jobs.call import JOB_ID, TASK, job_id_of, new_id
+from openmessaging.model.jobs.call import JOB_ID, TASK, job_id_of
 from openmessaging.model.jobs.operations import FinishedJob, JobConditions
 from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
 from openmessaging.model.jobs.types import TAGGED, EncodedValue, JobClaim, JobHeartbeat, JobOutcome, JobState
 from openmessaging.model.message import Record, partition_of_key
 from openmessaging.model.spi import GroupConfig, OutgoingBatch, SubscriptionSpec
 from openmessaging.runtime.positions import messages_of
+from openmessaging.tasks.request import new_id
 from openmessaging.testing.servers.oms import OmsServer
 
 QUEUE = "default://tasks"

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import hashlib
+import os
 from collections.abc import Container, Mapping
 from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.model.jobs.call import Steps, TaskCall, TaskStep, new_id
+from openmessaging.model.jobs.call import Steps, TaskCall, TaskStep, id_prefix
 from openmessaging.tasks.arguments.parameters import Parameters
 from openmessaging.tasks.definition import TaskDefinition, TaskRegistry, task_name
 from openmessaging.tasks.options import Options, SendOptions, checked
@@ -23,6 +24,11 @@ class EnqueueRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     """The ids that the user has chosen, which may be in use."""
     unique: str = ""
     """The digest of a single job's unique key."""
+
+
+def new_id(queue: str) -> str:
+    """A random id of 32 hex digits, which begins with `id_prefix`."""
+    return id_prefix(queue) + os.urandom(12).hex()
 
 
 def task_step(task: str, arguments: TaskCall, options: Options, chosen: Container[str]) -> TaskStep:
@@ -40,14 +46,23 @@ def task_step(task: str, arguments: TaskCall, options: Options, chosen: Containe
     return TaskStep(task, options.job_id or new_id(queue), queue, call, options.delay or 0.0, options.priority)
 
 
-def unique_digest(task: TaskDefinition, unique: bool | str, call: TaskCall) -> str:
+def unique_digest(task: str, parameters: Parameters, unique: bool | str, call: TaskCall) -> str:
     """Return the digest of a job's unique key, or an empty text if it has none."""
     if not unique:
         return ""
 
-    key = task.parameters.by_name(call) if unique is True else unique
-    document = msgspec.json.decode(msgspec.json.encode([task.name, key]))
+    key = parameters.by_name(call) if unique is True else unique
+    document = msgspec.json.decode(msgspec.json.encode([task, key]))
     return hashlib.sha256(msgspec.json.encode(document, order="sorted")).hexdigest()[:32]
+
+
+def single_request(
+    task: str, parameters: Parameters, arguments: TaskCall, options: Options, chosen: Container[str]
+) -> EnqueueRequest:
+    """Return the request for one job. `chosen` is as for `task_step`."""
+    step = task_step(task, arguments, options, chosen)
+    chosen_ids = frozenset([step.id] if options.job_id else [])
+    return EnqueueRequest([step], chosen_ids, unique_digest(task, parameters, options.unique, arguments))
 
 
 def request_by_name(tasks: TaskRegistry, name: str, call: TaskCall, given: Mapping[str, Any]) -> EnqueueRequest:
@@ -56,9 +71,7 @@ def request_by_name(tasks: TaskRegistry, name: str, call: TaskCall, given: Mappi
     tasks.add(task)
 
     options = replace(task.options, **checked("using", given, SendOptions.__annotations__))
-    step = task_step(name, call, options, given)
-    chosen_ids = frozenset([step.id] if options.job_id else [])
-    return EnqueueRequest([step], chosen_ids, unique_digest(task, options.unique, call))
+    return single_request(name, task.parameters, call, options, given)
 
 
 def _elsewhere(*args: Any, **kwargs: Any) -> object:

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from openmessaging.model.arguments.conversion import shown
 from openmessaging.model.arguments.other_words import explains_attributes
 from openmessaging.model.errors import bad_argument
-from openmessaging.model.jobs.call import GroupStep, Steps, TaskCall, TaskStep, new_id
+from openmessaging.model.jobs.call import GroupStep, Steps, TaskCall, TaskStep
 from openmessaging.tasks.handle import JobHandle, new_handle
-from openmessaging.tasks.request import EnqueueRequest, task_step, unique_digest
+from openmessaging.tasks.request import EnqueueRequest, new_id, task_step, unique_digest
 from openmessaging.tasks.restriction import forbidden_step
 from openmessaging.tasks.submission import Submission
 from openmessaging.tasks.workflow import jobs_in
@@ -102,25 +102,16 @@ class Step(Generic[R_co]):
             raise bad_argument("an empty group has no task, and so no app", next_step="Add a step with then()")
 
         first = calls[0].task
-        tasks = first._tasks
         options = [call.task._options for call in calls]
         queue = options[0].queue[0]
 
         steps = self._steps(queue)
-        if reason := forbidden_step(tasks, steps, queue):
-            next_step = "Keep the steps in one queue, or let a task enqueue the job in the other"
-            raise bad_argument(reason, next_step=next_step, field="queue")
-
-        chosen_ids = [each.job_id for each in options if each.job_id]
-        if len(set(chosen_ids)) < len(chosen_ids):
-            raise bad_argument("two steps have the same job_id", next_step="Give each its own", field="job_id")
-
         *earlier, last = jobs_in(steps)
         if len(calls) > 1 or earlier:
-            for call in calls:
-                _check_as_step(call.task, first, may_be_unique=call is calls[0] and not earlier)
+            _check_steps(calls, steps, is_one_job=not earlier)
 
-        unique = unique_digest(tasks.by_name[first.name], options[0].unique, calls[0].arguments)
+        unique = unique_digest(first.name, first._parameters, options[0].unique, calls[0].arguments)
+        chosen_ids = [each.job_id for each in options if each.job_id]
         request = EnqueueRequest(steps, frozenset(chosen_ids), unique)
 
         typed = self._typed() if options[0].keep_results else None
@@ -179,6 +170,21 @@ def _parts_of(
         raise TypeError(f"{shown(given)} cannot follow. Give a task and its further arguments, or task.step(…) alone")
     arguments = given._parameters.write(args, kwargs, ahead)
     return (Invocation(given, arguments, takes_result=True),)
+
+
+def _check_steps(calls: list[Invocation], steps: Steps, *, is_one_job: bool) -> None:
+    """Raise OMSRuntimeException 1418 for calls that cannot be enqueued together."""
+    first = calls[0].task
+    if reason := forbidden_step(first._tasks, steps, first._options.queue[0]):
+        next_step = "Keep the steps in one queue, or let a task enqueue the job in the other"
+        raise bad_argument(reason, next_step=next_step, field="queue")
+
+    chosen_ids = [job_id for call in calls if (job_id := call.task._options.job_id)]
+    if len(set(chosen_ids)) < len(chosen_ids):
+        raise bad_argument("two steps have the same job_id", next_step="Give each its own", field="job_id")
+
+    for call in calls:
+        _check_as_step(call.task, first, may_be_unique=call is calls[0] and is_one_job)
 
 
 def _check_as_step(task: Task[..., Any], first: Task[..., Any], *, may_be_unique: bool) -> None:

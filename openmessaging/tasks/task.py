@@ -18,7 +18,9 @@ from openmessaging.tasks.handle import JobHandle, new_handle
 from openmessaging.tasks.job import Job
 from openmessaging.tasks.options import Options, SendOptions, checked
 from openmessaging.tasks.owner import TaskOwner
+from openmessaging.tasks.request import single_request
 from openmessaging.tasks.steps import Invocation, Step, new_step
+from openmessaging.tasks.submission import Submission
 
 P = ParamSpec("P")
 R_co = TypeVar("R_co", covariant=True)
@@ -59,7 +61,7 @@ class Task(Generic[P, R_co]):
         Raises TypeError for arguments that do not fit the function, or would not arrive as they are;
         OMSDestinationException 1406 for a `job_id` in use; otherwise as `App.send_sync`.
         """
-        return self.step(*args, **kwargs).enqueue()
+        return self._submission(args, kwargs).send()
 
     @overload
     async def aenqueue(self: Task[P, Coroutine[Any, Any, T]], /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[T]: ...
@@ -67,7 +69,7 @@ class Task(Generic[P, R_co]):
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R_co]: ...
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[Any]:
         """`enqueue` for asyncio."""
-        return await self.step(*args, **kwargs).aenqueue()
+        return await self._submission(args, kwargs).asend()
 
     @overload
     def step(self: Task[P, Coroutine[Any, Any, T]], /, *args: P.args, **kwargs: P.kwargs) -> Step[T]: ...
@@ -106,6 +108,16 @@ class Task(Generic[P, R_co]):
         handle = new_handle(self._owner, str(job_id) if isinstance(job_id, UUID) else job_id, None, typed)
         handle._owns = self._owns
         return handle
+
+    def _submission(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Submission[Any]:
+        """Check and encode the arguments of a new job, and give it its id."""
+        arguments = self._parameters.write(args, kwargs)
+        options = self._options
+        request = single_request(self.name, self._parameters, arguments, options, self._using)
+
+        [job] = request.steps
+        typed = self._parameters.result if options.keep_results else None
+        return Submission(self._owner, request, new_handle(self._owner, job.id, job.queue, typed), [options])
 
     def _owns(self, job: Job[Any]) -> bool:
         if job.task is not None or job.queue is None:

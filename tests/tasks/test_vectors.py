@@ -14,10 +14,11 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.jobs import current_job, group
-from openmessaging.model.jobs.call import GroupStep, JoinStep, TaskCall, TaskStep, new_id
+from openmessaging.model.jobs.call import GroupStep, JoinStep, TaskCall, TaskStep
 from openmessaging.model.jobs.records import RecordedState, Report, current_state, report_of
 from openmessaging.model.message import partition_of_key
 from openmessaging.tasks.arguments import values
+from openmessaging.tasks.request import new_id
 from openmessaging.tasks.store.changes import GroupPlan, StepOutcome
 from openmessaging.testing import TestApp
 from tests.model.vectors import SPEC, load
@@ -121,6 +122,8 @@ async def test_unique_keys(app, vector):
 
 
 async def test_steps_and_notes(each_job_store, app):
+    app.queue(NOTES, 16, compact=True)
+
     @app.task(name="double")
     async def double(n):
         return 2 * n
@@ -155,6 +158,8 @@ async def test_steps_and_notes(each_job_store, app):
 
 
 async def test_records(app):
+    app.queue(STATES, 16)
+
     @app.task(name="t")
     async def task(n):
         if current_job().attempt == 1:

@@ -65,6 +65,7 @@ class Attempts:
         queues = JobQueues(self._engine, queue, group)
 
         statuses = []
+        records = []
         used_tokens = set()
         for job in finished:
             _check_outcome(job)
@@ -76,11 +77,14 @@ class Attempts:
 
             used_tokens.add(token)
             statuses.append(ClaimStatus.HELD)
-            self._store_outcome(draft, queues, job)
+            self._add_consequences(draft, queues, job)
+            if job.claim.keep is not None:
+                records.append(outcome_record(job.claim, job.outcome))
             if lease is not None:
                 self._end_delivery(draft, lease, job)
 
         if used_tokens:
+            queues.add_records(draft, records)
             stage_with_headroom(self._runner, draft.entry())
         return statuses
 
@@ -109,16 +113,12 @@ class Attempts:
     def _running_entry(self, queues: JobQueues, heartbeats: list[JobHeartbeat], now_ms: int) -> Entry:
         config = queues.group.config if queues.group else GroupConfig()
         draft = Draft(self._engine, self._engine.limits, now_ms)
-        for heartbeat in heartbeats:
-            queues.add_record(draft, heartbeat_record(heartbeat, config.invisible_time))
+        queues.add_records(draft, [heartbeat_record(each, config.invisible_time) for each in heartbeats])
         return draft.entry()
 
-    def _store_outcome(self, draft: Draft, queues: JobQueues, job: FinishedJob) -> None:
+    def _add_consequences(self, draft: Draft, queues: JobQueues, job: FinishedJob) -> None:
         for batch in job.batches:
             draft.send(batch)
-
-        if job.claim.keep is not None:
-            queues.add_record(draft, outcome_record(job.claim, job.outcome))
 
         # The next worker of a job that was moved looks for its cancellation here.
         has_ended = job.outcome.state in ENDED and not job.outcome.moved_to
@@ -132,6 +132,7 @@ class Attempts:
         if outcome.state not in ENDED:
             due_ms = draft.now_ms + int(outcome.delay * 1000) if outcome.delay else 0
             draft.operations.append(Retry(lease.id, offsets, due_ms, counted=outcome.state is JobState.RETRYING))
+            self._runner.alarm.on_soon()  # Maintenance may be asleep until after that time.
             return
 
         if outcome.state is JobState.FAILED and outcome.exception:

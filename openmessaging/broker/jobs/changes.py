@@ -70,7 +70,7 @@ def revoke(runner: Runner, job_id: str, index: GroupIndex) -> bool:
     draft = _draft(runner, index)
     keep = index.queues.require_states().config.get("retention_age") or 0.0
     index.queues.set_cancelled(draft, job_id, True)
-    index.queues.add_record(draft, new_record(job_id, Report(JobState.CANCELLED, keep, attempt, task=job.task)))
+    index.queues.add_records(draft, [new_record(job_id, Report(JobState.CANCELLED, keep, attempt, task=job.task))])
     stage_with_headroom(runner, draft.entry())
     return True
 
@@ -115,7 +115,7 @@ def delete(runner: Runner, job_id: str, index: GroupIndex) -> None:
     if job.recorded:
         attempts.append((job.recorded.redrives, job.recorded.attempt))
     redrives, attempt = max(attempts)
-    index.queues.add_record(draft, new_record(job_id, Report(JobState.FAILED, NO_TIME, attempt, redrives)))
+    index.queues.add_records(draft, [new_record(job_id, Report(JobState.FAILED, NO_TIME, attempt, redrives))])
     stage_with_headroom(runner, draft.entry())
 
 
@@ -135,7 +135,8 @@ def _free_id(draft: Draft, index: GroupIndex, job_id: str) -> None:
     if found := index.find(job_id):
         job, status = found
         is_known = status.state is not JobState.UNKNOWN
-        if is_known or status.anchor == job.record:
+        is_on_record = status.anchor == job.record and not index.queues.is_past_retention(status.anchor, index.now_ms)
+        if is_known or is_on_record:
             text = f"there is a job {job_id}, which is {status.state if is_known else 'over, but still on record'}"
             step = "Choose another id. To send a job only while no such job waits or runs, use unique="
             raise error(Code.DESTINATION_ALREADY_EXISTS, text, next_step=step, field="job_id")

@@ -13,7 +13,7 @@ from openmessaging.broker.queue import Partition, Queue
 from openmessaging.broker.state import State
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.model import dead_letter
-from openmessaging.model.batch import KEYED, encode_one, encode_shared
+from openmessaging.model.batch import KEYED, encode, encode_shared
 from openmessaging.model.errors import Code, error
 from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES, subject_of
 from openmessaging.model.keys import partition_of_key
@@ -25,6 +25,9 @@ DEFAULT_GROUP = "default"
 REDRIVE_GROUP = "redrive"
 """The group of a dead-letter queue. A letter that it has settled was sent back or deleted."""
 _UNDELIVERED = Unsettled(0)
+_SMALL_BYTES = 1_000
+_BATCH_RECORDS = 32
+"""Small records share a batch. It stays short, because a lookup decodes all of it."""
 _NO_HEADERS = encode_shared({})
 
 
@@ -84,6 +87,11 @@ class JobQueues:
         partition = self._partitions.get(pointer.partition_id)
         return partition is not None and pointer.offset >= partition.start
 
+    def is_past_retention(self, record: Pointer, now_ms: int) -> bool:
+        """Whether a record only waits to be trimmed, and no longer counts."""
+        age = self.states.config.get("retention_age") if self.states else None
+        return bool(age and record.stored_ms + age * 1000 < now_ms)
+
     def unsettled(self, partition_id: int, offset: int) -> Unsettled | None:
         """See `Facts`."""
         partition = self._partitions.get(partition_id)
@@ -125,34 +133,53 @@ class JobQueues:
 
     # ---- writing -----------------------------------------------------------------------------------------------------
 
-    def add_record(self, draft: Draft, record: Record) -> None:
-        """Add a record of a job to an entry. Raises 1404 as `require_states`, and 1413 if it is too large."""
-        if len(record.data) > MAX_BODY_BYTES:
-            raise body_too_large(len(record.data), MAX_BODY_BYTES)
-        _add(draft, self.require_states(), record.message_key or "", record)
+    def add_records(self, draft: Draft, records: list[Record]) -> None:
+        """Add records of jobs to an entry. Raises 1404 as `require_states`, and 1413 if one is too large."""
+        batches: dict[Partition, list[Record]] = {}
+        for record in records:
+            if len(record.data) > MAX_BODY_BYTES:
+                raise body_too_large(len(record.data), MAX_BODY_BYTES)
+
+            partition = partition_for(self.require_states(), record.message_key or "")
+            batch = batches.setdefault(partition, [])
+            batch.append(record)
+            if len(record.data) > _SMALL_BYTES or len(batch) == _BATCH_RECORDS:
+                _add(draft, partition, batches.pop(partition))
+
+        for partition, batch in batches.items():
+            _add(draft, partition, batch)
 
     def set_cancelled(self, draft: Draft, job_id: str, is_cancelled: bool) -> None:
         """Write or delete a job's row in the cancellations. Raises OMSDestinationException 1404."""
         if self.cancellations is None:
             text = f"there is no queue {self.stem}{CANCELLATIONS}"
             raise error(Code.DESTINATION_NOT_FOUND, text, next_step="Restart a worker, which creates it")
-        _add(draft, self.cancellations, job_id, Record(b"1" if is_cancelled else b"", job_id))
+        _add(draft, partition_for(self.cancellations, job_id), [Record(b"1" if is_cancelled else b"", job_id)])
 
     def delete_note(self, draft: Draft, key: str) -> None:
         """Add the deletion of a note to an entry."""
         if self.notes:
-            _add(draft, self.notes, subject_of(key), Record(b"", key))
+            _add(draft, partition_for(self.notes, subject_of(key)), [Record(b"", key)])
 
 
 def partition_for(queue: Queue, key: str) -> Partition:
     """The partition of a job's id, or of the subject of notes."""
+    if queue.count == 1:
+        return queue.partitions[0]
     return queue.partitions[partition_of_key(key, queue.count)]
 
 
-def _add(draft: Draft, queue: Queue, key: str, record: Record) -> None:
-    partition = partition_for(queue, key)
+def _add(draft: Draft, partition: Partition, records: list[Record]) -> None:
     # The partition and the offset stand for a producer and its sequence number, which makes the message's id unique.
-    draft.put(partition.id, encode_one(record, KEYED, _NO_HEADERS, draft.now_ms, partition.id, draft.end(partition)))
+    batch = encode(
+        records,
+        shared=_NO_HEADERS,
+        born_ms=draft.now_ms,
+        producer_id=partition.id,
+        first_sequence=draft.end(partition),
+        attributes=KEYED,
+    )
+    draft.put(partition.id, batch)
 
 
 def groups_with_results(state: State) -> list[tuple[str, str]]:

@@ -90,7 +90,7 @@ class _Records(Source):
         if not 0 <= report.lasts < _LARGEST:
             report = replace(report, lasts=_LARGEST if report.lasts > 0 else 0)
 
-        if job.record and (job.record.partition_id != self._partition.id or not self._queues.exists(job.record)):
+        if job.record and not self._still_counts(job.record, stored_ms):
             job.recorded = None
         job.recorded = apply_report(job.recorded, report, offset, stored_ms)
         if job.recorded.offset != offset:
@@ -105,6 +105,12 @@ class _Records(Source):
         job.claimed = None
         if report.offset is not None and report.state not in ENDED:
             job.claimed = (_bounded(report.partition), _bounded(report.offset))
+
+    def _still_counts(self, record: Pointer, now_ms: int) -> bool:
+        """False if a record may be that of an earlier job with the same id."""
+        if record.partition_id != self._partition.id or record.offset < self._partition.start:
+            return False
+        return not self._queues.is_past_retention(record, now_ms)
 
 
 class _Cancellations(Source):

@@ -85,6 +85,8 @@ def decide_status(job: IndexedJob, facts: Facts, now_ms: int) -> Status | None:
         recorded = None
 
     cancellation = job.cancellation if job.cancellation and facts.exists(job.cancellation) else None
+    if recorded and recorded.cancelling and recorded.has_lapsed(now_ms):
+        cancellation = cancellation or record
     if queued := _queued_message(job, facts, now_ms):
         return _status_in_queue(job, recorded, *queued, cancellation)
 
@@ -146,9 +148,6 @@ def _status_in_queue(
     """The state of a job whose message is not settled."""
     if recorded and (recorded.redrives < message.redrives or not recorded.attempt):
         recorded = None  # Its attempts have begun anew since.
-
-    if recorded and recorded.cancelling:
-        cancellation = cancellation or job.record
 
     if recorded and recorded.state is JobState.RUNNING:
         if unsettled.is_leased and unsettled.deliveries == recorded.attempt:

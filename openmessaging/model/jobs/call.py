@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import zlib
 from enum import StrEnum
 
@@ -158,11 +157,6 @@ def stored_ms(message: Message) -> int:
     """When a message was stored."""
     found: int = message.get_header("storeTimestamp") or message.get_header("bornTimestamp") or 0
     return found
-
-
-def new_id(queue: str) -> str:
-    """A random id of 32 hex digits, which begins with `id_prefix`."""
-    return id_prefix(queue) + os.urandom(12).hex()
 
 
 def id_prefix(queue: str) -> str:

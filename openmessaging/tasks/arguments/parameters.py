@@ -156,6 +156,9 @@ class Parameters:
             data = values.write(value)
         except TypeError as cause:
             raise TypeError(f"{self._place(name)}: {cause}. Convert it, or send its id") from None
+        if type(value) in self._plain_types[name]:
+            return Raw(data), []
+
         try:
             arrived = self._read(name, data)
         except ValueError as cause:
@@ -169,6 +172,8 @@ class Parameters:
     def _read(self, name: str, data: bytes | Raw) -> Any:
         try:
             value = values.read(data)
+            if type(value) in self._plain_types[name]:
+                return value
             if value is None and self._signature.parameters[name].default is None:
                 return None
             return self._converters[name](value)
@@ -181,6 +186,14 @@ class Parameters:
     @cached_property
     def _converters(self) -> dict[str, Convert]:
         return {name: converter(annotation) for name, annotation in self._annotations.items()}
+
+    @cached_property
+    def _plain_types(self) -> dict[str, set[type]]:
+        """For each parameter, the types whose values need no conversion and cannot be secrets."""
+        return {
+            name: {kind for kind in values.PLAIN if annotation is kind or annotation is Any}
+            for name, annotation in self._annotations.items()
+        }
 
     @cached_property
     def _secret_names(self) -> set[str]:

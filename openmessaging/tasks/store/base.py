@@ -24,7 +24,7 @@ from openmessaging.model.jobs.call import (
 )
 from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES, Report, new_record, subject_of, waiting_key
 from openmessaging.model.jobs.types import TAGGED, ClaimStatus, JobClaim, JobHeartbeat, JobOutcome, JobState
-from openmessaging.model.message import Message, Record, partition_of_key
+from openmessaging.model.message import Message, Record, body_too_large, partition_of_key
 from openmessaging.model.spi import Capability, Driver, SubscriptionSpec
 from openmessaging.runtime.listener import Reject
 from openmessaging.tasks.store.changes import Changes, EndedJob, NewJob
@@ -96,6 +96,9 @@ class QueueJobStore(ABC):
 
     def _unchecked_queues(self, queue: JobQueue, changes: Changes) -> list[JobQueue]:
         """Return the queues whose notes must be looked up before `_messages` is called."""
+        if not (changes.pending or changes.group_entries or changes.locks or changes.freed):
+            return []
+
         names = {job.queue for job in changes.pending}
         names.update(entry.queue for entry in changes.group_entries)
         names.update(name for name, _ in changes.locks + changes.freed)
@@ -145,12 +148,19 @@ class QueueJobStore(ABC):
         if job.id is not None:
             properties[JOB_ID] = job.id
 
-        message = self._producer.create_message(job.queue, _encode(job.call), properties=properties)
+        body = _encode(job.call)
+        self._check_size(body)
+
+        message = Message(Record(body, None, properties), job.queue)
         if job.delay_ms is not None:
             message.set_header("delayTime", job.delay_ms)
         if job.priority is not None:
             message.set_header("priority", job.priority)
         return message
+
+    def _check_size(self, body: bytes) -> None:
+        if len(body) > self._producer._max_body:
+            raise body_too_large(len(body), self._producer._max_body)
 
     def _note(self, queue: JobQueue, key: str, body: bytes, task: str | None = None) -> Message:
         """Return the message that writes a note, or deletes it if the body is empty."""

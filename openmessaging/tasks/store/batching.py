@@ -23,21 +23,25 @@ class Batcher(Generic[T, R]):
     `call` returns a result for each item. If it raises an error that is no outage, it must have changed nothing.
     """
 
-    def __init__(self, call: Callable[[list[T]], Awaitable[list[R]]]) -> None:
+    def __init__(self, call: Callable[[list[T]], Awaitable[list[R]]], pause: float) -> None:
         self._call = call
+        self._pause = pause
         self._queued: deque[tuple[T, int, asyncio.Future[R]]] = deque()
         self._is_busy = False
+        self._had_company = False
+        """Whether the last call had several items, so that the next may well have too."""
         self._sender: asyncio.Task[None] | None = None
 
     async def submit(self, item: T, size: int, *, gather: bool = False) -> R:
         """Return the result for an item of about `size` bytes.
 
-        A lone item is sent by its own caller. With `gather`, it waits for the others of this event-loop iteration.
+        A lone item is sent by its own caller. With `gather`, it waits for others: for `pause` seconds, and at least
+        until the next iteration of the event loop.
         """
-        if self._is_busy or gather:
+        if self._is_busy or gather or self._had_company:
             future: asyncio.Future[R] = asyncio.get_running_loop().create_future()
             self._queued.append((item, size, future))
-            self._send_queued()
+            self._send_queued(self._pause)
             return await future
 
         self._is_busy = True
@@ -45,18 +49,22 @@ class Batcher(Generic[T, R]):
             [result] = await self._call([item])
         finally:
             self._is_busy = False
-            self._send_queued()
+            self._send_queued(0.0)
         return result
 
-    def _send_queued(self) -> None:
+    def _send_queued(self, pause: float) -> None:
         if self._queued and not self._is_busy:
             self._is_busy = True
-            self._sender = asyncio.create_task(self._send_all())
+            self._sender = asyncio.create_task(self._send_all(pause))
 
-    async def _send_all(self) -> None:
+    async def _send_all(self, pause: float) -> None:
         try:
+            if pause:
+                await asyncio.sleep(pause)
             while self._queued:
-                await self._send(self._next_batch())
+                batch = self._next_batch()
+                self._had_company = len(batch) > 1
+                await self._send(batch)
         finally:
             self._is_busy = False
 

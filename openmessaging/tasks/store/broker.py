@@ -25,7 +25,7 @@ from openmessaging.model.jobs.types import (
     JobRow,
     JobState,
 )
-from openmessaging.model.message import Message, body_too_large, partition_of_key
+from openmessaging.model.message import Message, partition_of_key
 from openmessaging.model.spi import Driver
 from openmessaging.runtime.direct import call_direct, send_direct
 from openmessaging.runtime.positions import messages_of
@@ -35,7 +35,7 @@ from openmessaging.tasks.store.batching import Batcher
 from openmessaging.tasks.store.changes import Changes, CompletedGroup
 from openmessaging.tasks.store.groups import GroupReader
 from openmessaging.tasks.store.interface import JobFilter, JobQueue, JobStore
-from openmessaging.tasks.store.queues import stem_of
+from openmessaging.tasks.store.queues import has_job_store, stem_of
 
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
@@ -46,12 +46,14 @@ F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 _ASK_AGAIN = 10.0
 """Seconds after which a broker that lacked the operations is asked again. It may have been upgraded meanwhile."""
+_GATHER_OUTCOMES = 0.004
+"""Seconds for which the outcomes of jobs that were claimed together wait for one another, to share a sync."""
 _REMEMBERED_GROUPS = 256
 
 
 def open_store(access_point: AccessPoint, driver: Driver, producer: Producer) -> JobStore:
     """Return the job store for a driver."""
-    if access_point.is_own and hasattr(driver, "finish_jobs"):
+    if has_job_store(access_point, driver):
         return BrokerJobStore(access_point, driver, producer)
     return _emulated_store(access_point, driver, producer)
 
@@ -91,8 +93,9 @@ class BrokerJobStore(QueueJobStore):
         self._broker = cast(JobOperations, driver)
         self._emulate_until = 0.0
 
-        self._heartbeats = cache(partial(self._batcher, self._broker.heartbeat_jobs))
-        self._outcomes = cache(partial(self._batcher, self._broker.finish_jobs))
+        self._heartbeats = cache(partial(self._batcher, self._broker.heartbeat_jobs, 0.0))
+        pause = 0.0 if access_point._is_test_kit else _GATHER_OUTCOMES  # Its clock stands still.
+        self._outcomes = cache(partial(self._batcher, self._broker.finish_jobs, pause))
         self._groups = cache(lambda queue: GroupReader(partial(self._read_note, queue)))
         self._group_entries: dict[tuple[JobQueue, str], dict[str, int]] = {}
         self._reading_entries = asyncio.Lock()
@@ -147,10 +150,9 @@ class BrokerJobStore(QueueJobStore):
     async def _finish(
         self, queue: JobQueue, message: ReceivedMessage, claim: JobClaim, outcome: JobOutcome, following: list[Message]
     ) -> ClaimStatus:
-        size = len(outcome.result.data)
-        if size > self._producer._max_body:
-            raise body_too_large(size, self._producer._max_body)
+        self._check_size(outcome.result.data)
 
+        size = len(outcome.result.data)
         finished = FinishedJob(claim, outcome)
         if outcome.state is JobState.FAILED:
             finished = replace(finished, reason=(outcome.error or "") + dead_letter_traceback(message, outcome))
@@ -175,7 +177,7 @@ class BrokerJobStore(QueueJobStore):
         return status
 
     def _batcher(
-        self, operation: Callable[..., Awaitable[list[ClaimStatus]]], queue: JobQueue
+        self, operation: Callable[..., Awaitable[list[ClaimStatus]]], pause: float, queue: JobQueue
     ) -> Batcher[Any, ClaimStatus]:
         async def call(items: list[Any]) -> list[ClaimStatus]:
             try:
@@ -187,7 +189,7 @@ class BrokerJobStore(QueueJobStore):
             await self.prepare(queue, update=True)  # Someone may have deleted the queue of states.
             return await operation(queue.name, queue.group, items)
 
-        return Batcher(call)
+        return Batcher(call, pause)
 
     @_emulated_on_old_brokers
     async def completed_group(self, queue: JobQueue, key: str) -> CompletedGroup | None:
@@ -303,5 +305,5 @@ class BrokerJobStore(QueueJobStore):
 
 
 def _came_with_others(message: ReceivedMessage) -> bool:
-    """Whether a job was claimed together with others that have not ended. They are likely to start and end together."""
+    """Whether a job was claimed together with others that have not ended, and may well end with it."""
     return len(message.lease.pending) > 1

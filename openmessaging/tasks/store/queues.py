@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("openmessaging.app")
 
 PARTITIONS = 16
-"""Partitions of the states and the notes on our own broker. A client without an index reads only one for a lookup."""
+"""Partitions of the states and the notes that a client of `oms:http` creates. It reads only one for a lookup."""
 CANCELLATION_AGE = 30 * 86_400.0
 """Seconds that a request to cancel lasts without tables, unless its job is delayed for longer."""
 NEEDED = frozenset((Capability.ADMIN, Capability.BROWSE, Capability.KEEP))
@@ -46,6 +46,11 @@ def retention_for(keep_results: float | None, retry: Backoff, lease: float) -> f
 
     longest_pause = retry.maximum * (1 + retry.jitter)
     return max(keep_results, longest_pause + 2 * lease)
+
+
+def has_job_store(access_point: AccessPoint, driver: Driver) -> bool:
+    """Whether a driver offers the `JobOperations` of our own broker."""
+    return access_point.is_own and hasattr(driver, "finish_jobs")
 
 
 def require_support(access_point: AccessPoint) -> None:
@@ -74,7 +79,7 @@ def obstacle_to_tasks(access_point: AccessPoint) -> OMSUnsupportException | None
 def needed_queues(access_point: AccessPoint, driver: Driver, queue: JobQueue) -> dict[str, tuple[int, dict[str, Any]]]:
     """Return the partitions and settings of a group's queues, by full name."""
     stem = stem_of(queue)
-    partitions = PARTITIONS if access_point.is_own else 1
+    partitions = PARTITIONS if access_point.is_own and not has_job_store(access_point, driver) else 1
 
     cancellations = _kept_for(CANCELLATION_AGE)
     if Capability.TABLE in access_point.capabilities:

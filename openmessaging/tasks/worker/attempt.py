@@ -79,12 +79,14 @@ class WorkerServices:
 class JobAttempt:
     """One attempt at a job. `free_slot` is called once, as soon as the next job may start."""
 
-    def __init__(self, message: ReceivedMessage, services: WorkerServices, free_slot: Callable[[], None]) -> None:
+    def __init__(
+        self, message: ReceivedMessage, services: WorkerServices, free_slot: Callable[[JobAttempt], None]
+    ) -> None:
         self.message = message
         self._services = services
         self._store = services.store
         self._queue = services.queue
-        self._free_slot: Callable[[], None] | None = free_slot
+        self._free_slot: Callable[[JobAttempt], None] | None = free_slot
         self._job: ClaimedJob | None = None
         self._execution: Execution | None = None
 
@@ -203,7 +205,7 @@ class JobAttempt:
     def _leave_slot(self) -> None:
         if (free_slot := self._free_slot) is not None:
             self._free_slot = None
-            free_slot()
+            free_slot(self)
 
     # ---- finishing ---------------------------------------------------------------------------------------------------
 

@@ -39,6 +39,9 @@ class ClaimedJob(msgspec.Struct):
     attempt: int
     keep: float | None
     """Seconds for which it is kept after its end; None if it gets no records."""
+    redrives: int
+    enqueued_ms: int
+    expires_ms: int
     call: TaskCall = TaskCall()
     retry: Backoff = Backoff()
     definition: TaskDefinition | None = None
@@ -63,9 +66,9 @@ class ClaimedJob(msgspec.Struct):
             partition=message.arrival.delivery.partition,
             offset=message.leased_offset,
             attempt=self.attempt,
-            redrives=redrives_of(message),
-            enqueued_ms=message.get_header("bornTimestamp") or 0,
-            expires_ms=message.get_header("expireTime") or 0,
+            redrives=self.redrives,
+            enqueued_ms=self.enqueued_ms,
+            expires_ms=self.expires_ms,
             keep=self.keep,
         )
 
@@ -80,9 +83,18 @@ _read_version = msgspec.json.Decoder(_Versioned).decode
 def read_job(message: ReceivedMessage, tasks: TaskRegistry, full_name: Callable[[str], str]) -> ClaimedJob:
     """Decode a job, and look up its task. What is wrong with it is in its `defect`."""
     name = task_name_of(message)
-    attempt = 1 if is_parked(message) else message.arrival.delivery.attempt or 1
-    keep = None if name == JOIN else tasks.keep_results
-    job = ClaimedJob(message, message.data, job_id_of(message), name, attempt, keep)
+    redrives = redrives_of(message)
+    job = ClaimedJob(
+        message=message,
+        body=message.record.data,
+        id=job_id_of(message),
+        task=name,
+        attempt=1 if redrives and is_parked(message) else message.arrival.delivery.attempt or 1,
+        keep=None if name == JOIN else tasks.keep_results,
+        redrives=redrives,
+        enqueued_ms=message.get_header("bornTimestamp") or 0,
+        expires_ms=(message.record.headers or {}).get("expireTime") or 0,
+    )
     if name is None:
         job.defect = f"it has no property {TASK}, and its queue is for tasks. Send it with task.enqueue(…)"
         return job

@@ -20,6 +20,7 @@ from openmessaging.system.fork import exit_if_forked
 from openmessaging.system.loops import settle
 from openmessaging.system.user_threads import ThreadCall, left_running, still_running
 from openmessaging.tasks.arguments.parameters import TaskResult
+from openmessaging.tasks.context import ATTRIBUTE
 from openmessaging.tasks.worker.claimed import ClaimedJob
 
 logger = logging.getLogger("openmessaging.app")
@@ -40,6 +41,8 @@ class Execution(Call):
     def __init__(self, job: ClaimedJob, attributes: dict[str, Any], limit: float) -> None:
         super().__init__([job.message], attributes)
         self.job = job
+        self.key = (job.id, job.message.leased_offset)
+        """Equal for two deliveries of one message."""
         self.limit = limit
         self.is_timed = False
         self.result: TaskResult | None = None
@@ -60,7 +63,7 @@ class Execution(Call):
         self.since = self.now()
         self.is_timed = True
         # The call has an asyncio task of its own, which can be left behind if it ignores its cancellation.
-        self._task = asyncio.create_task(self._call(handler))
+        self._task = self.ended.get_loop().create_task(self._call(handler))
         await self.ended
 
     async def _call(self, handler: TaskHandler) -> None:
@@ -137,6 +140,11 @@ class Execution(Call):
         if self._threads and self._timed_out:
             self.hangs_in(self._threads[0].thread)
 
+    def forget_call(self) -> None:
+        """Break the reference cycles of a call that is over, so that its arguments are freed now."""
+        self.attributes.pop(ATTRIBUTE, None)
+        self._task = None
+
     def kill(self) -> None:
         """Cancel its asyncio task once more."""
         if self._task is not None:
@@ -160,7 +168,7 @@ class Executions:
 
     async def add(self, execution: Execution) -> None:
         """Take an execution that is about to run. Raises TimeoutError if earlier ones of its job hang."""
-        key = _key(execution.job)
+        key = execution.key
         # A job that is delivered again while it runs here has lost its first lease.
         while (earlier := self._running.get(key)) is not None and not earlier.ended.done():
             earlier.heed(ClaimStatus.LOST)
@@ -178,11 +186,12 @@ class Executions:
     def remove(self, execution: Execution) -> None:
         """Forget an execution that has ended, or keep it on record if its code still runs."""
         settle(execution.ended, None, None)
-        key = _key(execution.job)
+        key = execution.key
         if self._running.get(key) is execution:
             del self._running[key]
 
-        if execution.give_up_at == math.inf:  # It was never interrupted.
+        if execution.give_up_at == math.inf and execution.awaited is None:  # It has ended by itself.
+            execution.forget_call()
             return
 
         execution.locate_hang()
@@ -230,7 +239,3 @@ class Executions:
         self._alarm.stop()
         for execution in self._left_behind:
             execution.kill()
-
-
-def _key(job: ClaimedJob) -> tuple[str, int]:
-    return job.id, job.message.leased_offset

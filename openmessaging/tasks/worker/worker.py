@@ -22,6 +22,7 @@ from openmessaging.runtime.aio.primitives import Heartbeat
 from openmessaging.runtime.lease import Lease
 from openmessaging.runtime.membership import Membership
 from openmessaging.runtime.slots import PATIENCE, Share, Slots
+from openmessaging.system.loops import settle
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.definition import GROUP_RETRY, TaskDefinition, TaskRegistry
 from openmessaging.tasks.presence import worker_name
@@ -35,8 +36,10 @@ from openmessaging.tasks.worker.outages import Outages
 
 logger = logging.getLogger("openmessaging.app")
 
-_MAX_UNSTORED = 32
+_MAX_UNSTORED = 64
 """A worker claims nothing while so many outcomes wait for the store."""
+_QUICK_JOBS = 0.005
+"""Seconds from a claim for which a free slot waits for the other jobs of that claim."""
 _WIND_UP = 2.0
 """Seconds that a stopping worker waits for the jobs that it has interrupted."""
 
@@ -82,6 +85,9 @@ class Worker(Consumer):
         """The jobs that wait for a slot."""
         self._claimed_at = 0.0
         self._attempts: dict[JobAttempt, asyncio.Task[None]] = {}
+        self._newest: set[JobAttempt] = set()
+        """The attempts of the last claim that still have their slots."""
+        self._newest_ended: asyncio.Future[None] | None = None
         self._slots_taken = 0
         self._linger = Linger()
         self._changed = asyncio.Event()
@@ -120,15 +126,29 @@ class Worker(Consumer):
 
     async def _claim(self, room: int) -> None:
         messages = await self._subscription.claim(room)
+        now = self._loop.time()
+        self._newest.clear()
         if messages:
             self._claimed.extend(messages)
-            self._claimed_at = self._loop.time()
+            self._claimed_at = now
             self._share.has_fetched()
             self._start_claimed()
 
-        pause = self._linger.pause_after(len(messages), room, self._loop.time())
-        if pause and not self._access_point._is_test_kit:  # Its clock stands still.
+        if self._access_point._is_test_kit:  # Its clock stands still, so no pause would end.
+            return
+        if pause := self._linger.pause_after(len(messages), room, now):
             await asyncio.sleep(pause)
+        elif len(self._newest) == room > 1:
+            await self._wait_for_newest()
+
+    async def _wait_for_newest(self) -> None:
+        """Let quick jobs that began together all end, so that the next claim is for several again."""
+        self._newest_ended = self._loop.create_future()
+        timer = self._loop.call_later(_QUICK_JOBS, settle, self._newest_ended, None, None)
+        try:
+            await self._newest_ended
+        finally:
+            timer.cancel()
 
     def _start_claimed(self) -> None:
         if self._claimed and not self._may_start():
@@ -137,6 +157,7 @@ class Worker(Consumer):
         while self._claimed and self._share.take():
             attempt = JobAttempt(self._claimed.popleft(), self._services, self._free_slot)
             self._slots_taken += 1
+            self._newest.add(attempt)
             self._attempts[attempt] = self._loop.create_task(self._work(attempt), context=self._context.copy())
 
     async def _work(self, attempt: JobAttempt) -> None:
@@ -148,7 +169,11 @@ class Worker(Consumer):
             del self._attempts[attempt]
             self._changed.set()
 
-    def _free_slot(self) -> None:
+    def _free_slot(self, attempt: JobAttempt) -> None:
+        self._newest.discard(attempt)
+        if not self._newest and self._newest_ended is not None:
+            settle(self._newest_ended, None, None)
+
         self._slots_taken -= 1
         self._share.give()
         self._wake()
