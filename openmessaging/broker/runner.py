@@ -30,6 +30,7 @@ from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import HELD_IN_MEMORY, AnyOperation, Entry, Lease, Retry, Settle, encode, encode_before
 from openmessaging.broker.fast_path import Attach, FastPath
 from openmessaging.broker.group import Group
+from openmessaging.broker.jobs.first_attempts import FirstAttempts
 from openmessaging.broker.jobs.waiters import JobWaiters
 from openmessaging.broker.maintenance.counters import GroupCounters
 from openmessaging.broker.maintenance.live import LiveBytes
@@ -94,6 +95,7 @@ class Runner:
         engine.awaited = self.receivers.waiting
         self.readers = Wakeups()
         """By partition id."""
+        self.first_attempts = FirstAttempts()
         self.job_waiters = JobWaiters(self.contents, self.readers)
         self.job_index = applier.job_index
         self.job_index.runner = self

@@ -8,12 +8,12 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
 
-from tests.released import FOURTH, ROOT, environment, run, since
+from tests.released import FOURTH, ROOT, environment, run, server, since
 from tests.releases.upgrading import on
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("then", since(FOURTH), indirect=True)]
@@ -115,3 +115,41 @@ def test_workers_and_senders_of_both_versions_share_jobs_steps_and_unique_keys(t
 
     assert sorted((tmp_path / "packed").read_text().split()) == sorted(all_parcels)
     assert len(unique_ids) == 1
+
+
+ENQUEUE = "import sys, fleet; print(*(fleet.pack.enqueue(f'{sys.argv[1]}-{n}').id for n in range(200)))"
+RESULTS = "import sys, fleet; print(*(fleet.pack.handle(job_id).result(100) for job_id in sys.argv[1:]))"
+
+
+def test_the_order_of_the_upgrade_guide_loses_no_job_and_no_result(then, tmp_path):
+    expected = {}
+
+    def enqueue(sources, stage):
+        ids = run(sources, "-c", ENQUEUE, stage, directory=tmp_path).split()
+        expected.update({job_id: f"{stage}-{number}" for number, job_id in enumerate(ids)})
+
+    def check_results(sources):
+        assert run(sources, "-c", RESULTS, *expected, directory=tmp_path).split() == list(expected.values())
+
+    with server(then, tmp_path / "server") as broker, ExitStack() as old_worker:
+        (tmp_path / "fleet.py").write_text(FLEET.format(url=broker.url))
+        old_worker.enter_context(running_worker(then, "old", tmp_path))
+        enqueue(then, "before")
+
+        with running_worker(ROOT, "new", tmp_path):
+            enqueue(then, "both-workers")
+            old_worker.close()
+            enqueue(then, "new-worker")
+            check_results(then)
+
+            enqueue(then, "during-restart")
+            broker.stop()
+            broker.environment["PYTHONPATH"] = str(ROOT)
+            broker.start()
+            enqueue(then, "new-server")
+
+            enqueue(ROOT, "new-sender")
+            check_results(then)
+            check_results(ROOT)
+
+    assert set((tmp_path / "packed").read_text().split()) == set(expected.values())

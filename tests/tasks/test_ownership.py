@@ -2,6 +2,7 @@
 
 import asyncio
 
+import msgspec
 import pytest
 
 import openmessaging as oms
@@ -210,6 +211,20 @@ async def test_a_full_disk_costs_no_attempt_and_no_second_run(operation, each_jo
         assert await handle.aresult(PATIENCE) == "soup"
 
     assert kitchen.events == ["start soup"]
+
+
+@pytest.mark.parametrize("dish", ["soup", "burnt"])
+async def test_a_waiter_gets_the_same_job_as_a_later_lookup(dish):
+    kitchen = Kitchen(memory())
+    async with kitchen.app:
+        handle = await kitchen.cook.aenqueue(dish)
+        await until_async(lambda: kitchen.events)
+
+        asyncio.get_running_loop().call_soon(kitchen.ready.set)
+        awaited = await handle.ajob(PATIENCE)
+
+        assert awaited.ended
+        assert msgspec.structs.asdict(awaited) == msgspec.structs.asdict(await handle.ajob())
 
 
 async def test_a_failed_job_outlives_its_results():

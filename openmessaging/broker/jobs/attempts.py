@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
@@ -11,6 +11,7 @@ from openmessaging.broker import ranges
 from openmessaging.broker.draft import Draft
 from openmessaging.broker.entry import Entry, Retry, Settle
 from openmessaging.broker.group import HeldLease
+from openmessaging.broker.jobs.first_attempts import FirstAttempt
 from openmessaging.broker.jobs.queues import JobQueues, partition_for
 from openmessaging.broker.jobs.reader import MessageReader
 from openmessaging.broker.queue import Partition
@@ -66,16 +67,16 @@ class Attempts:
 
         statuses = []
         records = []
-        used_tokens = set()
+        held: dict[tuple[int, int], FinishedJob] = {}
         for job in finished:
             _check_outcome(job)
             token = (job.claim.lease_id, job.claim.offset)
             lease = self._lease_of(queues, job.claim)
-            if job.claim.lease_id and (lease is None or token in used_tokens):
+            if job.claim.lease_id and (lease is None or token in held):
                 statuses.append(ClaimStatus.LOST)
                 continue
 
-            used_tokens.add(token)
+            held[token] = job
             statuses.append(ClaimStatus.HELD)
             self._add_consequences(draft, queues, job)
             if job.claim.keep is not None:
@@ -83,10 +84,22 @@ class Attempts:
             if lease is not None:
                 self._end_delivery(draft, lease, job)
 
-        if used_tokens:
+        if held:
             queues.add_records(draft, records)
-            stage_with_headroom(self._runner, draft.entry())
+            log_index = stage_with_headroom(self._runner, draft.entry())
+            for job in held.values():
+                self._runner.first_attempts.end(queues.stem, job, draft.now_ms, log_index)
         return statuses
+
+    def follow_locked(self, queue: str, group: str, job_id: str, wake: Callable[[], None]) -> FirstAttempt | None:
+        """If a job's first attempt runs, return that, and have `wake` called when the job may have ended."""
+        queues = JobQueues(self._engine, queue, group)
+        attempt = self._runner.first_attempts.get(queues.stem, job_id)
+        if attempt is None or self._runner.closed or self._lease_of(queues, attempt.start.claim) is None:
+            return None
+
+        self._runner.job_waiters.add(queues, job_id, wake)
+        return attempt
 
     def _lease_of(self, queues: JobQueues, claim: JobClaim) -> HeldLease | None:
         """The lease of a claim, if it is this group's and still holds the job's message."""
@@ -107,6 +120,9 @@ class Attempts:
             entry = self._running_entry(queues, starts, now_ms)
             if starts and _fits_headroom(runner, entry):
                 runner.stage_locked(entry)
+        else:
+            for heartbeat in heartbeats:
+                runner.first_attempts.start(queues.stem, heartbeat, now_ms)
 
         runner.sync_later_locked()
 
@@ -184,14 +200,14 @@ def _check_outcome(job: FinishedJob) -> None:
         raise bad_argument(f"keep must be a number of seconds, not {job.claim.keep!r}", field="keep")
 
 
-def stage_with_headroom(runner: Runner, entry: Entry) -> None:
-    """Stage an entry that ends jobs, also on a disk that is too full for sends. The caller must sync it."""
+def stage_with_headroom(runner: Runner, entry: Entry) -> int:
+    """Stage an entry that ends jobs, also on a disk too full for sends. Returns its index, for the caller to sync."""
     try:
-        runner.stage_locked(entry, reserved=False)
+        return runner.stage_locked(entry, reserved=False)
     except OMSRuntimeException as failure:
         if failure.kind != ErrorKind.DISK_FULL or not _fits_headroom(runner, entry):
             raise
-        runner.stage_locked(entry)
+        return runner.stage_locked(entry)
 
 
 def _fits_headroom(runner: Runner, entry: Entry) -> bool:

@@ -68,7 +68,9 @@ class JobService:
             woken: asyncio.Future[None] = loop.create_future()
             wake = partial(_complete, woken)
             try:
-                if job := await self._get(queue, group, job_id, wake):
+                with self._runner.lock:
+                    attempt = self._attempts.follow_locked(queue, group or DEFAULT_GROUP, job_id, wake)
+                if attempt is None and (job := await self._get(queue, group, job_id, wake)):
                     return job
 
                 timer = loop.call_at(deadline, wake)
@@ -79,6 +81,9 @@ class JobService:
             finally:
                 with self._runner.lock:
                     self._runner.job_waiters.forget(job_id, wake)
+
+            if attempt is not None and (job := attempt.done_job(self._runner.engine.durable)):
+                return job
 
         job = await self._get(queue, group, job_id, None)
         assert job is not None
