@@ -167,7 +167,7 @@ class Engine(State):
         numbers: Collection[int] | None = None,
         holder: int = 0,
     ) -> Entry:
-        """Lease up to `max_messages`, in the order in which they became ready. Partitions are served round robin,
+        """Lease up to `max_messages`. Due retries and new messages take turns. Partitions are served round robin,
         priorities as in `openmessaging.broker.receiving.priority`. A pause allows none, a rate limit perhaps fewer.
         `numbers` limits the partitions of a queue without priorities.
 
@@ -252,37 +252,29 @@ class Engine(State):
         return found
 
     def _serve(self, plan: FetchPlan, group: Group, cursors: Sequence[Cursor]) -> None:
-        """Lease from the cursors in order until the plan is full."""
-        now_ms = plan.now_ms
+        """Lease from the cursors until the plan is full: released messages, then retries and new ones in turn."""
         if group.config.order == "key":
             for cursor in cursors:
-                if plan.open:
-                    for start, end, deliveries in self._keys(group, cursor).pick(now_ms, plan.messages):
-                        if plan.scan is not None and start < cursor.next:
-                            filter_scan.lease_matching(plan, cursor, plan.scan, start, end, deliveries)
-                        else:
-                            plan.lease(cursor, start, end, deliveries)
-            return
+                self._keys(group, cursor).revoke()
 
-        retrying = [cursor for cursor in cursors if cursor.waiting.has_due(now_ms)]
+        retrying = [cursor for cursor in cursors if (cursor.keys or cursor.waiting).has_due(plan.now_ms)]
         if not retrying:
             self._serve_new(plan, cursors)
             return
 
-        # Released messages are due at time 0. A retry goes before the next new message only if it has waited longer.
         wanted = plan.messages
-        stored_ms = self._next_stored_ms(cursors, now_ms)
-        self._serve_due(plan, retrying, wanted, 0, 0)
-        self._serve_due(plan, retrying, wanted, 1, stored_ms)
-        self._serve_new(plan, cursors)
-        self._serve_due(plan, retrying, wanted, stored_ms + 1, now_ms)
+        self._serve_due(plan, retrying, wanted, 0, 0)  # Released messages are due at time 0.
 
-    def _next_stored_ms(self, cursors: Sequence[Cursor], now_ms: int) -> int:
-        """When the new message that is next in turn was stored; `now_ms` if there is none."""
-        for cursor in cursors:
-            if cursor.next < cursor.partition.visible:
-                return min(self.contents.store_ms(cursor.partition.id, cursor.next), now_ms)
-        return now_ms
+        # Each kind has its own round robin. In a shared one, a partition might always get the same kind of turn.
+        retrying.sort(key=lambda cursor: cursor.last_retry_turn)
+        cursors = sorted(cursors, key=lambda cursor: cursor.last_new_turn)
+        retries_went_last = max(cursor.last_retry_turn for cursor in cursors) > cursors[-1].last_new_turn
+        if retries_went_last:
+            self._serve_new(plan, cursors)
+            self._serve_due(plan, retrying, wanted, 1, plan.now_ms)
+        else:
+            self._serve_due(plan, retrying, wanted, 1, plan.now_ms)
+            self._serve_new(plan, cursors)
 
     def _serve_due(self, plan: FetchPlan, cursors: Sequence[Cursor], wanted: int, first_ms: int, last_ms: int) -> None:
         """Of each cursor's first `wanted` waiting messages, lease those due from `first_ms` to `last_ms`."""
@@ -290,23 +282,33 @@ class Engine(State):
             if not plan.open:
                 return
 
-            for span in cursor.waiting.due(last_ms, wanted):
-                if span.visible_ms < first_ms:
-                    continue
-                if plan.scan is None:
-                    plan.lease(cursor, span.start, span.end, span.attempt)
-                else:
-                    filter_scan.lease_matching(plan, cursor, plan.scan, span.start, span.end, span.attempt)
+            if cursor.keys is not None:
+                runs = cursor.keys.pick_due(last_ms, plan.messages)
+            else:
+                spans = cursor.waiting.due(last_ms, wanted)
+                runs = [(span.start, span.end, span.attempt) for span in spans if span.visible_ms >= first_ms]
+            self._serve_runs(plan, cursor, runs)
 
     def _serve_new(self, plan: FetchPlan, cursors: Sequence[Cursor]) -> None:
         """Lease messages that were never delivered."""
-        if plan.scan is not None:
-            filter_scan.serve_new(plan, cursors, plan.scan)
-            return
-
         for cursor in cursors:
-            if plan.open and cursor.next < cursor.partition.visible:
+            if not plan.open:
+                return
+
+            if cursor.keys is not None:
+                self._serve_runs(plan, cursor, cursor.keys.pick_new(plan.messages))
+            elif plan.scan is not None:
+                filter_scan.serve_new(plan, cursor, plan.scan)
+            elif cursor.next < cursor.partition.visible:
                 plan.lease(cursor, cursor.next, cursor.partition.visible, 0)
+
+    def _serve_runs(self, plan: FetchPlan, cursor: Cursor, runs: list[tuple[int, int, int]]) -> None:
+        """Lease runs of (start, end, deliveries so far). Those that have waited must still match the filter."""
+        for start, end, deliveries in runs:
+            if plan.scan is not None and start < cursor.next:
+                filter_scan.lease_matching(plan, cursor, plan.scan, start, end, deliveries)
+            else:
+                plan.lease(cursor, start, end, deliveries)
 
     def _serve_some(self, plan: FetchPlan, group: Group, numbers: Sequence[int], messages: int) -> int:
         """As `_serve`, from partitions by number, at most N messages; returns how many."""
@@ -336,7 +338,7 @@ class Engine(State):
             shared = InFlight() if len(family) > 1 else None
             condition = group.condition()
             misses = FilterScan(self.contents, condition).misses if condition is not None else None
-            made = [KeyOrder(each, self.contents, shared, misses) for each in family]
+            made = [KeyOrder(each, self.contents.keys, shared, misses) for each in family]
             for each, keys in zip(family, made, strict=True):
                 each.keys = keys
         assert cursor.keys is not None

@@ -10,6 +10,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from heapq import heapify, heappop, heappush
+from itertools import count
 from typing import TYPE_CHECKING, Any
 
 from openmessaging.broker import ranges
@@ -33,6 +34,8 @@ _SLACK = 64
 _NO_SPANS: dict[int, Span] = {}
 _EMPTY: list[Any] = []
 """Shared by all cursors in which no message has waited yet, and never changed."""
+_turns = count(1)
+"""Numbers the deliveries. Only their order matters, so all cursors can share it."""
 
 
 @dataclass(slots=True, eq=False)
@@ -160,7 +163,17 @@ class Waiting:
 class Cursor:
     """A group's position in one partition. `keys` is soft state for key order, built on first use."""
 
-    __slots__ = ("committed", "keys", "leases", "next", "partition", "waiting", "watchers")
+    __slots__ = (
+        "committed",
+        "keys",
+        "last_new_turn",
+        "last_retry_turn",
+        "leases",
+        "next",
+        "partition",
+        "waiting",
+        "watchers",
+    )
 
     def __init__(self, partition: Partition, start: int) -> None:
         self.partition = partition
@@ -168,6 +181,9 @@ class Cursor:
         self.waiting = Waiting()
         self.leases: dict[int, HeldLease] = {}
         self.keys: KeyOrder | None = None
+        self.last_new_turn = 0
+        self.last_retry_turn = 0
+        """The turns in which new messages and retries were last delivered; soft state."""
         self.committed: CommitOffset | None = None
         """The last commit of a Kafka client, unless the group was moved since."""
         self.watchers: tuple[list[ranges.Range], ...] = ()
@@ -196,6 +212,13 @@ class Cursor:
         """Mark messages as in flight; new messages that this skips become waiting."""
         if self.watchers:
             self.report(start, end)
+
+        span = self.waiting.at(start) if start < self.next else None
+        if span is None or not span.is_retry:
+            self.last_new_turn = next(_turns)
+        elif span.visible_ms:  # Those of a crashed consumer go out of turn.
+            self.last_retry_turn = next(_turns)
+
         if start < self.next:
             self.waiting.remove(start, end)
             return

@@ -49,7 +49,7 @@ def test_receive_takes_partitions_in_turn():
     assert [broker.receive(group, 1)[0].partition_id for _ in range(8)] == [2, 3, 4, 1] * 2
 
 
-def test_receive_serves_a_retry_when_it_is_due_after_older_messages():
+def test_receive_serves_what_is_due_before_what_is_new():
     broker = Broker()
     broker.send(*"0123")
     group = broker.join()
@@ -59,7 +59,7 @@ def test_receive_serves_a_retry_when_it_is_due_after_older_messages():
     assert offsets(broker.receive(group, 1)) == [2]
     broker.now += 1
     again = broker.receive(group)
-    assert [(found.start, found.end, found.attempt) for found in again] == [(3, 4, 1), (0, 2, 2)]
+    assert [(found.start, found.end, found.attempt) for found in again] == [(0, 2, 2), (3, 4, 1)]
     assert [found.lease_id for found in again] == [3, 4]
 
 

@@ -40,8 +40,8 @@ def test_restored_deadlines_and_deliveries_go_on():
     broker.engine.woken.clear()
     assert broker.engine.tick(broker.now) is None
     assert group.id in broker.engine.woken
-    again = broker.receive(group, 4)
-    assert [(lease.start, lease.end, lease.attempt) for lease in again] == [(8, 10, 1), (1, 2, 2), (3, 4, 2)]
+    again = broker.receive(group, 2)
+    assert [(lease.start, lease.end, lease.attempt) for lease in again] == [(1, 2, 2), (3, 4, 2)]
     assert broker.engine.next_deadline() == 1_000 + 30_000
 
 

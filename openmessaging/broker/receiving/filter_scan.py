@@ -6,7 +6,7 @@ filter applies to all later deliveries, including retries.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from openmessaging.broker import ranges
@@ -68,18 +68,18 @@ class FilterScan:
         return found
 
 
-def serve_new(plan: FetchPlan, cursors: Iterable[Cursor], scan: FilterScan) -> None:
+def serve_new(plan: FetchPlan, cursor: Cursor, scan: FilterScan) -> None:
     """Lease the matches among the new messages and settle the rest, for groups without key order."""
-    for cursor in cursors:
-        if not (plan.open and scan.open and cursor.next < cursor.partition.visible):
-            continue
-        partition = cursor.partition
-        if cursor.next < partition.expiring or (partition.reserved and cursor.next < partition.reserved[-1][1]):
-            # Matches may have expired, or be another group's: lease them run by run.
-            lease_matching(plan, cursor, scan, cursor.next, cursor.partition.visible, 0)
-        else:
-            found, reached = scan.scan(cursor.partition, cursor.next, cursor.partition.visible, plan.messages)
-            plan.select(cursor, reached, found)
+    partition = cursor.partition
+    if not scan.open or cursor.next >= partition.visible:
+        return
+
+    if cursor.next < partition.expiring or (partition.reserved and cursor.next < partition.reserved[-1][1]):
+        # Matches may have expired, or be another group's: lease them run by run.
+        lease_matching(plan, cursor, scan, cursor.next, partition.visible, 0)
+    else:
+        found, reached = scan.scan(partition, cursor.next, partition.visible, plan.messages)
+        plan.select(cursor, reached, found)
 
 
 def lease_matching(plan: FetchPlan, cursor: Cursor, scan: FilterScan, start: int, end: int, deliveries: int) -> None:
@@ -116,8 +116,7 @@ def apply_select(state: State, operation: Select, _: int) -> None:
     """Advance a group past the scanned messages and lease the matches."""
     group = state.groups[operation.group_id]
     cursor = group.by_partition[operation.partition_id]
-    cursor.report(cursor.next, operation.end)
-    cursor.next = operation.end
+    cursor.deliver(cursor.next, operation.end)
     if operation.lease_id:
         state.next_lease_id = operation.lease_id + 1
         if group.priorities.decided is not None:

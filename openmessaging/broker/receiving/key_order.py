@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from openmessaging.broker.group import Cursor
     from openmessaging.broker.queue import Partition
-    from openmessaging.broker.stored import Contents
 
 LOOK_AHEAD = 20_000
 """Maximum blocked messages tracked per cursor."""
@@ -28,6 +27,8 @@ _CHUNK = 512
 
 Misses = Callable[["Partition", int, int], set[int]]
 """Which of the messages `[start, end)` of a partition do not match the group's filter."""
+ReadKeys = Callable[[int, int, int], list[str | None]]
+"""Keys of the messages `[start, end)` of a partition id."""
 
 
 class InFlight:
@@ -63,22 +64,23 @@ class KeyOrder:
     """A FIFO per key, and the deliverable heads. `shared` is set if there are priority partitions."""
 
     __slots__ = (
-        "_contents", "_cursor", "_keys", "_later", "_lines", "_misses", "_offered", "_parked", "_ready", "_scanned",
+        "_cursor", "_keys", "_later", "_lines", "_misses", "_offered", "_parked", "_read", "_ready", "_scanned",
         "_shared", "missed",
     )  # fmt: skip
 
     def __init__(
-        self, cursor: Cursor, contents: Contents, shared: InFlight | None = None, misses: Misses | None = None
+        self, cursor: Cursor, read: ReadKeys, shared: InFlight | None = None, misses: Misses | None = None
     ) -> None:
         self._cursor = cursor
-        self._contents = contents
+        self._read = read
         self._shared = shared
         self._misses = misses
         self._lines: dict[str, deque[int]] = {}
         self._keys: dict[int, str] = {}
         self._ready: list[int] = []
         self._later: list[tuple[int, int]] = []  # (visible_ms, offset) of heads that wait
-        self._offered: set[int] = set()  # taken from `_ready` by a decision, maybe not applied
+        self._offered: dict[int, int | None] = {}
+        """The heads that a decision has taken, which may not be applied, with their due times if they had one."""
         self._parked = 0
         self.missed: set[int] = set()
         """Offsets that do not match and are not settled yet."""
@@ -86,80 +88,80 @@ class KeyOrder:
             self._scan(start, end)
         self._scanned = cursor.next
 
-    def pick(self, now_ms: int, messages: int) -> list[tuple[int, int, int]]:
-        """Offer up to `messages` heads as (start, end, deliveries so far). Unless their lease is applied, the next call
-        offers them again."""
-        self._revoke()
-        offered = self._offered
-        while (missing := messages - len(offered)) and (found := self._find(now_ms, missing)):
-            heads = [heappop(self._ready) for _ in range(min(missing, found))]
-            if self._shared is None:
-                offered.update(heads)
-            else:
-                offered.update(head for head in heads if self._shared.claim(self, head, self._keys.get(head)))
-        return self._runs(sorted(offered))
+    def has_due(self, now_ms: int) -> bool:
+        """Whether any head that was returned is due."""
+        return bool(self._later) and self._later[0][0] <= now_ms
+
+    def pick_due(self, now_ms: int, messages: int) -> list[tuple[int, int, int]]:
+        """Offer up to `messages` returned heads that are due, as (start, end, deliveries so far)."""
+        heads: list[int] = []
+        while len(heads) < messages and self.has_due(now_ms):
+            visible_ms, head = heappop(self._later)
+            if self._offer(head, visible_ms):
+                heads.append(head)
+        return self._runs(sorted(heads))
+
+    def pick_new(self, messages: int) -> list[tuple[int, int, int]]:
+        """As `pick_due`, for heads that were never delivered."""
+        heads: list[int] = []
+        while len(heads) < messages and (self._ready or self._find(messages - len(heads))):
+            head = heappop(self._ready)
+            if self._offer(head, None):
+                heads.append(head)
+        return self._runs(sorted(heads))
+
+    def _offer(self, head: int, visible_ms: int | None) -> bool:
+        if self._shared is not None and not self._shared.claim(self, head, self._keys.get(head)):
+            return False
+
+        self._offered[head] = visible_ms
+        return True
 
     def ready(self, now_ms: int, messages: int) -> int:
         """Count ready heads, up to `messages`; some may still be blocked by another priority."""
-        self._revoke()
-        self._scan_ahead(messages)
+        self.revoke()
+        new = self._find(messages)
 
-        due = self._take_due(now_ms, messages - len(self._ready))
-        for retry in due:  # counting them must not move them ahead of the new messages
+        due: list[tuple[int, int]] = []
+        while new + len(due) < messages and self.has_due(now_ms):
+            due.append(heappop(self._later))
+        for retry in due:
             heappush(self._later, retry)
-        return min(len(self._ready) + len(due), messages)
+        return min(new + len(due), messages)
 
-    def _revoke(self) -> None:
-        """Make messages deliverable again that were chosen for a lease that was never stored."""
-        for offset in self._offered:
-            heappush(self._ready, offset)
+    def revoke(self) -> None:
+        """Take back the offers whose leases were never stored. Call it before the first pick of a decision."""
+        for offset, visible_ms in self._offered.items():
+            self._put_back(offset, visible_ms)
             if self._shared is not None:
                 self._shared.free(self._keys.get(offset))
-        self._offered.clear()  # before reading, which may fail
+        self._offered.clear()
 
-    def _find(self, now_ms: int, messages: int) -> int:
-        """Make up to `messages` heads ready, and return the number ready.
-
-        A due retry goes before the next ready head only if it has waited longer. Released heads are due at time 0.
-        """
-        self._scan_ahead(messages)
-
-        has_due = bool(self._later) and self._later[0][0] <= now_ms
-        if not has_due:
-            return len(self._ready)
-
-        if self._ready:
-            stored_ms = self._contents.store_ms(self._cursor.partition.id, self._ready[0])
-            for _, offset in self._take_due(min(stored_ms, now_ms), messages):
-                heappush(self._ready, offset)
-
-        for _, offset in self._take_due(now_ms, messages - len(self._ready)):
+    def _put_back(self, offset: int, visible_ms: int | None) -> None:
+        if visible_ms is None:
             heappush(self._ready, offset)
-        return len(self._ready)
+        else:
+            heappush(self._later, (visible_ms, offset))
 
-    def _take_due(self, until_ms: int, messages: int) -> list[tuple[int, int]]:
-        """Remove and return up to `messages` waiting heads that are due by a time, earliest first."""
-        due: list[tuple[int, int]] = []
-        while len(due) < messages and self._later and self._later[0][0] <= until_ms:
-            due.append(heappop(self._later))
-        return due
-
-    def _scan_ahead(self, messages: int) -> None:
-        """Scan new messages until `messages` heads are ready."""
+    def _find(self, messages: int) -> int:
+        """Scan until `messages` new heads are ready; return the number ready."""
         while len(self._ready) < messages and self._parked < LOOK_AHEAD and len(self.missed) < MAX_MISSED:
             end = min(self._scanned + _CHUNK, self._cursor.partition.visible)
             if end <= self._scanned:
                 break
             self._scan(self._scanned, end)
             self._scanned = end
+        return len(self._ready)
 
     def unblock(self, offset: int) -> None:
         """Mark a head as ready once its key is free."""
-        heappush(self._ready, offset)
+        span = self._cursor.waiting.at(offset)
+        self._put_back(offset, span.visible_ms if span is not None and span.is_retry else None)
 
     def delivered(self, start: int, end: int) -> None:
         """Record that offered heads were leased."""
-        self._offered.difference_update(range(start, end))
+        for offset in range(start, end):
+            self._offered.pop(offset, None)
 
     def settled(self, start: int, end: int) -> None:
         """Remove settled messages; the next message of each key becomes its head."""
@@ -180,7 +182,7 @@ class KeyOrder:
     def skipped(self, start: int, end: int) -> None:
         """Remove messages that were settled as not matching."""
         self.missed.difference_update(range(start, end))
-        self._offered.difference_update(range(start, end))
+        self.delivered(start, end)
         self.settled(start, end)
 
     def returned(self, start: int, end: int, visible_ms: int) -> bool:
@@ -195,7 +197,7 @@ class KeyOrder:
     def _scan(self, start: int, end: int) -> None:
         waiting = self._cursor.waiting
         missed = self._misses(self._cursor.partition, start, end) if self._misses is not None else ()
-        for offset, key in enumerate(self._contents.keys(self._cursor.partition.id, start, end), start):
+        for offset, key in enumerate(self._read(self._cursor.partition.id, start, end), start):
             if offset in missed and (offset >= self._cursor.next or waiting.at(offset) is not None):
                 self.missed.add(offset)
                 continue
