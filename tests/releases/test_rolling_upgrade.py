@@ -117,8 +117,14 @@ def test_workers_and_senders_of_both_versions_share_jobs_steps_and_unique_keys(t
     assert len(unique_ids) == 1
 
 
-ENQUEUE = "import sys, fleet; print(*(fleet.pack.enqueue(f'{sys.argv[1]}-{n}').id for n in range(200)))"
-RESULTS = "import sys, fleet; print(*(fleet.pack.handle(job_id).result(100) for job_id in sys.argv[1:]))"
+ENQUEUE = (
+    "import sys; sys.path += ['.']; import fleet\n"
+    "print(*(fleet.pack.enqueue(f'{sys.argv[1]}-{n}').id for n in range(200)))"
+)
+RESULTS = (
+    "import sys; sys.path += ['.']; import fleet\n"
+    "print(*(fleet.pack.handle(job_id).result(100) for job_id in sys.argv[1:]))"
+)
 
 
 def test_the_order_of_the_upgrade_guide_loses_no_job_and_no_result(then, tmp_path):

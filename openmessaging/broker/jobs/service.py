@@ -64,30 +64,29 @@ class JobService:
         """Return a job, after up to `wait` seconds for its end."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + min(wait, LONGEST_WAIT)
+        if wait > 0 and (job := await self._await_first_attempt(queue, group or DEFAULT_GROUP, job_id, deadline)):
+            return job
+
         while loop.time() < deadline:
-            woken: asyncio.Future[None] = loop.create_future()
-            wake = partial(_complete, woken)
-            try:
-                with self._runner.lock:
-                    attempt = self._attempts.follow_locked(queue, group or DEFAULT_GROUP, job_id, wake)
-                if attempt is None and (job := await self._get(queue, group, job_id, wake)):
+            with _Waiter(self._runner, job_id) as waiter:
+                if job := await self._get(queue, group, job_id, waiter.wake):
                     return job
-
-                timer = loop.call_at(deadline, wake)
-                try:
-                    await woken
-                finally:
-                    timer.cancel()
-            finally:
-                with self._runner.lock:
-                    self._runner.job_waiters.forget(job_id, wake)
-
-            if attempt is not None and (job := attempt.done_job(self._runner.engine.durable)):
-                return job
+                await waiter.sleep_until(deadline)
 
         job = await self._get(queue, group, job_id, None)
         assert job is not None
         return job
+
+    async def _await_first_attempt(self, queue: str, group: str, job_id: str, deadline: float) -> JobRecord | None:
+        """If a job's first attempt runs, wait for its end. Returns the job if that has made it done."""
+        with _Waiter(self._runner, job_id) as waiter:
+            with self._runner.lock:
+                attempt = self._attempts.follow_locked(queue, group, job_id, waiter.wake)
+            if attempt is None:
+                return None
+
+            await waiter.sleep_until(deadline)
+            return attempt.done_job(self._runner.engine.durable)
 
     async def _get(
         self, queue: str, group: str | None, job_id: str, wake: Callable[[], None] | None
@@ -249,6 +248,30 @@ class JobService:
         durable: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         if not self._runner.submit_soon(stage, partial(_complete, durable)):
             await durable
+
+
+class _Waiter:
+    """One wait for a job. Its `wake` may be registered inside its `with` block, and is forgotten afterwards."""
+
+    def __init__(self, runner: Runner, job_id: str) -> None:
+        self._runner = runner
+        self._job_id = job_id
+        self._woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.wake = partial(_complete, self._woken)
+
+    async def sleep_until(self, deadline: float) -> None:
+        timer = self._woken.get_loop().call_at(deadline, self.wake)
+        try:
+            await self._woken
+        finally:
+            timer.cancel()
+
+    def __enter__(self) -> _Waiter:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with self._runner.lock:
+            self._runner.job_waiters.forget(self._job_id, self.wake)
 
 
 def _complete(future: asyncio.Future[None], failure: OMSRuntimeException | None = None) -> None:

@@ -188,7 +188,7 @@ class Parameters:
         return {name: converter(annotation) for name, annotation in self._annotations.items()}
 
     @cached_property
-    def _plain_types(self) -> dict[str, set[type]]:
+    def _plain_types(self) -> dict[str, set[object]]:
         """For each parameter, the types whose values need no conversion and cannot be secrets."""
         return {
             name: {kind for kind in values.PLAIN if annotation is kind or annotation is Any}

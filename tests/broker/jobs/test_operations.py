@@ -196,12 +196,15 @@ async def test_an_id_is_free_once_its_records_are_gone(jobs):
         await check()
 
     await jobs.work_off(1)
-    jobs.clock.advance(2 * KEEP)
+    jobs.clock.advance(KEEP)
     with pytest.raises(OMSRuntimeException, match="over, but still on record"):
         await check()
 
-    jobs.maintain()
+    jobs.clock.advance(1)  # The records are past their retention now, although they are not trimmed yet.
     await check()
+    await jobs.send("a")
+    await jobs.start()
+    assert (await jobs.get("a")).state == "running"
 
 
 @pytest.mark.parametrize("holder", ["old", None])
