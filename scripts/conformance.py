@@ -43,7 +43,7 @@ CLIENTS_HEAD = """## Clients in other languages
 
 The same cases through each client's adapter: on one `oms serve` (`make clients`), and on three nodes whose leader
 the cases on faults kill (`make suite-clients`). Those that cut connections are skipped on a cluster, and one
-case needs an embedded store.
+case needs an embedded store. These clients have no worker, so they skip the section `jobs`.
 """
 
 

@@ -36,6 +36,7 @@ SECTIONS = (
     "errors",
     "limits",
     "request-reply",
+    "jobs",
     "security",
     "shutdown",
     "client",

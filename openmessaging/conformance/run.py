@@ -43,6 +43,7 @@ from openmessaging.conformance.cases import (
     streaming,
     transactions,
 )
+from openmessaging.conformance.cases import jobs as job_cases
 from openmessaging.conformance.kit import Kit
 from openmessaging.conformance.protocol import Gone, Implementation, Refusal
 from openmessaging.conformance.report import Report
@@ -52,7 +53,7 @@ from openmessaging.model.errors import Code
 MODULES = (
     *(model, access_point, lifecycle, produce, batch, one_way, pull, push, streaming, settlement, order, groups),
     *(broadcast, delay, expiry, priority, transactions, filters, routing, resources, interceptors, errors, limits),
-    *(request_reply, security, shutdown, client, faults),
+    *(request_reply, job_cases, security, shutdown, client, faults),
 )
 """The modules of cases, one per section."""
 

@@ -10,6 +10,7 @@ from tests.clients.programs import CLIENTS, ROOT, adapter
 
 RESULTS = ROOT / "build" / "conformance" / "clients"
 NO_PROXY = {f"faults.{name}" for name in ("connection-cut", "connection-hangs", "nothing-hangs", "silence")}
+NO_WORKER = {case.id for case in all_cases() if case.section == "jobs"}
 SKIPPED = {"oms": set(), "oms-cluster": {*NO_PROXY, "client.status"}}
 
 
@@ -27,4 +28,4 @@ async def test_a_client_passes_every_case(language: str, name: str) -> None:
     (RESULTS / f"{language}-{name}.json").write_bytes(msgspec.json.encode(report))
     assert [(each.case, each.text) for each in report.failed + report.retried] == []
     others = {each.case: each.status for each in report.outcomes if each.status is not Status.PASS}
-    assert others == dict.fromkeys({"errors.no-queue", *SKIPPED[name]}, Status.SKIPPED)
+    assert others == dict.fromkeys({"errors.no-queue", *NO_WORKER, *SKIPPED[name]}, Status.SKIPPED)

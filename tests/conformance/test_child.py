@@ -70,7 +70,7 @@ async def _run(name: str, adapter: list[str], sections: set[str]) -> Report:
 
 @pytest.mark.slow
 def test_this_library_over_stdio() -> None:
-    report = asyncio.run(_run("embedded", ADAPTER, {"model", "settlement", "push", "shutdown"}))
+    report = asyncio.run(_run("embedded", ADAPTER, {"model", "settlement", "push", "jobs", "shutdown"}))
     assert [(each.case, each.text) for each in report.failed + report.retried] == []
     assert report.counts()[Status.PASS] == len(report.outcomes)
 

@@ -8,13 +8,14 @@ import sys
 from typing import Any
 
 from openmessaging.conformance.adapter.consumers import Consuming
+from openmessaging.conformance.adapter.jobs import Working
 from openmessaging.conformance.adapter.producers import Producing
 from openmessaging.conformance.adapter.resources import Resources
 from openmessaging.conformance.adapter.rpc import Calling
 from openmessaging.conformance.protocol import from_error, to_error
 
 
-class Adapter(Producing, Consuming, Resources, Calling):
+class Adapter(Producing, Consuming, Resources, Calling, Working):
     """All operations over one URL."""
 
 
