@@ -48,3 +48,28 @@ def test_list_show_and_retry_tasks(oms_cli):
         assert "only a failed job" in oms_cli("job", "retry", ids["failed"], code=3).stderr
         assert oms_cli.json("job", "retry", "nothing", code=3) == {"id": "nothing", "retried": False}
         oms_cli("job", "show", "a", "b", "c", code=2)
+
+
+def test_count_has_a_row_for_each_task(oms_cli):
+    with Shop(oms_cli.url).working() as shop:
+        ids = shop.fill()
+        rows = oms_cli.json("job", "count")
+        assert {state: sum(row[state] for row in rows) for state in ids} == dict.fromkeys(ids, 1)
+
+        [row] = oms_cli.json("job", "count", "--queue", "slow.reports")
+        assert (row["task"], row["running"], row["waiting"]) == ("shop.report", 1, 0)
+        assert "shop.report" in oms_cli("job", "count").stdout
+
+
+def test_list_goes_on_before_the_cursor_that_it_names(oms_cli):
+    with Shop(oms_cli.url).working() as shop:
+        shop.fill()
+        everything = [job["id"] for job in oms_cli.json("job", "list")["jobs"]]
+
+        cursor = oms_cli("job", "list", "--limit", "2").stderr.partition("--before ")[2].strip()
+        assert oms_cli.json("job", "list", "--limit", "2")["cursor"] == cursor
+
+        rest = oms_cli.json("job", "list", "--before", cursor)
+        assert [job["id"] for job in rest["jobs"]] == everything[2:]
+        assert not rest["more"]
+        assert "cursor" in oms_cli("job", "list", "--before", "nonsense", code=1).stderr

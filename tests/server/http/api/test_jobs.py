@@ -168,3 +168,18 @@ def test_rights(tmp_path):
             allowed("POST", f"jobs/{ids['waiting']}/cancel") == allowed("POST", "schedules/closing/run") == rights[3:]
         )
         assert allowed("DELETE", f"jobs/{other.id}") == allowed("POST", f"jobs/{ids['failed']}/retry") == rights[4:]
+
+
+def test_pages_have_each_job_once_while_new_ones_arrive(client):
+    def enqueue():
+        return client.post("/v1/jobs", json={"task": "shop.echo"}).json()["id"]
+
+    sent = [enqueue() for _ in range(5)]
+    first = client.get("/v1/jobs", params={"limit": 3}).json()
+    enqueue()
+    second = client.get("/v1/jobs", params={"limit": 3, "before": first["cursor"]}).json()
+
+    assert sorted(job["id"] for job in first["jobs"] + second["jobs"]) == sorted(sent)
+    assert (first["more"], second["more"]) == (True, False)
+    assert "cursor" not in second
+    assert client.get("/v1/jobs", params={"before": "nonsense"}).status_code == 400
