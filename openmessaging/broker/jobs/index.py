@@ -17,7 +17,7 @@ import msgspec
 
 from openmessaging.broker.contents import StoredContents
 from openmessaging.broker.jobs.database import Database, DatabaseError
-from openmessaging.broker.jobs.indexer import STEP, GroupIndex, GroupProgress
+from openmessaging.broker.jobs.indexer import STEP, GroupIndex, GroupProgress, Tail
 from openmessaging.broker.jobs.queues import DEFAULT_GROUP, JobQueues, groups_with_results
 from openmessaging.broker.jobs.reader import MessageReader
 from openmessaging.broker.queue import Queue
@@ -123,6 +123,10 @@ class JobIndex:
     def maintain(self, now_ms: int) -> None:
         """Do one step of a round over all groups, and begin one unless `active`. Raises OMSRuntimeException 1501."""
         with self.lock:
+            if self.runner is not None and self.runner.closed:
+                self.active = False
+                return
+
             is_new_round = not self.active
             self.active = False
             if is_new_round:
@@ -141,6 +145,19 @@ class JobIndex:
             self.active = bool(self._round or self._checkpoint.dropped)
 
         self.save_if_due(now_ms)
+
+    def lag(self, queue_name: str) -> int:
+        """About how many of a queue's jobs an index on disk has yet to read; 0 for a queue without jobs."""
+        queue = self._state.queues.get(queue_name)
+        if queue is None or self.directory is None:
+            return 0
+
+        with self._engine_lock(), suppress(OMSRuntimeException):
+            progress = [group.progress.tails for (name, _), group in list(self._groups.items()) if name == queue_name]
+            if not progress and not queue.groups and self._is_for_tasks(queue):  # The next round will find it.
+                progress = [{}]
+            return max((_unread(queue, tails) for tails in progress), default=0)
+        return 0
 
     def save_if_due(self, now_ms: int) -> None:
         """Save the index if enough has changed. This syncs the log. Raises OMSRuntimeException 1501."""
@@ -389,3 +406,11 @@ def _directory_of(log: Storage) -> str | None:
     if isinstance(log, Log) and isinstance(log.disk, SystemDisk):
         return os.path.join(log.root, DIRECTORY)
     return None
+
+
+def _unread(queue: Queue, tails: dict[int, Tail]) -> int:
+    total = 0
+    for partition in (*queue.partitions, *queue.delayed_partitions.values()):
+        tail = tails.get(partition.id)
+        total += partition.stable_end - max(partition.start, tail.position if tail else 0)
+    return total

@@ -14,6 +14,7 @@ from inspect import iscoroutinefunction, signature
 from typing import TYPE_CHECKING, Any
 
 from openmessaging.broker.atomic.resends import ResendSearch
+from openmessaging.broker.jobs import pacing
 from openmessaging.broker.jobs.service import JobService
 from openmessaging.broker.ownership import queues_of
 from openmessaging.broker.receiving.direct import OnDelivery, WaitingFetch
@@ -92,7 +93,10 @@ class EmbeddedDriver(DriverDefaults):
 
     async def send(self, batches: Sequence[OutgoingBatch]) -> list[Placement]:
         """Store all batches or none."""
-        return await self._sender().send(batches)
+        placements = await self._sender().send(batches)
+        if pacing.outruns_index(self.runner, batches):
+            await in_thread(pacing.catch_up, self.runner, batches)
+        return placements
 
     async def commit(self, batches: Sequence[OutgoingBatch], settlements: Sequence[Settlement]) -> list[Placement]:
         """Store batches and acknowledge messages atomically."""
@@ -100,7 +104,15 @@ class EmbeddedDriver(DriverDefaults):
 
     def submit(self, batch: OutgoingBatch, done: Done) -> None:
         """Queue a batch; `done` is called when it is durable."""
+        if batch.batch.count >= pacing.BULK and pacing.outruns_index(self.runner, (batch,)):
+            done = partial(self._answer_after_indexing, batch, done)
         self._sender().submit(batch, done)
+
+    def _answer_after_indexing(
+        self, batch: OutgoingBatch, done: Done, placement: Placement | None, failure: BaseException | None
+    ) -> None:
+        indexing = asyncio.ensure_future(in_thread(pacing.catch_up, self.runner, (batch,)))
+        indexing.add_done_callback(lambda _: done(placement, failure))
 
     def ask(self, batch: OutgoingBatch, done: Done) -> None:
         """Send a request. Raises OMSRuntimeException 1503 if no service serves its queue."""
@@ -114,6 +126,8 @@ class EmbeddedDriver(DriverDefaults):
 
     def send_now(self, batch: OutgoingBatch) -> Placement | None:
         """Store a batch synchronously, if that takes no longer than a fast sync."""
+        if batch.batch.count >= pacing.BULK and pacing.outruns_index(self.runner, (batch,)):
+            return None
         return (self._senders.get(asyncio.get_running_loop()) or self._sender()).send_now(batch)
 
     def soon(self, callback: Callable[[], object]) -> None:

@@ -13,6 +13,7 @@ from openmessaging.broker.calls.mailboxes import OnReply
 from openmessaging.broker.engine import Engine, ended_ranges
 from openmessaging.broker.entry import Entry, Extend
 from openmessaging.broker.group import Group
+from openmessaging.broker.jobs import pacing
 from openmessaging.broker.maintenance.backups import BackupAdmin
 from openmessaging.broker.receiving.in_flight import counted_offsets
 from openmessaging.broker.runner import Runner
@@ -44,14 +45,17 @@ class _Send(TimedCall):
     """The driver's `send` method. `within` is the same with a timeout in seconds, and `now` is its fast path."""
 
     def __init__(self, runner: Runner) -> None:
-        self._send = runner.send
+        self._runner = runner
         self.now = runner.send_fast  # type: ignore[method-assign, assignment] # no call in between: it is the hot path
 
     def __call__(self, batches: Sequence[OutgoingBatch]) -> list[Placement]:
-        return self._send(batches)
+        return self.within(-1, batches)
 
     def within(self, timeout: float, batches: Sequence[OutgoingBatch]) -> list[Placement]:
-        return self._send(batches, timeout)
+        placements = self._runner.send(batches, timeout)
+        if pacing.outruns_index(self._runner, batches):
+            pacing.catch_up(self._runner, batches)
+        return placements
 
 
 class BlockingEmbeddedDriver(Admin, BackupAdmin, DriverDefaults):

@@ -7,6 +7,7 @@ leaves out a job whose state cannot be told from what was read, and says so.
 from __future__ import annotations
 
 import asyncio
+import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -17,7 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from openmessaging.model import dead_letter
-from openmessaging.model.errors import OMSDestinationException, OMSUnsupportException
+from openmessaging.model.errors import OMSDestinationException, OMSUnsupportException, bad_argument
 from openmessaging.model.jobs.call import JOIN, job_id_of, read_call, redrives_of, stored_ms, task_name_of
 from openmessaging.model.jobs.records import (
     STATES,
@@ -87,6 +88,10 @@ class Scan:
 
     async def run(self) -> JobPage:
         """Read ever more of the queues' ends, until the page is full or the filter's `scan` is used up."""
+        if not re.match("[0-9a-f]{12}|$", self._wanted.before):
+            step = "Give the cursor of the previous page"
+            raise bad_argument(f"invalid cursor {self._wanted.before!r:.80}", next_step=step, field="before")
+
         limit = self._wanted.limit
         most = self._wanted.scan
         await self._open()
