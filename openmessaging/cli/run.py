@@ -145,13 +145,13 @@ def _work(
 ) -> int:
     from openmessaging.app.declare.selection import select
     from openmessaging.app.run.channel import Refused, printable
-    from openmessaging.app.run.line import open_line
     from openmessaging.app.run.pool import entry
+    from openmessaging.app.run.supervisor_channel import open_channel
     from openmessaging.app.run.worker import attach, runs_users_code
     from openmessaging.drivers.embedded.ownership import leave_to, serve_in_this_loop
     from openmessaging.runtime.drivers import resolve
 
-    line = open_line(descriptor)
+    line = open_channel(descriptor)
     leave_to(line)  # the app may open its store while it is imported, before its URL is known
     settle_logging = _log_meanwhile(quiet)
     try:

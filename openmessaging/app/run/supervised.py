@@ -16,7 +16,7 @@ from time import monotonic
 import msgspec
 
 from openmessaging.app.run import channel
-from openmessaging.app.run.board import Board
+from openmessaging.app.run.running_calls import RunningCalls
 from openmessaging.app.run.watchdog import LAST_WORDS, Watchdog, cpu_of_threads
 from openmessaging.drivers.embedded.endpoint import client_name
 from openmessaging.system.processes import OWN_GROUP, SIGKILL, Tether, signal_group, spawn_with_socket
@@ -52,11 +52,11 @@ class Supervised(asyncio.Protocol):
         say: Callable[[str], None],
     ) -> None:
         self._is_sole, self._keep, self._say = is_sole, keep, say
-        board = Board()
+        board = RunningCalls()
         self._socket, other = socket.socketpair()
         with other:
             self.process = spawn_with_socket([*command, "--line"], environment, other, **({} if is_sole else OWN_GROUP))
-            # A worker must end with its supervisor even while a call holds the GIL. For Linux, see `open_line`.
+            # A worker must end with its supervisor even while a call holds the GIL. For Linux, see `open_channel`.
             self._tether = Tether(self.process) if sys.platform == "win32" else None
             board.keep_from_children()
             self._socket.sendall(channel.encoded(channel.Welcome(client_name(), board.address)))

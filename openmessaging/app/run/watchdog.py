@@ -11,8 +11,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from openmessaging.app.run.board import Entry
 from openmessaging.app.run.channel import BEAT, Beat
+from openmessaging.app.run.running_calls import RunningCall
 
 PATIENCE = 5.0
 """Seconds of a stall, or of calls that cannot be ended, before a worker is given up: the machine may just be busy."""
@@ -28,7 +28,7 @@ class Watchdog:
         cpu: reads the CPU seconds of its threads, as far as the system tells them.
     """
 
-    def __init__(self, entries: Callable[[], list[Entry]], cpu: Callable[[], dict[int, float]]) -> None:
+    def __init__(self, entries: Callable[[], list[RunningCall]], cpu: Callable[[], dict[int, float]]) -> None:
         self._entries, self._cpu = entries, cpu
         self._last = Beat()
         self._now: float | None = None
@@ -71,7 +71,7 @@ class Watchdog:
         what = "blocked the event loop" if self._cpu_before is None else "held the GIL"
         return f"{who} has {what} for {self.stalled:.0f} s"
 
-    def _suspects(self) -> list[Entry]:
+    def _suspects(self) -> list[RunningCall]:
         entries = self._entries()
         if self._cpu_before is None:
             return [each for each in entries if each.slot == self._last.blocker] or entries

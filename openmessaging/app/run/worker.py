@@ -11,7 +11,7 @@ from openmessaging.app.declare.declared import Declared, runs_in_child
 from openmessaging.app.declare.listener import Listener
 from openmessaging.app.declare.selection import Selection
 from openmessaging.app.run import channel
-from openmessaging.app.run.line import UNTIMED, Line
+from openmessaging.app.run.supervisor_channel import UNTIMED, SupervisorChannel
 from openmessaging.drivers.embedded.ownership import leave_to
 from openmessaging.runtime.drivers import resolve
 from openmessaging.tasks.definition import TaskDefinition
@@ -23,26 +23,26 @@ SHORTEST_LIMIT = 60.0
 """Seconds for which code outside of any call may stall a worker, however short the limits of its calls are."""
 
 
-def attach(app: App, chosen: Selection, line: Line, started: Callable[[], object]) -> None:
+def attach(app: App, chosen: Selection, supervisor: SupervisorChannel, started: Callable[[], object]) -> None:
     """Put an app under its supervisor. `started` is called once its lifespan has begun."""
     # Each job is cheaper in the process that owns the store.
-    leave_to(line, [app.url] if runs_users_code(app, chosen) else [])
+    leave_to(supervisor, [app.url] if runs_users_code(app, chosen) else [])
 
     @contextmanager
     def at_work() -> Iterator[None]:
         started()
-        line.tell(channel.Working(True))
+        supervisor.tell(channel.Working(True))
         try:
             yield
         finally:
-            line.tell(channel.Working(False))
+            supervisor.tell(channel.Working(False))
 
-    app._watch, app._at_work = line.watch, at_work
+    app._watch, app._at_work = supervisor.watch, at_work
     limits = [each.max_processing or math.inf for each in chosen.listeners]
     others = chosen.services or chosen.routes or chosen.windows or chosen.relays
     limit = max([*limits, UNTIMED if others else SHORTEST_LIMIT])
     is_replaceable = resolve(app.url, app.attributes).driver != "memory"
-    line.tell(channel.Loaded(min(app.grace, 1e9), limit if limit < math.inf else None, is_replaceable))
+    supervisor.tell(channel.Loaded(min(app.grace, 1e9), limit if limit < math.inf else None, is_replaceable))
 
 
 def runs_users_code(app: Declared, chosen: Selection) -> bool:

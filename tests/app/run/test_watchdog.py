@@ -7,11 +7,11 @@ import threading
 
 import pytest
 
-from openmessaging.app.run.board import SLOTS, Board, Entry
 from openmessaging.app.run.channel import Beat
+from openmessaging.app.run.running_calls import SLOTS, RunningCall, RunningCalls
 from openmessaging.app.run.watchdog import PATIENCE, Watchdog, cpu_of_threads
 
-CALLS = [Entry(0, 20.0, 100, "short"), Entry(1, 200.0, 101, "long")]
+CALLS = [RunningCall(0, 20.0, 100, "short"), RunningCall(1, 200.0, 101, "long")]
 
 
 @pytest.mark.parametrize(
@@ -25,8 +25,8 @@ CALLS = [Entry(0, 20.0, 100, "short"), Entry(1, 200.0, 101, "long")]
         (CALLS, Beat(True, 0), {}, 21, "short has blocked the event loop"),
         (CALLS, Beat(True, 1), {100: 1.0}, 201, "long has blocked"),
         (CALLS, Beat(), {100: 1.0}, None, ""),
-        ([Entry(0, math.inf, 100, "endless")], None, {}, None, "endless"),
-        ([Entry(0, 0.1, 100, "brief")], None, {}, PATIENCE, "brief"),
+        ([RunningCall(0, math.inf, 100, "endless")], None, {}, None, "endless"),
+        ([RunningCall(0, 0.1, 100, "brief")], None, {}, PATIENCE, "brief"),
         ([], None, {}, 61, "code outside"),
     ],
 )
@@ -64,9 +64,9 @@ def test_the_cpu_of_threads() -> None:
 
 
 def test_a_board_takes_any_number_of_calls_with_any_name() -> None:
-    board = Board()
+    board = RunningCalls()
     board.keep_from_children()
     first, *rest = [board.add(1.0, 7, ("x" + "é" * 99).encode()) for _ in range(SLOTS + 5)]
     for slot in rest:
         board.remove(slot)
-    assert board.entries() == [Entry(first, 1.0, 7, "x" + "é" * 39)]
+    assert board.entries() == [RunningCall(first, 1.0, 7, "x" + "é" * 39)]

@@ -17,7 +17,7 @@ SLOTS = 8_192
 _BYTES = SLOTS * _SLOT.size
 
 
-class Entry(NamedTuple):
+class RunningCall(NamedTuple):
     """A running call."""
 
     slot: int
@@ -28,8 +28,8 @@ class Entry(NamedTuple):
     name: str
 
 
-class Board:
-    """A new board, or in a child process the one with the `address` that it has inherited."""
+class RunningCalls:
+    """A new table, or in a child process the one with the `address` that it has inherited."""
 
     def __init__(self, address: str | None = None) -> None:
         if sys.platform == "win32":
@@ -46,7 +46,7 @@ class Board:
             os.close(int(self.address))
 
     def add(self, deadline: float, thread: int, name: bytes) -> int:
-        """Put a call on the board, and return its slot."""
+        """Add a call, and return its slot."""
         slot = self._free.pop() if self._free else SLOTS - 1
         _SLOT.pack_into(self._memory, slot * _SLOT.size, deadline, thread, name)
         return slot
@@ -56,15 +56,15 @@ class Board:
         _THREAD.pack_into(self._memory, slot * _SLOT.size + _DEADLINE.size, thread)
 
     def remove(self, slot: int) -> None:
-        """Take a call off the board."""
+        """Remove a call."""
         _DEADLINE.pack_into(self._memory, slot * _SLOT.size, 0.0)
         if slot < SLOTS - 1:
             self._free.append(slot)
 
-    def entries(self) -> list[Entry]:
+    def entries(self) -> list[RunningCall]:
         """The running calls."""
         return [
-            Entry(slot, deadline, thread, name.rstrip(b"\0").decode(errors="ignore"))
+            RunningCall(slot, deadline, thread, name.rstrip(b"\0").decode(errors="ignore"))
             for slot, (deadline, thread, name) in enumerate(_SLOT.iter_unpack(self._memory[:]))
             if deadline
         ]

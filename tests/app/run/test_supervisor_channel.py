@@ -12,8 +12,8 @@ import pytest
 import openmessaging as oms
 from openmessaging.app.declare.selection import select
 from openmessaging.app.run import channel
-from openmessaging.app.run.board import Board
-from openmessaging.app.run.line import Line
+from openmessaging.app.run.running_calls import RunningCalls
+from openmessaging.app.run.supervisor_channel import SupervisorChannel
 from openmessaging.app.run.worker import attach, runs_users_code
 from openmessaging.drivers.embedded import ownership
 from openmessaging.system.signals import Signals, stop_once
@@ -23,9 +23,9 @@ from tests.waiting import PATIENCE, until, until_async
 class Above:
     def __init__(self) -> None:
         self.socket, other = socket.socketpair()
-        self.board, self.orphaned, self.heard = Board(), threading.Event(), []
+        self.board, self.orphaned, self.heard = RunningCalls(), threading.Event(), []
         self.tell(channel.Welcome("above", self.board.address))
-        self.line = Line(other.detach(), self.orphaned.set)
+        self.line = SupervisorChannel(other.detach(), self.orphaned.set)
         threading.Thread(target=self._read, daemon=True).start()
 
     def tell(self, message) -> None:

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import msgspec
 
 from openmessaging.app.run import channel
-from openmessaging.app.run.board import Board
+from openmessaging.app.run.running_calls import RunningCalls
 from openmessaging.app.run.watchdog import LAST_WORDS
 from openmessaging.runtime.calls import Call as Context
 from openmessaging.system.fork import keep_private
@@ -43,7 +43,7 @@ _ABANDONED = ("cannot be ended", "until a cancelled one ends", "busy with expire
 _PR_SET_PDEATHSIG = 1
 
 
-class Line:
+class SupervisorChannel:
     """Sends heartbeats, and does what the supervisor asks. `orphaned` is called when that has ended."""
 
     def __init__(self, descriptor: int, orphaned: Callable[[], object]) -> None:
@@ -58,8 +58,8 @@ class Line:
         welcome = msgspec.json.decode(self._lines.readline(), type=channel.Welcome)
         self.name = welcome.name
         """The supervisor's client name."""
-        self._board = Board(welcome.board)
-        self._board.keep_from_children()
+        self._calls = RunningCalls(welcome.board)
+        self._calls.keep_from_children()
         self._slots: dict[asyncio.Task[Any] | None, int] = {}
         self._served: tuple[App, asyncio.AbstractEventLoop] | None = None
         self._endpoints: Endpoints | None = None
@@ -95,10 +95,10 @@ class Line:
             self._served = None
 
     def watch(self, of: Callee | TaskDefinition, call: Call) -> Call:
-        """Wrap the calls of a function, so that each is on the board while it runs."""
-        board, slots, name, thread = self._board, self._slots, of.name.encode(), threading.get_native_id()
+        """Wrap the calls of a function, so that each is listed while it runs."""
+        board, slots, name, thread = self._calls, self._slots, of.name.encode(), threading.get_native_id()
 
-        async def on_board(body: Any, message: Any, context: Any) -> Any:
+        async def listed(body: Any, message: Any, context: Any) -> Any:
             deadline = monotonic() + (context.limit if isinstance(context, Context) else UNTIMED)
             slot = slots[task := asyncio.current_task()] = board.add(deadline, thread, name)
             on_thread.set(partial(board.move, slot))
@@ -108,7 +108,7 @@ class Line:
                 board.remove(slot)
                 slots.pop(task, None)
 
-        return on_board
+        return listed
 
     def _listen(self) -> None:
         decode = msgspec.json.Decoder(channel.ToWorker).decode
@@ -169,7 +169,7 @@ def _is_in_debugger() -> bool:
     return False
 
 
-def open_line(descriptor: int) -> Line:
+def open_channel(descriptor: int) -> SupervisorChannel:
     """Make this process a worker, which ends when its supervisor does, and says where it hangs when it is given up."""
     if sys.platform == "linux":  # to see the channel close, a thread needs the GIL
         with suppress(ImportError, OSError, AttributeError):
@@ -178,7 +178,7 @@ def open_line(descriptor: int) -> Line:
             ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     if LAST_WORDS is not None:
         faulthandler.register(LAST_WORDS, 2, chain=True)
-    return Line(inherited_socket(descriptor), _end)
+    return SupervisorChannel(inherited_socket(descriptor), _end)
 
 
 def _end() -> NoReturn:
