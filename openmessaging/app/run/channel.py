@@ -18,10 +18,10 @@ class _Tagged(msgspec.Struct, frozen=True, tag=True):
 
 
 class Welcome(_Tagged, frozen=True):
-    """The supervisor's first message: its client name, and where the worker's `Board` is."""
+    """The supervisor's first message: its client name, and where the worker's `RunningCalls` are."""
 
     name: str
-    board: str
+    running_calls: str
 
 
 class Stop(_Tagged, frozen=True):
@@ -83,7 +83,7 @@ class Beat(_Tagged, frozen=True, omit_defaults=True):
     is_blocked: bool = False
     """Whether the event loop has not turned since the last one."""
     blocker: int | None = None
-    """The slot on the board of the call that blocks it."""
+    """The slot in `RunningCalls` of the call that blocks it."""
     abandoned: str = ""
     """The reason, if calls that cannot be ended make the worker not live."""
 

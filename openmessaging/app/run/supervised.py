@@ -52,15 +52,15 @@ class Supervised(asyncio.Protocol):
         say: Callable[[str], None],
     ) -> None:
         self._is_sole, self._keep, self._say = is_sole, keep, say
-        board = RunningCalls()
+        calls = RunningCalls()
         self._socket, other = socket.socketpair()
         with other:
             self.process = spawn_with_socket([*command, "--line"], environment, other, **({} if is_sole else OWN_GROUP))
             # A worker must end with its supervisor even while a call holds the GIL. For Linux, see `open_channel`.
             self._tether = Tether(self.process) if sys.platform == "win32" else None
-            board.keep_from_children()
-            self._socket.sendall(channel.encoded(channel.Welcome(client_name(), board.address)))
-        self.watchdog = Watchdog(board.entries, partial(cpu_of_threads, self.process.pid))
+            calls.keep_from_children()
+            self._socket.sendall(channel.encoded(channel.Welcome(client_name(), calls.address)))
+        self.watchdog = Watchdog(calls.entries, partial(cpu_of_threads, self.process.pid))
         self.loaded: channel.Loaded | None = None
         self.refusal: str | None = None
         self.has_started = self.is_working = False

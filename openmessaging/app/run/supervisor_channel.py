@@ -58,7 +58,7 @@ class SupervisorChannel:
         welcome = msgspec.json.decode(self._lines.readline(), type=channel.Welcome)
         self.name = welcome.name
         """The supervisor's client name."""
-        self._calls = RunningCalls(welcome.board)
+        self._calls = RunningCalls(welcome.running_calls)
         self._calls.keep_from_children()
         self._slots: dict[asyncio.Task[Any] | None, int] = {}
         self._served: tuple[App, asyncio.AbstractEventLoop] | None = None
@@ -96,16 +96,16 @@ class SupervisorChannel:
 
     def watch(self, of: Callee | TaskDefinition, call: Call) -> Call:
         """Wrap the calls of a function, so that each is listed while it runs."""
-        board, slots, name, thread = self._calls, self._slots, of.name.encode(), threading.get_native_id()
+        calls, slots, name, thread = self._calls, self._slots, of.name.encode(), threading.get_native_id()
 
         async def listed(body: Any, message: Any, context: Any) -> Any:
             deadline = monotonic() + (context.limit if isinstance(context, Context) else UNTIMED)
-            slot = slots[task := asyncio.current_task()] = board.add(deadline, thread, name)
-            on_thread.set(partial(board.move, slot))
+            slot = slots[task := asyncio.current_task()] = calls.add(deadline, thread, name)
+            on_thread.set(partial(calls.move, slot))
             try:
                 return await call(body, message, context)
             finally:
-                board.remove(slot)
+                calls.remove(slot)
                 slots.pop(task, None)
 
         return listed

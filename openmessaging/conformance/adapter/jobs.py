@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from openmessaging.conformance.adapter.core import Core
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.model.jobs.call import TaskCall, job_id_of, new_id, read_call, task_name_of
+from openmessaging.model.jobs.call import TaskCall, read_call, task_name_of
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.records import unique_lock_key
 from openmessaging.model.jobs.types import ENDED, TAGGED, EncodedValue, JobClaim, JobHeartbeat, JobOutcome, JobState
@@ -19,6 +19,7 @@ from openmessaging.model.spi import Backoff, GroupConfig, SubscriptionSpec
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage, begin
 from openmessaging.runtime.aio.producing.producer import Producer
 from openmessaging.tasks.client import JobClient
+from openmessaging.tasks.request import new_id
 from openmessaging.tasks.store.changes import Changes, NewJob
 from openmessaging.tasks.store.interface import LEASE_SECONDS, JobFilter, JobQueue, JobStore, JobSubscription
 from openmessaging.tasks.store.queues import retention_for
@@ -111,7 +112,7 @@ class Working(Core):
 
         [message] = messages
         attempt = message.arrival.delivery.attempt or 1
-        job = ClaimedJob(message, message.data, job_id_of(message), task_name_of(message), attempt, opened.keep)
+        job = ClaimedJob.of(message, task_name_of(message), opened.keep)
         opened.claims.append((message, job.claim()))
         return {"claim": str(len(opened.claims) - 1), "id": job.id, "attempt": attempt}
 

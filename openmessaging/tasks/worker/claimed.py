@@ -51,6 +51,23 @@ class ClaimedJob(msgspec.Struct):
     defect: str = ""
     """Why no worker will ever run it. Its steps are then not taken either."""
 
+    @classmethod
+    def of(cls, message: ReceivedMessage, task: str | None, keep: float | None) -> ClaimedJob:
+        """Return the job of a message, whose call is not decoded yet."""
+        redrives = redrives_of(message)
+        deliveries = message.arrival.delivery.attempt or 1
+        return cls(
+            message=message,
+            body=message.record.data,
+            id=job_id_of(message),
+            task=task,
+            attempt=1 if redrives and is_parked(message) else deliveries,
+            keep=keep,
+            redrives=redrives,
+            enqueued_ms=message.get_header("bornTimestamp") or 0,
+            expires_ms=(message.record.headers or {}).get("expireTime") or 0,
+        )
+
     @property
     def was_redriven(self) -> bool:
         """Whether someone has sent it back from the dead letters."""
@@ -83,18 +100,7 @@ _read_version = msgspec.json.Decoder(_Versioned).decode
 def read_job(message: ReceivedMessage, tasks: TaskRegistry, full_name: Callable[[str], str]) -> ClaimedJob:
     """Decode a job, and look up its task. What is wrong with it is in its `defect`."""
     name = task_name_of(message)
-    redrives = redrives_of(message)
-    job = ClaimedJob(
-        message=message,
-        body=message.record.data,
-        id=job_id_of(message),
-        task=name,
-        attempt=1 if redrives and is_parked(message) else message.arrival.delivery.attempt or 1,
-        keep=None if name == JOIN else tasks.keep_results,
-        redrives=redrives,
-        enqueued_ms=message.get_header("bornTimestamp") or 0,
-        expires_ms=(message.record.headers or {}).get("expireTime") or 0,
-    )
+    job = ClaimedJob.of(message, name, keep=None if name == JOIN else tasks.keep_results)
     if name is None:
         job.defect = f"it has no property {TASK}, and its queue is for tasks. Send it with task.enqueue(…)"
         return job
