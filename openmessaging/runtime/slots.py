@@ -76,6 +76,11 @@ class Share:
         """Note that it has had its chance to fetch in this turn."""
         self._fetched_at = self._slots.turns
 
+    def keep_place(self) -> None:
+        """Note that its waiting messages went back to the group, and that it still wants its turn."""
+        self.has_handed_back = True
+        self.has_fetched()
+
     def take(self) -> bool:
         """Take a slot, or else join the line."""
         slots = self._slots

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import Callable, Mapping
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ from openmessaging.model.arguments.conversion import shown
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.jobs.call import id_prefix
 from openmessaging.model.spi import Backoff
-from openmessaging.runtime.listener import name_of
+from openmessaging.runtime.listener import function_of, name_of
 from openmessaging.tasks.arguments.parameters import Parameters
 from openmessaging.tasks.options import Options
 from openmessaging.tasks.store.interface import LEASE_SECONDS
@@ -25,7 +26,7 @@ GROUP_RETRY = Backoff(max_delivery=999_999)
 From a million on, the RabbitMQ driver would count an attempt for jobs that a stopping worker had only prefetched."""
 
 
-class TaskDefinition(msgspec.Struct, frozen=True, eq=False):
+class TaskDefinition(msgspec.Struct, frozen=True, eq=False, dict=True):
     """A task in an app."""
 
     name: str
@@ -39,6 +40,11 @@ class TaskDefinition(msgspec.Struct, frozen=True, eq=False):
     def queues(self) -> tuple[str, ...]:
         """The queues that it declares. Its jobs go to the first."""
         return self.options.queue
+
+    @cached_property
+    def runs_in_child(self) -> bool:
+        """Whether a worker calls it in a child process."""
+        return self.options.run_in == "process" and not inspect.iscoroutinefunction(function_of(self.function))
 
 
 class TaskRegistry:

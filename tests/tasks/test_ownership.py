@@ -1,6 +1,8 @@
 """A job has one owner, and only an attempt that has started counts."""
 
 import asyncio
+import subprocess
+import sys
 
 import msgspec
 import pytest
@@ -11,10 +13,19 @@ from openmessaging.model.errors import Code, ErrorKind, error
 from openmessaging.tasks.store.base import QueueJobStore
 from openmessaging.testing import TestApp
 from openmessaging.testing.servers import OmsServer
+from openmessaging.testing.servers.oms import child_environment
 from tests.servers import memory
 from tests.waiting import PATIENCE, until_async
 
 ONCE = oms.Backoff(max_delivery=1)
+
+
+def acknowledge_first(handle):
+    async def call(message, context):
+        await message.ack()
+        return await handle(message, context)
+
+    return call
 
 
 class Kitchen:
@@ -244,13 +255,6 @@ async def test_a_failed_job_outlives_its_results():
 
 @pytest.mark.parametrize(("dish", "state"), [("soup", "done"), ("burnt", "failed")])
 async def test_middleware_can_acknowledge_before_the_call(dish, state, each_job_store):
-    def acknowledge_first(handle):
-        async def call(message, context):
-            await message.ack()
-            return await handle(message, context)
-
-        return call
-
     kitchen = Kitchen(memory(), middleware=[acknowledge_first])
     async with kitchen.app:
         handle = await kitchen.cook.using(retry=oms.Backoff()).aenqueue(dish)
@@ -259,3 +263,91 @@ async def test_middleware_can_acknowledge_before_the_call(dish, state, each_job_
 
         kitchen.ready.set()
         assert (await handle.ajob(PATIENCE)).state == state
+
+
+async def test_a_job_that_was_acknowledged_early_fails_if_its_worker_stops(each_job_store):
+    kitchen = Kitchen(memory(), middleware=[acknowledge_first], grace=0)
+    async with oms.connect(kitchen.app.url):  # It keeps the store open.
+        async with kitchen.app:
+            handle = await kitchen.cook.aenqueue("soup")
+            await until_async(lambda: kitchen.events)
+
+        async with kitchen.app.sending():
+            assert (await handle.ajob()).state == "failed"
+
+
+async def test_middleware_can_adapt_arguments_and_the_rest_wait_uncounted(each_job_store):
+    def rename(handle):
+        async def call(message, context):
+            message.data = message.data.replace(b'"meal"', b'"dish"')
+            return await handle(message, context)
+
+        return call
+
+    kitchen = Kitchen(memory(), middleware=[rename], on_error={Exception: oms.Reject})
+    kitchen.ready.set()
+    async with TestApp(kitchen.app) as test:
+        older = await test.send("tasks", {"kwargs": {"meal": "soup"}}, properties={"task.name": "cook"})
+        newer = await test.send("tasks", {"kwargs": {"course": "soup"}}, properties={"task.name": "cook"})
+        await test.advance(10)
+
+        assert await kitchen.app.job_result(older.message_id) == "soup"
+        assert (await kitchen.app.job(newer.message_id)).state == "waiting"
+        assert len(test.messages("tasks")) == 3
+
+
+CRASHING = """
+import os, sys
+import openmessaging as oms
+
+app = oms.App("./store", concurrency=4)
+
+@app.task(retry=oms.Backoff(max_delivery=1))
+async def work(number):
+    if number == 20:
+        os._exit(1)
+
+if sys.argv[1] == "send":
+    for number in range(30):
+        work.using(job_id=str(number)).enqueue(number)
+elif sys.argv[1] == "work":
+    app.run_sync(once=True)
+else:
+    print(*(number for number in range(30) if work.handle(str(number)).job().state != "done"))
+"""
+
+
+@pytest.mark.slow
+def test_a_job_that_crashes_its_worker_fails_neither_earlier_nor_later_ones(tmp_path):
+    (tmp_path / "crashing.py").write_text(CRASHING)
+
+    def run(role):
+        command = [sys.executable, "crashing.py", role]
+        return subprocess.run(command, cwd=tmp_path, env=child_environment(), capture_output=True, check=False)
+
+    assert [run(role).returncode for role in ("send", "work", "work")] == [0, 1, 0]
+    assert run("report").stdout.split() == [b"20"]
+
+
+@pytest.mark.slow
+async def test_a_queue_with_an_operators_rate_limit_gets_a_shared_slot():
+    app = oms.App(memory(), concurrency=1, grace=0)
+    calls = []
+
+    @app.task(queue="slow")
+    async def slow():
+        calls.append("slow")
+        await asyncio.sleep(1.3)  # This is longer than a claimed job usually waits for a slot.
+
+    @app.task(queue="limited")
+    async def limited():
+        calls.append("limited")
+
+    async with app:
+        await app.access_point.resource_manager().limit_group("limited", "default", 0.4)
+        for _ in range(8):
+            await slow.aenqueue()
+        await until_async(lambda: calls)
+        await (await limited.aenqueue()).aresult(PATIENCE)
+
+    assert calls.index("limited") < 6

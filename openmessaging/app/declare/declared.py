@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Any, ClassVar, Literal
@@ -15,7 +14,6 @@ from openmessaging.app.declare.service import Service
 from openmessaging.app.sender import Connection, Publisher
 from openmessaging.model.formats.codec import Codec
 from openmessaging.runtime.drivers import split_password
-from openmessaging.runtime.listener import function_of
 from openmessaging.tasks.definition import TaskDefinition, TaskRegistry
 
 if TYPE_CHECKING:
@@ -107,8 +105,7 @@ class StartedInChild(BaseException):
 
 def runs_in_child(callee: TaskDefinition | Listener) -> bool:
     """Whether a worker calls a function in a child process."""
-    run_in = callee.options.run_in if isinstance(callee, TaskDefinition) else callee.run_in
-    return run_in == "process" and not inspect.iscoroutinefunction(function_of(callee.function))
+    return callee.runs_in_child if isinstance(callee, TaskDefinition) else callee.run_in == "process"
 
 
 def key_of(callee: TaskDefinition | Listener) -> str:

@@ -298,7 +298,15 @@ class AppResources(Connection):
             await self._stack.enter_async_context(present(self.access_point, queue.name, queue.group))
 
         slots = self._slots_of(queue) or Slots(queue.concurrency or 1)
-        return Worker(self.jobs, self._app.tasks, queue.name, self._task_handler, slots, self._app.grace)
+        return Worker(
+            self.jobs,
+            self._app.tasks,
+            queue.name,
+            self._task_handler,
+            slots,
+            self._app.grace,
+            has_middleware=bool(self._app.middlewares),
+        )
 
     def _task_handler(self, task: TaskDefinition) -> Handler:
         if runs_in_child(task) and not self._is_test:

@@ -13,7 +13,7 @@ from openmessaging.app.run.injection import call_in_thread, waits
 from openmessaging.model.jobs.call import TaskCall, read_call
 from openmessaging.model.message import Message
 from openmessaging.runtime.listener import NOT_RUN, ListenerContext, Refusal, not_run
-from openmessaging.tasks.arguments.parameters import Arguments, TaskResult
+from openmessaging.tasks.arguments.parameters import ArgumentMismatch, Arguments, TaskResult
 from openmessaging.tasks.context import current, job_context
 from openmessaging.tasks.definition import TaskDefinition
 from openmessaging.tasks.worker.execution import Execution
@@ -30,8 +30,12 @@ def task_handler(task: TaskDefinition, app: Declared, watch: Watch) -> Handler:
     call = watch(task, invoke)
 
     async def handle(message: Message, context: ListenerContext) -> Any:
+        task_call = _call_of(message, context)
+        if app.middlewares and (mismatch := task.parameters.mismatch(task_call)):  # Otherwise the worker has checked.
+            raise ArgumentMismatch(reason=mismatch)
+
         try:
-            result = await call(arguments_of(task, _call_of(message, context)), message, context)
+            result = await call(arguments_of(task, task_call), message, context)
         except Exception:
             if not context.cancelled:
                 raise

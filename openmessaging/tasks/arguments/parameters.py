@@ -17,7 +17,7 @@ from openmessaging.model.arguments.conversion import with_article
 from openmessaging.model.formats.pydantic_types import is_pydantic
 from openmessaging.model.formats.secrets import names_secret
 from openmessaging.model.jobs.call import SecretPaths, TaskCall, read_call
-from openmessaging.runtime.listener import function_of, name_of
+from openmessaging.runtime.listener import Retry, function_of, name_of
 from openmessaging.tasks.arguments import models, values
 from openmessaging.tasks.arguments.annotations import LAZILY, Convert, converter, resolved
 from openmessaging.tasks.arguments.masking import WHOLE_VALUE, find_secrets
@@ -28,6 +28,10 @@ class Arguments(NamedTuple):
 
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
+
+
+class ArgumentMismatch(Retry):
+    """A call has missing or unknown arguments. As a `Retry`, it passes the app's rules for exceptions."""
 
 
 class TaskResult(NamedTuple):

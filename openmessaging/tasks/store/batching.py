@@ -23,9 +23,8 @@ class Batcher(Generic[T, R]):
     `call` returns a result for each item. If it raises an error that is no outage, it must have changed nothing.
     """
 
-    def __init__(self, call: Callable[[list[T]], Awaitable[list[R]]], pause: float) -> None:
+    def __init__(self, call: Callable[[list[T]], Awaitable[list[R]]]) -> None:
         self._call = call
-        self._pause = pause
         self._queued: deque[tuple[T, int, asyncio.Future[R]]] = deque()
         self._is_busy = False
         self._had_company = False
@@ -35,13 +34,12 @@ class Batcher(Generic[T, R]):
     async def submit(self, item: T, size: int, *, gather: bool = False) -> R:
         """Return the result for an item of about `size` bytes.
 
-        A lone item is sent by its own caller. With `gather`, it waits for others: for `pause` seconds, and at least
-        until the next iteration of the event loop.
+        A lone item is sent by its own caller. With `gather`, it waits for the others of this event-loop iteration.
         """
         if self._is_busy or gather or self._had_company:
             future: asyncio.Future[R] = asyncio.get_running_loop().create_future()
             self._queued.append((item, size, future))
-            self._send_queued(self._pause)
+            self._send_queued()
             return await future
 
         self._is_busy = True
@@ -49,18 +47,16 @@ class Batcher(Generic[T, R]):
             [result] = await self._call([item])
         finally:
             self._is_busy = False
-            self._send_queued(0.0)
+            self._send_queued()
         return result
 
-    def _send_queued(self, pause: float) -> None:
+    def _send_queued(self) -> None:
         if self._queued and not self._is_busy:
             self._is_busy = True
-            self._sender = asyncio.create_task(self._send_all(pause))
+            self._sender = asyncio.create_task(self._send_all())
 
-    async def _send_all(self, pause: float) -> None:
+    async def _send_all(self) -> None:
         try:
-            if pause:
-                await asyncio.sleep(pause)
             while self._queued:
                 batch = self._next_batch()
                 self._had_company = len(batch) > 1

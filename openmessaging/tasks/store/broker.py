@@ -46,8 +46,6 @@ F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 _ASK_AGAIN = 10.0
 """Seconds after which a broker that lacked the operations is asked again. It may have been upgraded meanwhile."""
-_GATHER_OUTCOMES = 0.004
-"""Seconds for which the outcomes of jobs that were claimed together wait for one another, to share a sync."""
 _REMEMBERED_GROUPS = 256
 
 
@@ -93,9 +91,8 @@ class BrokerJobStore(QueueJobStore):
         self._broker = cast(JobOperations, driver)
         self._emulate_until = 0.0
 
-        self._heartbeats = cache(partial(self._batcher, self._broker.heartbeat_jobs, 0.0))
-        pause = 0.0 if access_point._is_test_kit else _GATHER_OUTCOMES  # Its clock stands still.
-        self._outcomes = cache(partial(self._batcher, self._broker.finish_jobs, pause))
+        self._heartbeats = cache(partial(self._batcher, self._broker.heartbeat_jobs))
+        self._outcomes = cache(partial(self._batcher, self._broker.finish_jobs))
         self._groups = cache(lambda queue: GroupReader(partial(self._read_note, queue)))
         self._group_entries: dict[tuple[JobQueue, str], dict[str, int]] = {}
         self._reading_entries = asyncio.Lock()
@@ -177,7 +174,7 @@ class BrokerJobStore(QueueJobStore):
         return status
 
     def _batcher(
-        self, operation: Callable[..., Awaitable[list[ClaimStatus]]], pause: float, queue: JobQueue
+        self, operation: Callable[..., Awaitable[list[ClaimStatus]]], queue: JobQueue
     ) -> Batcher[Any, ClaimStatus]:
         async def call(items: list[Any]) -> list[ClaimStatus]:
             try:
@@ -189,7 +186,7 @@ class BrokerJobStore(QueueJobStore):
             await self.prepare(queue, update=True)  # Someone may have deleted the queue of states.
             return await operation(queue.name, queue.group, items)
 
-        return Batcher(call, pause)
+        return Batcher(call)
 
     @_emulated_on_old_brokers
     async def completed_group(self, queue: JobQueue, key: str) -> CompletedGroup | None:

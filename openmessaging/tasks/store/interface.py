@@ -76,6 +76,12 @@ class JobSubscription(Protocol):
     def on_lost(self, callback: Callable[[Collection[int]], None]) -> None:
         """Report the ids of leases that have ended against the worker's will, as far as the system tells."""
 
+    def on_revoke(self, callback: Callable[[frozenset[int]], None]) -> None:
+        """Report the partitions that go to another worker. Their jobs should be given back unless they have started."""
+
+    async def seconds_per_claim(self) -> float:
+        """Return the time between two jobs under the queue's rate limit, or 0 without one."""
+
     async def wait_for_cancellation(self, timeout: float) -> bool:
         """Return True as soon as a job may have been cancelled since the last call, or False after `timeout`."""
 

@@ -33,6 +33,7 @@ class QueueSubscription:
     def __init__(self, driver: Driver, subscription: Subscription, queue: JobQueue, intervals: Intervals) -> None:
         self._driver = driver
         self._subscription = complete_subscription(subscription)
+        self._queue = queue
         self._intervals = intervals
         self._fetcher = Fetcher(self._decode)
         self._claimed: list[ReceivedMessage] = []
@@ -42,6 +43,7 @@ class QueueSubscription:
 
         self.interrupt = self._fetcher.interrupt
         self.on_lost = self._subscription.on_lost
+        self.on_revoke = self._subscription.on_revoke
         self.problems = self._reception.problems
         self.obstacle = self._subscription.obstacle
 
@@ -66,6 +68,14 @@ class QueueSubscription:
                 logger.error("jobs of %s cannot be read, and are tried again later: %s", delivery.destination, failure)
                 with suppress(OMSRuntimeException):  # The lease expires instead.
                     lease.nack(offsets_of(delivery), None, text_of(failure))
+
+    async def seconds_per_claim(self) -> float:
+        """See `JobSubscription.seconds_per_claim`."""
+        try:
+            group = await self._driver.describe_group(self._queue.name, self._queue.group_name)
+        except OMSRuntimeException:  # The right to receive may not include this.
+            return 0.0
+        return 1 / group.rate_limit if group.rate_limit else 0.0
 
     async def wait_for_cancellation(self, timeout: float) -> bool:
         """See `JobSubscription.wait_for_cancellation`."""

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from openmessaging.model.errors import OMSMessageFormatException, OMSRuntimeException
-from openmessaging.model.jobs.call import DEFAULT_QUEUE, JOIN, Routing, due_ms_of, priority_of
+from openmessaging.model.jobs.call import DEFAULT_QUEUE, JOIN, Routing, due_ms_of, is_parked, priority_of
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.types import (
     ENDED,
@@ -28,7 +28,7 @@ from openmessaging.model.jobs.types import (
     JobState,
 )
 from openmessaging.model.spi import Backoff, Capability
-from openmessaging.runtime.aio.consuming.message import ReceivedMessage, begin, release, settle_first
+from openmessaging.runtime.aio.consuming.message import ReceivedMessage, release, settle_first
 from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.interceptor import (
     ON_ERROR,
@@ -41,7 +41,7 @@ from openmessaging.runtime.interceptor import (
 )
 from openmessaging.runtime.listener import Refusal, reason_of
 from openmessaging.runtime.sending import is_pending
-from openmessaging.tasks.arguments.parameters import TaskResult
+from openmessaging.tasks.arguments.parameters import ArgumentMismatch, TaskResult
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.definition import TaskDefinition, TaskRegistry
 from openmessaging.tasks.restriction import forbidden_step
@@ -50,6 +50,7 @@ from openmessaging.tasks.store.interface import JobQueue, JobStore
 from openmessaging.tasks.worker import policy
 from openmessaging.tasks.worker.claimed import ClaimedJob, read_job
 from openmessaging.tasks.worker.execution import Execution, Executions, TaskHandler
+from openmessaging.tasks.worker.gathering import Gathering
 from openmessaging.tasks.worker.heartbeats import Heartbeats
 from openmessaging.tasks.worker.log import FailureLog
 from openmessaging.tasks.worker.outages import Outages
@@ -69,6 +70,8 @@ class WorkerServices:
     queue: JobQueue
     tasks: TaskRegistry
     handler_of: Callable[[TaskDefinition], TaskHandler]
+    has_middleware: bool
+    gathering: Gathering
     executions: Executions
     heartbeats: Heartbeats
     outages: Outages
@@ -92,19 +95,9 @@ class JobAttempt:
 
     async def run(self, interceptors: Sequence[ConsumerInterceptor]) -> None:
         """Run the job inside the consumer's interceptors, and store its outcome."""
-        context = None
         try:
             with around(interceptors, "process", [self.message], self._queue.group_name):
-                try:
-                    context = run_pre(interceptors, PRE_RECEIVE, self.message)
-                    await self._work(self._read_job(), context.attributes)
-                except Exception as raised:
-                    failure = raised.failure if isinstance(raised, JobFailed) else raised
-                    await self._fail(self._read_job(), failure)
-                    if context is not None:
-                        run_post(interceptors, ON_ERROR, self.message, context, failure)
-                else:
-                    run_post(interceptors, POST_RECEIVE, self.message, context)
+                await self._work_or_fail(interceptors)
         except asyncio.CancelledError:
             release([self.message])
             raise
@@ -114,6 +107,22 @@ class JobAttempt:
             await self._fail(self._read_job(), failure)
         finally:
             self._leave_slot()
+
+    async def _work_or_fail(self, interceptors: Sequence[ConsumerInterceptor]) -> None:
+        context = None
+        try:
+            context = run_pre(interceptors, PRE_RECEIVE, self.message)
+            failure = await self._work(self._read_job(), context.attributes)
+        except Exception as raised:
+            failure = raised
+
+        if failure is None:
+            run_post(interceptors, POST_RECEIVE, self.message, context)
+            return
+
+        await self._fail(self._read_job(), failure)
+        if context is not None:
+            run_post(interceptors, ON_ERROR, self.message, context, failure)
 
     def is_caller(self) -> bool:
         """Whether the code that calls this is the job's own."""
@@ -125,8 +134,8 @@ class JobAttempt:
             self._job = read_job(self.message, self._services.tasks, self._services.client.full_name)
         return self._job
 
-    async def _work(self, job: ClaimedJob, attributes: dict[str, Any]) -> None:
-        """Run a job, or do what takes the place of that. Raises what makes the attempt fail."""
+    async def _work(self, job: ClaimedJob, attributes: dict[str, Any]) -> BaseException | None:
+        """Run a job, or do what takes the place of that. Returns what its task has raised, if anything."""
         if job.defect and policy.is_for_celery(job.message):
             await self._leave_to_celery(job)
         elif job.defect:
@@ -142,14 +151,23 @@ class JobAttempt:
             await self._put_off(job, f"this worker has no task {job.task}")
         elif job.is_misplaced:
             await self._move(job, job.definition)
-        elif mismatch := job.definition.parameters.mismatch(job.call):
+        elif mismatch := self._certain_mismatch(job, job.definition):
             await self._put_off(job, mismatch)
         else:
-            await self._run_task(job, job.definition, attributes)
+            return await self._run_task(job, job.definition, attributes)
+        return None
+
+    def _certain_mismatch(self, job: ClaimedJob, task: TaskDefinition) -> str | None:
+        """Say why a job's arguments do not fit, unless middleware has yet to get its chance to adapt them."""
+        if self._services.has_middleware and not is_parked(job.message):
+            return None
+        return task.parameters.mismatch(job.call)
 
     # ---- running -----------------------------------------------------------------------------------------------------
 
-    async def _run_task(self, job: ClaimedJob, task: TaskDefinition, attributes: dict[str, Any]) -> None:
+    async def _run_task(
+        self, job: ClaimedJob, task: TaskDefinition, attributes: dict[str, Any]
+    ) -> BaseException | None:
         services = self._services
         # Pulsar also counts deliveries that were only prefetched, so there a job always gets a last attempt.
         if job.attempt > job.retry.max_delivery and Capability.COUNT in services.client.capabilities:
@@ -163,20 +181,34 @@ class JobAttempt:
             await execution.run(services.handler_of(task))
         finally:
             services.executions.remove(execution)
+
+        # The next job may start before this outcome is stored only if it cannot crash the worker, and if a crash from
+        # another cause would leave this job an attempt.
+        if task.runs_in_child and job.attempt < job.retry.max_delivery:
             self._leave_slot()
+            await services.gathering.before_finish()
 
+        return await self._conclude(job, execution)
+
+    async def _conclude(self, job: ClaimedJob, execution: Execution) -> BaseException | None:
+        """Store how an execution has ended, unless it has failed: then return its failure."""
         if execution.is_lost:
-            return
-        if execution.failure is not None:
-            raise JobFailed(execution.failure)
+            return None
 
-        if execution.cancelled:
+        if isinstance(execution.failure, ArgumentMismatch):
+            await self._put_off(job, execution.failure.reason)
+        elif execution.failure is not None:
+            return execution.failure
+        elif execution.cancelled:
             await self._finish(job, JobOutcome(JobState.CANCELLED))
             logger.info("the job %s of %s is cancelled", job.id, self._queue.name)
-        elif execution.result is None:
-            await self._finish(job, JobOutcome(JobState.WAITING))
-        else:
+        elif execution.result is not None:
             await self._succeed(job, execution.result)
+        elif is_pending(job.message):
+            await self._finish(job, JobOutcome(JobState.WAITING))
+        else:  # It was acknowledged early, so it cannot be given back.
+            await self._finish(job, JobOutcome(JobState.FAILED, error=LOST))
+        return None
 
     async def _start(self, job: ClaimedJob, task: TaskDefinition, execution: Execution) -> None:
         """Record the start of the attempt. If it must not start after all, this stops the execution."""
@@ -193,7 +225,6 @@ class JobAttempt:
         if execution.cancelled:
             return
 
-        await begin([job.message])  # From here on, a crash of the worker counts as an attempt.
         if job.message.arrival.at_most_once and not await settle_first([job.message]):
             execution.heed(ClaimStatus.LOST)
 
@@ -278,8 +309,7 @@ class JobAttempt:
         await self._finish(replace(job, attempt=0), outcome)
 
     async def _finish_if_cancelled(self, job: ClaimedJob) -> bool:
-        question = JobHeartbeat(replace(job.claim(), keep=None))
-        status = await self._services.outages.outlast(self._store.heartbeat, self._queue, job.message, question)
+        status = await self._services.outages.outlast(self._store.heartbeat, self._queue, job.message, job.inquiry())
         if status is not ClaimStatus.CANCELLED:
             return False
 
@@ -319,8 +349,8 @@ class JobAttempt:
             return False
 
         source = self._services.client.queue(self._services.tasks, DEFAULT_QUEUE)
-        question = JobHeartbeat(replace(job.claim(), lease_id=0, keep=None))
-        return await self._store.heartbeat(source, job.message, question) is ClaimStatus.CANCELLED
+        inquiry = JobHeartbeat(replace(job.claim(), lease_id=0, keep=None))
+        return await self._store.heartbeat(source, job.message, inquiry) is ClaimStatus.CANCELLED
 
     async def _join(self, job: ClaimedJob) -> None:
         """End a group of steps, if the member that this message stands for has completed it."""
@@ -349,10 +379,3 @@ class JobAttempt:
         if group is not None:
             workflow.end_group(self._queue.name, group, error)
         await self._finish(job, JobOutcome(JobState.DONE), workflow.changes)
-
-
-class JobFailed(Exception):
-    """Carries what a task has raised, which may be no `Exception`, and whose traceback must stay as it is."""
-
-    def __init__(self, failure: BaseException) -> None:
-        self.failure = failure

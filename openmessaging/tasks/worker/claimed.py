@@ -19,7 +19,7 @@ from openmessaging.model.jobs.call import (
     redrives_of,
     task_name_of,
 )
-from openmessaging.model.jobs.types import JobClaim
+from openmessaging.model.jobs.types import JobClaim, JobHeartbeat
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage
 from openmessaging.runtime.sending import is_pending
@@ -88,6 +88,10 @@ class ClaimedJob(msgspec.Struct):
             expires_ms=self.expires_ms,
             keep=self.keep,
         )
+
+    def inquiry(self) -> JobHeartbeat:
+        """Return a heartbeat that stores nothing, and only asks whether the job may go on."""
+        return JobHeartbeat(msgspec.structs.replace(self.claim(), keep=None))
 
 
 class _Versioned(msgspec.Struct):

@@ -12,7 +12,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from openmessaging.model.jobs.types import ClaimStatus, EncodedValue
-from openmessaging.runtime.aio.consuming.message import ReceivedMessage
+from openmessaging.runtime.aio.consuming.message import ReceivedMessage, begin
 from openmessaging.runtime.aio.primitives import Alarm
 from openmessaging.runtime.calls import CLEANUP, MAX_COPIES, Abandoned, Call
 from openmessaging.runtime.failures import is_interrupt
@@ -71,7 +71,10 @@ class Execution(Call):
         _current.set(self)
         left_running.set(self._threads)
         try:
-            if not self._cancelled and not self.is_given_back:
+            runs_here = self.job.definition is None or not self.job.definition.runs_in_child
+            if runs_here and not self._is_stopped():
+                await self.count_attempt()
+            if not self._is_stopped():
                 self.awaited = handler(self.job.message, self)
                 self.result = await self.awaited
         except BaseException as failure:
@@ -79,11 +82,23 @@ class Execution(Call):
             if is_interrupt(failure):
                 self.is_lost = True  # The attempt counts, since the job may be why the user has ended the worker.
                 raise
-            if not self._cancelled and not self.is_given_back:
+            if not self._is_stopped():
                 self.failure = failure
         finally:
             self.awaited = None
             settle(self.ended, None, None)
+
+    def count_attempt(self) -> Awaitable[None]:
+        """Have a crash of the worker count as an attempt from now on. A pool calls this once it has a child."""
+        return begin([self.job.message])
+
+    def _is_stopped(self) -> bool:
+        return self._cancelled or self.is_given_back
+
+    @property
+    def was_interrupted(self) -> bool:
+        """Whether its asyncio task was cancelled."""
+        return self.give_up_at != math.inf
 
     def is_caller(self) -> bool:
         """Whether the code that calls this runs inside it."""
@@ -121,10 +136,10 @@ class Execution(Call):
         elif not self._cancelled and now >= self.since + self.limit:
             self.time_out(self.limit, threading.get_ident(), f"the task {self.job.task}")
 
-        if not self._cancelled and not self.is_given_back:
+        if not self._is_stopped():
             return self.since + self.limit
 
-        if self.give_up_at == math.inf:
+        if not self.was_interrupted:
             shortest, longest = CLEANUP
             self.give_up_at = now + (shortest if self.is_given_back else min(max(self.limit, shortest), longest))
             self._task.cancel()
@@ -190,7 +205,7 @@ class Executions:
         if self._running.get(key) is execution:
             del self._running[key]
 
-        if execution.give_up_at == math.inf and execution.awaited is None:  # It has ended by itself.
+        if not execution.was_interrupted and execution.awaited is None:  # It has ended by itself.
             execution.forget_call()
             return
 

@@ -10,8 +10,6 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any
 
-from msgspec.structs import replace
-
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.types import ClaimStatus, EncodedValue, JobHeartbeat
 from openmessaging.tasks.context import ATTRIBUTE, PROGRESS_INTERVAL, JobContext
@@ -68,7 +66,7 @@ class Heartbeats:
                 if has_begun and self._loop.time() >= execution.last_heartbeat + _INTERVAL:
                     self._record(execution)
                 elif may_be_cancelled:
-                    self._ask(execution)
+                    self._spawn(self._send(execution, execution.job.inquiry()))
 
     def _on_progress(self, execution: Execution, encoding: str, data: bytes) -> None:
         """Have a job's newest progress recorded soon. Any thread may call this."""
@@ -85,10 +83,6 @@ class Heartbeats:
         execution.has_new_progress = False
         execution.last_heartbeat = self._loop.time()
         self._spawn(self._send(execution, JobHeartbeat(execution.job.claim(), progress=execution.progress)))
-
-    def _ask(self, execution: Execution) -> None:
-        without_record = replace(execution.job.claim(), keep=None)
-        self._spawn(self._send(execution, JobHeartbeat(without_record)))
 
     async def _send(self, execution: Execution, heartbeat: JobHeartbeat) -> None:
         if execution.ended.done() or execution.is_lost:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Container
 from contextlib import suppress
 from contextvars import copy_context
 from functools import cache
@@ -22,15 +22,14 @@ from openmessaging.runtime.aio.primitives import Heartbeat
 from openmessaging.runtime.lease import Lease
 from openmessaging.runtime.membership import Membership
 from openmessaging.runtime.slots import PATIENCE, Share, Slots
-from openmessaging.system.loops import settle
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.definition import GROUP_RETRY, TaskDefinition, TaskRegistry
 from openmessaging.tasks.presence import worker_name
 from openmessaging.tasks.store.interface import LEASE_SECONDS
 from openmessaging.tasks.worker.attempt import JobAttempt, WorkerServices
 from openmessaging.tasks.worker.execution import Executions, TaskHandler
+from openmessaging.tasks.worker.gathering import Gathering
 from openmessaging.tasks.worker.heartbeats import Heartbeats
-from openmessaging.tasks.worker.linger import Linger
 from openmessaging.tasks.worker.log import FailureLog
 from openmessaging.tasks.worker.outages import Outages
 
@@ -38,8 +37,6 @@ logger = logging.getLogger("openmessaging.app")
 
 _MAX_UNSTORED = 64
 """A worker claims nothing while so many outcomes wait for the store."""
-_QUICK_JOBS = 0.005
-"""Seconds from a claim for which a free slot waits for the other jobs of that claim."""
 _WIND_UP = 2.0
 """Seconds that a stopping worker waits for the jobs that it has interrupted."""
 
@@ -54,6 +51,7 @@ class Worker(Consumer):
         handler_of: returns the coroutine function that calls a task, with the app's middleware and rules.
         slots: limits how many jobs run at once.
         grace: seconds that `stop` waits for running jobs.
+        has_middleware: whether handlers may change a job's arguments before its task gets them.
     """
 
     _kind = "worker"
@@ -66,6 +64,8 @@ class Worker(Consumer):
         handler_of: Callable[[TaskDefinition], TaskHandler],
         slots: Slots,
         grace: float,
+        *,
+        has_middleware: bool,
     ) -> None:
         config = GroupConfig(order="none", start="earliest", invisible_time=LEASE_SECONDS, backoff=GROUP_RETRY)
         super().__init__(client.access_point, Membership(tasks.group, config, broadcast=False, update=True))
@@ -75,21 +75,15 @@ class Worker(Consumer):
         self._handler_of = cache(handler_of)
         self._slots = slots
         self._grace = grace
+        self._has_middleware = has_middleware
         self._bound.add(self._queue.name)
-
-        # Under a rate limit, a job that is given back would wait for another turn.
-        rate_limit = tasks.queues[queue]
-        self._patience = max(PATIENCE, 1 / rate_limit) if rate_limit else PATIENCE
 
         self._claimed: deque[ReceivedMessage] = deque()
         """The jobs that wait for a slot."""
         self._claimed_at = 0.0
         self._attempts: dict[JobAttempt, asyncio.Task[None]] = {}
-        self._newest: set[JobAttempt] = set()
-        """The attempts of the last claim that still have their slots."""
-        self._newest_ended: asyncio.Future[None] | None = None
         self._slots_taken = 0
-        self._linger = Linger()
+        self._gathering = Gathering(is_on=not client.access_point._is_test_kit)
         self._changed = asyncio.Event()
         self._is_suspended = False
         self._is_stopping = False
@@ -126,39 +120,25 @@ class Worker(Consumer):
 
     async def _claim(self, room: int) -> None:
         messages = await self._subscription.claim(room)
-        now = self._loop.time()
-        self._newest.clear()
         if messages:
             self._claimed.extend(messages)
-            self._claimed_at = now
+            self._claimed_at = self._loop.time()
             self._share.has_fetched()
-            self._start_claimed()
 
-        if self._access_point._is_test_kit:  # Its clock stands still, so no pause would end.
-            return
-        if pause := self._linger.pause_after(len(messages), room, now):
-            await asyncio.sleep(pause)
-        elif len(self._newest) == room > 1:
-            await self._wait_for_newest()
+        await self._gathering.after_claim(room, self._start_claimed())
 
-    async def _wait_for_newest(self) -> None:
-        """Let quick jobs that began together all end, so that the next claim is for several again."""
-        self._newest_ended = self._loop.create_future()
-        timer = self._loop.call_later(_QUICK_JOBS, settle, self._newest_ended, None, None)
-        try:
-            await self._newest_ended
-        finally:
-            timer.cancel()
-
-    def _start_claimed(self) -> None:
+    def _start_claimed(self) -> list[JobAttempt]:
+        """Start as many of the claimed jobs as get a slot."""
         if self._claimed and not self._may_start():
             self._release_claimed()
 
+        started = []
         while self._claimed and self._share.take():
             attempt = JobAttempt(self._claimed.popleft(), self._services, self._free_slot)
             self._slots_taken += 1
-            self._newest.add(attempt)
             self._attempts[attempt] = self._loop.create_task(self._work(attempt), context=self._context.copy())
+            started.append(attempt)
+        return started
 
     async def _work(self, attempt: JobAttempt) -> None:
         try:
@@ -170,10 +150,7 @@ class Worker(Consumer):
             self._changed.set()
 
     def _free_slot(self, attempt: JobAttempt) -> None:
-        self._newest.discard(attempt)
-        if not self._newest and self._newest_ended is not None:
-            settle(self._newest_ended, None, None)
-
+        self._gathering.slot_freed(attempt)
         self._slots_taken -= 1
         self._share.give()
         self._wake()
@@ -187,14 +164,15 @@ class Worker(Consumer):
             await self._changed.wait()
             return
 
-        time_left = self._claimed_at + self._patience - self._loop.time()
-        if time_left > 0:
-            await self._wait_for_change(time_left)
-            return
+        time_left = self._claimed_at + PATIENCE - self._loop.time()
+        if time_left <= 0:  # Under a rate limit, a job that is given back would wait for another turn.
+            time_left = self._claimed_at + await self._subscription.seconds_per_claim() - self._loop.time()
 
-        self._release_claimed()
-        self._share.has_handed_back = True
-        self._share.has_fetched()
+        if time_left > 0:
+            await self._wait_for_change(min(time_left, LEASE_SECONDS / 3))
+        elif self._claimed:
+            self._release_claimed()
+            self._share.keep_place()
 
     async def _wait_for_change(self, timeout: float) -> None:
         timer = self._loop.call_later(timeout, self._changed.set)
@@ -203,9 +181,15 @@ class Worker(Consumer):
         finally:
             timer.cancel()
 
-    def _release_claimed(self) -> None:
-        messages = list(self._claimed)
-        self._claimed.clear()
+    def _release_claimed(self, partitions: Container[int] | None = None) -> None:
+        """Give back the jobs that wait for a slot: all, or those of some partitions."""
+        messages = [
+            each for each in self._claimed if partitions is None or each.arrival.delivery.partition in partitions
+        ]
+        for message in messages:
+            self._claimed.remove(message)
+
+        self._changed.set()
         with suppress(OMSRuntimeException):  # Their leases expire instead.
             release(messages)
 
@@ -238,6 +222,7 @@ class Worker(Consumer):
         intervals = self._access_point.intervals
         self._subscription = await store.subscribe(self._queue, self._membership.spec(self._queue.name))
         self._subscription.on_lost(self._stop_lost)
+        self._subscription.on_revoke(self._release_claimed)
 
         self._loop = asyncio.get_running_loop()
         self._context = copy_context()
@@ -250,6 +235,8 @@ class Worker(Consumer):
             queue=self._queue,
             tasks=self._tasks,
             handler_of=self._handler_of,
+            has_middleware=self._has_middleware,
+            gathering=self._gathering,
             executions=self._executions,
             heartbeats=Heartbeats(store, self._queue, self._subscription, self._executions),
             outages=Outages(self._queue, intervals.retry),

@@ -35,6 +35,7 @@ from openmessaging.system.loops import settle
 from openmessaging.system.threads import in_thread
 from openmessaging.tasks.context import job_context
 from openmessaging.tasks.definition import TaskDefinition
+from openmessaging.tasks.worker.execution import Execution
 
 logger = logging.getLogger("openmessaging.app")
 FORKS = sys.platform not in ("win32", "darwin")
@@ -132,6 +133,8 @@ class Pool:
             while answer is None:
                 child = self._idle.pop() if self._idle else await self._wait_for(call)
                 try:
+                    if isinstance(call, Execution):
+                        await call.count_attempt()
                     answer = await child.call(request, call)
                     child.is_leaving |= answer is not None and answer.is_spent
                 finally:

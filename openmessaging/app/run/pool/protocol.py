@@ -10,7 +10,7 @@ import msgspec
 from openmessaging.model.message import Record
 from openmessaging.runtime.failures import class_and_traceback, raised_in_child, storable
 from openmessaging.runtime.listener import Refusal, Reject, Retry
-from openmessaging.tasks.arguments.parameters import TaskResult
+from openmessaging.tasks.arguments.parameters import ArgumentMismatch, TaskResult
 
 LENGTH = Struct("<I")
 _encode = msgspec.msgpack.Encoder().encode
@@ -120,12 +120,17 @@ class Raised(Answer):
         base = _VERDICTS.get(self.verdict, Exception)
         module, _, name = self.kind.rpartition(".")
         kind = type(name, (base,), {"__module__": module})
-        made: Exception = kind(self.delay, self.text) if base is Retry else kind(self.text)
+        made: Exception = kind(self.delay, self.text) if issubclass(base, Retry) else kind(self.text)
         made.__cause__ = None if self.cause is None else self.cause.exception()
         return raised_in_child(made, self.traceback)
 
 
-_VERDICTS: dict[str, type[Exception]] = {"Refusal": Refusal, "Reject": Reject, "Retry": Retry}
+_VERDICTS: dict[str, type[Exception]] = {
+    "ArgumentMismatch": ArgumentMismatch,
+    "Refusal": Refusal,
+    "Reject": Reject,
+    "Retry": Retry,
+}
 read_setup = msgspec.msgpack.Decoder(Setup).decode
 read_request = msgspec.msgpack.Decoder(Request).decode
 read_from_child = msgspec.msgpack.Decoder(Ready | Progress | Settle | Logged | Returned | TaskReturned | Raised).decode

@@ -276,8 +276,7 @@ class Dispatcher:
         self._pace = max(self._pace or 0.0, busy)
         self._release_waiting()
         if self._share is not None:
-            self._share.has_handed_back = True
-            self._share.has_fetched()
+            self._share.keep_place()
         try:
             self._subscription.flush()
         except OMSRuntimeException as failure:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from openmessaging.tasks.worker.linger import Linger
+from openmessaging.tasks.worker.gathering import Linger
 
 SLOTS = 32
 
