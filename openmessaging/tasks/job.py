@@ -206,7 +206,7 @@ def result_of(job: Job[T], waited: float) -> T | None:
             return job.result
         case JobState.FAILED:
             step = "Mend the cause, and send it back with `oms dead-letter redrive`"
-            if (job.error or "").startswith(EXPIRED):
+            if EXPIRED in (job.error or ""):
                 step = "Mend the cause, and send it again"
             raise OMSRemoteException(Code.SERVER_ERROR, f"the job {job.id} has failed: {job.error}", next_step=step)
         case JobState.CANCELLED:

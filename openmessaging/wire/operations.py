@@ -220,7 +220,7 @@ JOB_STORE_OPERATIONS = {
     "list_jobs": Operation(errors=(1404,)),
     "count_jobs": Operation(errors=(1404,)),
     "revoke_job": Operation(writes=True, idempotent=True, errors=(1404,)),
-    "retry_job": Operation(writes=True, idempotent=True, errors=(1404, 1416)),
+    "retry_job": Operation(writes=True, idempotent=True, errors=(1404, 1406, 1416)),
     "delete_job": Operation(writes=True, idempotent=True, errors=(1404,)),
     "list_job_notes": Operation(errors=(1404,)),
 }

@@ -5,9 +5,14 @@ import asyncio
 import pytest
 
 import openmessaging as oms
+from openmessaging.broker.jobs.service import JobService
+from openmessaging.drivers.embedded.aio import EmbeddedDriver
 from openmessaging.interceptors import ConsumerInterceptor
+from openmessaging.model.errors import error
+from openmessaging.tasks.catalog import Catalog
 from openmessaging.testing import TestApp
-from tests.waiting import until_async
+from tests.servers import memory
+from tests.waiting import PATIENCE, until_async
 
 
 async def test_a_cancelled_job_frees_its_key_while_it_still_runs(app):
@@ -100,3 +105,55 @@ async def test_a_job_that_fails_before_its_call_has_the_retries_of_its_task(app)
         handle = await task.step().then(task.step()).aenqueue()
         await test.advance(11)
         assert ((await handle.ajob()).state, len(test.dead_letters("tasks"))) == ("failed", 1)
+
+
+async def test_a_retry_by_hand_respects_and_holds_the_unique_key():
+    app = oms.App(memory())
+
+    @app.task(unique=True)
+    async def refresh():
+        raise oms.Reject
+
+    async with app:
+        catalog = Catalog(app.running.jobs)
+        failed = await refresh.aenqueue()
+        queue, _ = await catalog.find(failed.id, None, None, PATIENCE)
+        await app.access_point.resource_manager().pause_group("tasks", "default")
+
+        successor = await refresh.aenqueue()
+        with pytest.raises(oms.OMSRuntimeException, match=f"the job {successor.id} with the same key"):
+            await catalog.retry(queue, failed.id)
+
+        await successor.acancel()
+        assert await catalog.retry(queue, failed.id)
+        assert (await refresh.aenqueue()).id == failed.id
+
+
+async def test_a_sender_that_may_not_create_queues_sees_its_job_before_any_worker_has_run(monkeypatch):
+    async def forbid(*_):
+        raise error(1403, "no right to manage")
+
+    monkeypatch.setattr(EmbeddedDriver, "create_queue", forbid)
+    app = oms.App(memory(), group="shop")
+    task = app.task(name="one")(lambda: 1)
+    async with app.sending():
+        assert (await (await task.aenqueue()).ajob()).state == "waiting"
+        with pytest.raises(oms.OMSSecurityException, match="first start a worker"):
+            await task.using(unique=True).aenqueue()
+
+
+async def test_a_wait_for_a_result_outlasts_an_outage(monkeypatch):
+    get_job = JobService.get_job
+    failures = [error(1503, "no server answers")]
+
+    async def fail_once(*arguments):
+        if failures:
+            raise failures.pop()
+        return await get_job(*arguments)
+
+    monkeypatch.setattr(JobService, "get_job", fail_once)
+    app = oms.App(memory())
+    task = app.task(name="one", run_in="thread")(lambda: 1)
+    async with app:
+        assert await (await task.aenqueue()).aresult(PATIENCE) == 1
+    assert not failures

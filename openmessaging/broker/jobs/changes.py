@@ -17,9 +17,9 @@ from openmessaging.broker.runner import Runner
 from openmessaging.model import dead_letter
 from openmessaging.model.batch import encode_own
 from openmessaging.model.errors import Code, error
-from openmessaging.model.jobs.call import stored_ms
+from openmessaging.model.jobs.call import read_call, stored_ms
 from openmessaging.model.jobs.operations import JobConditions
-from openmessaging.model.jobs.records import LOCK_SECONDS, NO_TIME, Report, new_record, waiting_key
+from openmessaging.model.jobs.records import LOCK_SECONDS, NO_TIME, Report, new_record, subject_of, waiting_key
 from openmessaging.model.jobs.types import JobState
 from openmessaging.model.spi import Backoff, GroupConfig, OutgoingBatch
 
@@ -76,7 +76,10 @@ def revoke(runner: Runner, job_id: str, index: GroupIndex) -> bool:
 
 
 def retry(runner: Runner, job_id: str, index: GroupIndex) -> bool:
-    """Send a failed job's dead letter back, and return whether it has one. Raises 1502 while a redrive holds it."""
+    """Send a failed job's dead letter back, and return whether it has one.
+
+    Raises 1406 while another job holds its unique key, and 1502 while a redrive holds the letter.
+    """
     queues = index.queues
     job = _failed_job(index, job_id)
     letter = dead_letter_of(job, queues) if job else None
@@ -90,6 +93,7 @@ def retry(runner: Runner, job_id: str, index: GroupIndex) -> bool:
     record.properties = dead_letter.sent_back(properties)
 
     draft = _draft(runner, index)
+    _take_key_back(draft, index, job_id, record.data)
     draft.require_queue(queues.queue_name)
     number = _partition_number(draft, queues.queue_name, properties.get(f"{dead_letter.PREFIX}partition"))
     priority = (record.headers or {}).get("priority")
@@ -163,6 +167,20 @@ def _free_key(draft: Draft, index: GroupIndex, digest: str) -> str | None:
                 return job.id
         index.queues.delete_note(draft, key)
     return None
+
+
+def _take_key_back(draft: Draft, index: GroupIndex, job_id: str, body: bytes) -> None:
+    """Have a failed job hold its unique key again, if it had one. Raises 1406 if another job has that now."""
+    try:
+        locks = [key for key in read_call(body).notes if key.startswith("unique:")]
+    except (ValueError, RecursionError):
+        return
+
+    for lock in locks:
+        if holder := _free_key(draft, index, subject_of(lock).removeprefix("unique:")):
+            text = f"the job {job_id} is unique, and the job {holder} with the same key waits or runs"
+            raise error(Code.DESTINATION_ALREADY_EXISTS, text, next_step="Wait for that job, or cancel it")
+        index.queues.put_note(draft, lock, b"{}")
 
 
 def _locks(index: GroupIndex, subject: str) -> Iterator[tuple[str, bool]]:

@@ -156,10 +156,14 @@ class JobQueues:
             raise error(Code.DESTINATION_NOT_FOUND, text, next_step="Restart a worker, which creates it")
         _add(draft, partition_for(self.cancellations, job_id), [Record(b"1" if is_cancelled else b"", job_id)])
 
+    def put_note(self, draft: Draft, key: str, body: bytes) -> None:
+        """Add a note to an entry."""
+        if self.notes:
+            _add(draft, partition_for(self.notes, subject_of(key)), [Record(body, key)])
+
     def delete_note(self, draft: Draft, key: str) -> None:
         """Add the deletion of a note to an entry."""
-        if self.notes:
-            _add(draft, partition_for(self.notes, subject_of(key)), [Record(b"", key)])
+        self.put_note(draft, key, b"")
 
 
 def partition_for(queue: Queue, key: str) -> Partition:

@@ -157,6 +157,11 @@ class JobService:
         others = [each for each in others if each in existing or f"{each}.{group}{STATES}" in existing]
 
         decide = partial(changes.enqueue, self._runner, batches, conditions)
+        return await self._answer_once_unlocked(queue, group, decide, others)
+
+    async def _answer_once_unlocked(
+        self, queue: str, group: str, decide: Callable[..., T], others: Sequence[str] = ()
+    ) -> T:
         while True:
             try:
                 return await self._answer(queue, group, decide, others)
@@ -177,7 +182,7 @@ class JobService:
 
     async def retry_job(self, queue: str, group: str, job_id: str) -> bool:
         """Send a failed job's dead letter back."""
-        return await self._answer(queue, group, partial(changes.retry, self._runner, job_id))
+        return await self._answer_once_unlocked(queue, group, partial(changes.retry, self._runner, job_id))
 
     async def delete_job(self, queue: str, group: str, job_id: str) -> None:
         """Forget a failed job and its dead letter."""

@@ -10,7 +10,14 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from msgspec.structs import replace
 
-from openmessaging.model.errors import Code, OMSDestinationException, OMSRuntimeException, error
+from openmessaging.model.errors import (
+    Code,
+    ErrorKind,
+    OMSDestinationException,
+    OMSRuntimeException,
+    OMSSecurityException,
+    error,
+)
 from openmessaging.model.jobs.operations import LARGEST_PAGE, LONGEST_WAIT, FinishedJob, JobConditions, JobOperations
 from openmessaging.model.jobs.records import NOTES, subject_of, unique_lock_key
 from openmessaging.model.jobs.types import (
@@ -46,6 +53,8 @@ F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 _ASK_AGAIN = 10.0
 """Seconds after which a broker that lacked the operations is asked again. It may have been upgraded meanwhile."""
+_PAUSE = 1.0
+"""Seconds between two tries of a waiter, while the broker is away or no worker has ever run."""
 _REMEMBERED_GROUPS = 256
 
 
@@ -237,7 +246,6 @@ class BrokerJobStore(QueueJobStore):
         """See `JobStore.get`."""
         found = {}
         for queue in queues:
-            await self.prepare(queue)
             job = await self._wait_for(queue, job_id, wait)
             if job.state is not JobState.UNKNOWN or job.moved_to:
                 found[queue] = job
@@ -247,10 +255,28 @@ class BrokerJobStore(QueueJobStore):
         loop = asyncio.get_running_loop()
         deadline = loop.time() + wait
         while True:
-            job = await self._broker.get_job(queue.name, queue.group, job_id, min(wait, LONGEST_WAIT))
+            try:
+                job = await self._ask_for(queue, job_id, max(wait, 0.0))
+            except OMSRuntimeException as failure:  # A long wait outlasts an outage.
+                if not failure.retryable or failure.kind == ErrorKind.CLOSED or loop.time() + _PAUSE >= deadline:
+                    raise
+                await asyncio.sleep(_PAUSE)
+            else:
+                if job.state in ENDED or job.state is JobState.UNKNOWN or loop.time() >= deadline:
+                    return job
+
             wait = deadline - loop.time()
-            if job.state in ENDED or job.state is JobState.UNKNOWN or wait <= 0:
+
+    async def _ask_for(self, queue: JobQueue, job_id: str, wait: float) -> JobRecord:
+        try:
+            await self.prepare(queue)
+        except OMSSecurityException:  # No worker has run yet, and this account may not create the group's queues.
+            job = await self._broker.get_job(queue.name, None, job_id, min(wait, _PAUSE))
+            if job.state is not JobState.UNKNOWN:
                 return job
+            await self.prepare(queue)  # A worker may just have run it.
+
+        return await self._broker.get_job(queue.name, queue.group, job_id, min(wait, LONGEST_WAIT))
 
     def get_directly(self, queue: JobQueue, job_id: str, wait: float) -> JobRecord | None:
         """See `JobStore.get_directly`."""

@@ -14,6 +14,7 @@ from openmessaging.model.errors import (
     OMSRuntimeException,
     OMSSecurityException,
     OMSUnsupportException,
+    error,
     unless_exists,
 )
 from openmessaging.model.jobs.call import DEFAULT_QUEUE, id_prefix, task_name_of
@@ -127,8 +128,12 @@ async def _create_if_missing(driver: Driver, name: str, partitions: int, setting
     with suppress(OMSDestinationException):
         return (await driver.describe_queue(name)).config
 
-    with unless_exists():
-        await driver.create_queue(name, partitions, settings)
+    try:
+        with unless_exists():
+            await driver.create_queue(name, partitions, settings)
+    except OMSSecurityException as refusal:
+        step = "Grant that right, or first start a worker that has it, which creates the queue"
+        raise error(refusal.code, refusal.reason, next_step=step) from refusal
     return settings
 
 

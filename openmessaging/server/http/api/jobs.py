@@ -238,8 +238,8 @@ ROUTES: list[Route] = tagged(
         summary="Cancel a job that waits or runs",
     ),
     Route(
-        method="POST", path=f"{JOB}/retry", handler=retry, query=JobPlace, status=204, errors=(1404, 1405, 409),
-        summary="Run a failed job again",
+        method="POST", path=f"{JOB}/retry", handler=retry, query=JobPlace, status=204,
+        errors=(1404, 1405, 1406, 409), summary="Run a failed job again",
     ),
     Route(
         method="DELETE", path=JOB, handler=delete, query=JobPlace, status=204, errors=(1404, 1405, 409),
