@@ -21,7 +21,7 @@ _SECTIONS = {
         "send": "Send messages to a queue.",
         "receive": "Receive messages from a queue, or peek at them.",
         "queue": "Create, list, describe, update, copy, read as a table, delete and purge queues.",
-        "job": "List, show, cancel and retry jobs.",
+        "job": "List, count, show, cancel and retry jobs.",
         "dashboard": "Serve a web page of jobs, workers, schedules and queues beside a running app.",
         "serve": "Serve a store to other processes and machines, until SIGTERM or Ctrl-C.",
         "sql": "Query queues with SQL, and join them with one another and with files.",
