@@ -51,6 +51,8 @@ from openmessaging.system.interrupts import run_uninterrupted
 
 T = TypeVar("T")
 _LOG = logging.getLogger("openmessaging.store")
+STALL_MS = 5_000
+"""A store with a maintenance thread ticks every second. After this time without a tick, it counts as down."""
 SET_BACK_MS = 500
 """A smaller backward step of the wall clock counts as a drift correction and is ignored."""
 _REWOUND_AT_ONCE = 50
@@ -122,6 +124,10 @@ class Runner:
         self.alarm = Alarm(engine)
         self._clock_offset_ms = -inf
         """Wall clock minus monotonic clock at the last tick."""
+        self._stalled_ms = clock.now_ms() + STALL_MS
+        """When the store has stalled, unless it ticks before."""
+        self.on_stall: Callable[[int, int], object] | None = None
+        """Called by the first tick after a stall, before any lease expires, with the stall's start and end in ms."""
         self._dirty = False
         self._acks_buffered = False
         """Whether acks have waited in `_acks` since the last `commit_dirty`, so that a sync may have missed them."""
@@ -564,6 +570,12 @@ class Runner:
             self._rewind_schedules(now_ms, round(back_ms))
         elif back_ms == -inf:  # the first tick: it may have been set back before, or be behind the last leader's
             self._rewind_schedules(now_ms, 0)
+
+        stalled_ms = self._stalled_ms
+        self._stalled_ms = now_ms + STALL_MS
+        if now_ms > stalled_ms and self.on_stall is not None:
+            self.on_stall(stalled_ms, now_ms)
+
         deadline = self.engine.next_deadline()
         if deadline is not None and deadline <= now_ms:
             try:

@@ -10,6 +10,7 @@ import logging
 import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import TYPE_CHECKING, Literal
 
 from openmessaging.broker import snapshot
@@ -19,6 +20,7 @@ from openmessaging.broker.maintenance.disk_log import DiskLog
 from openmessaging.broker.maintenance.gil_yield import GilYield
 from openmessaging.broker.maintenance.reclaim import Reclaimer
 from openmessaging.broker.maintenance.writeback import Writeback
+from openmessaging.broker.receiving import downtime
 from openmessaging.broker.routes.router import Router
 from openmessaging.broker.runner import COMMIT_DELAY, Runner
 from openmessaging.broker.wakeups import do_nothing
@@ -112,6 +114,7 @@ class Maintenance:
 
     def start(self) -> None:
         """Start the store's threads."""
+        self._runner.on_stall = partial(downtime.extend_after_stall_locked, self._runner)
         self._runner.start_writer()
         self._writeback.start()
         self._gil_yield.begin()

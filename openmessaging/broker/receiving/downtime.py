@@ -1,4 +1,4 @@
-"""Keeps the time for which a store was down from counting against the leases of clients that can resume.
+"""Keeps the time for which a store was down or frozen from counting against the leases of clients that can resume.
 
 A deadline moves by the downtime, instead of starting anew, so that a dead client's lease ends even in a store that is
 restarted again and again.
@@ -30,18 +30,16 @@ def extend_leases(runner: Runner, opening_ms: int) -> None:
         with suppress(OMSRuntimeException):  # damage in one entry must not keep the store from opening
             stopped_ms = last_entry_ms(runner.local_log, runner.local_log.max_index())
 
-        extensions = []
-        for lease in leases:
-            left_ms = _time_left_ms(lease, stopped_ms, opening_ms)
-            if left_ms > 0:
-                extensions.append(Extend(lease.id, max(lease.deadline_ms, now_ms + left_ms)))
-
+        time_left_ms = {lease.id: _time_left_ms(lease, stopped_ms, opening_ms) for lease in leases}
         # The entry's time does not go back: from it, a later leader tells how far its own clock is behind.
-        with suppress(OMSRuntimeException):  # on a full disk, the holders still get the grace period
-            runner.stage_locked(Entry(max(now_ms, stopped_ms), extensions))
+        _extend_locked(runner, time_left_ms, now_ms, entry_ms=max(now_ms, stopped_ms))
 
-        for extension in extensions:
-            runner.engine.leases[extension.lease_id].grace_until_ms = now_ms + RESUME_GRACE_MS
+
+def extend_after_stall_locked(runner: Runner, stalled_ms: int, now_ms: int) -> None:
+    """Move deadlines by the time for which a store stood still, as in a paused container or a sleeping machine."""
+    time_left_ms = {lease.id: lease.deadline_ms - stalled_ms for lease in _resumable_leases(runner)}
+    if time_left_ms:
+        _extend_locked(runner, time_left_ms, now_ms, entry_ms=now_ms)
 
 
 def record_stop(runner: Runner) -> None:
@@ -61,6 +59,21 @@ def last_entry_ms(log: Storage, last_index: int) -> int:
         if stored.kind == EntryKind.DATA:
             return int(HEAD.unpack_from(stored.body)[3])
     return 0
+
+
+def _extend_locked(runner: Runner, time_left_ms: dict[int, int], now_ms: int, *, entry_ms: int) -> None:
+    """Give each lease the time that it had left, which is by its id."""
+    extensions = []
+    for lease_id, left_ms in time_left_ms.items():
+        if left_ms > 0:
+            deadline_ms = runner.engine.leases[lease_id].deadline_ms
+            extensions.append(Extend(lease_id, max(deadline_ms, now_ms + left_ms)))
+
+    with suppress(OMSRuntimeException):  # on a full disk, the holders still get the grace period
+        runner.stage_locked(Entry(entry_ms, extensions))
+
+    for extension in extensions:
+        runner.engine.leases[extension.lease_id].grace_until_ms = now_ms + RESUME_GRACE_MS
 
 
 def _resumable_leases(runner: Runner) -> list[HeldLease]:

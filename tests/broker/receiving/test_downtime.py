@@ -49,6 +49,21 @@ def test_a_lease_outlasts_the_downtime_and_then_ends(tmp_path, clock, directory,
         assert holders_after(client, 2) == []
 
 
+def test_a_lease_outlasts_a_frozen_store_and_then_ends(tmp_path, clock):
+    with closing(open_client(tmp_path, clock=clock, background=True)) as client:
+        lease_one(client, HOLDER)
+
+        assert holders_after(client, DAY) == [HOLDER]
+        assert [holders_after(client, 4) for _ in range(7)] == [[HOLDER]] * 6 + [[]]
+
+
+def test_stalls_do_not_keep_a_dead_clients_lease_forever(tmp_path, clock):
+    with closing(open_client(tmp_path, clock=clock, background=True)) as client:
+        lease_one(client, HOLDER, invisible_time=12)
+
+        assert [holders_after(client, DAY) for _ in range(3)] == [[HOLDER], [HOLDER], []]
+
+
 def test_the_holder_of_a_short_lease_has_time_to_reconnect(tmp_path, clock):
     with opened(tmp_path, clock) as client:
         lease_one(client, HOLDER, invisible_time=0.5)
